@@ -13,11 +13,14 @@
 //! | `plan` | What is due, and what can be deleted |
 //! | `attempt` | The writes of one attempt to obtain a certificate |
 //! | `propagation` | Waiting until every node has a challenge |
+//! | `pause` | Holding back all orders while a CA limits the account |
+//! | `account` | The mesh's account at a CA |
 //! | `external`, `internal` | The two issuers |
 //! | `manager` | The leader's task |
 //! | `events` | The outcomes of orders, for `skein events` |
 //! | `service` | The gRPC service behind `skein cert` |
 
+mod account;
 mod attempt;
 pub(crate) mod events;
 mod external;
@@ -25,6 +28,7 @@ mod internal;
 pub(crate) mod local;
 pub(crate) mod manager;
 pub(crate) mod metrics;
+mod pause;
 mod plan;
 pub(crate) mod propagation;
 mod record;

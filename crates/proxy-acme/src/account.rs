@@ -1,14 +1,21 @@
 //! An account at an ACME CA (RFC 8555, 7.3).
 
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use instant_acme::{AccountBuilder, ExternalAccountKey, Identifier, NewAccount, NewOrder};
+use std::sync::Arc;
+use std::time::Duration;
+
+use instant_acme::{AccountBuilder, Identifier, Key, NewOrder};
 use model::CaSource;
 use proxy_client::{Client, ClientOptions};
 
-use crate::error::Error;
+use crate::certificate::CertificateKey;
+use crate::error::{Error, ErrorKind};
 use crate::order::Order;
+use crate::registration::{ExternalAccount, Registration};
+use crate::retry::Retry;
 use crate::transport::Transport;
+
+/// The wait before a refused account is checked, in which the CA's replicas learn of a new one.
+const STATUS_DELAY: Duration = Duration::from_secs(2);
 
 /// An ACME CA, and the client that calls it.
 pub struct Directory {
@@ -16,11 +23,11 @@ pub struct Directory {
     transport: Transport,
 }
 
-/// The credentials that bind a new account to a customer of the CA (RFC 8555, 7.3.4).
-pub struct ExternalAccount(ExternalAccountKey);
-
 /// A registered account.
-pub struct Account(instant_acme::Account);
+pub struct Account {
+    inner: instant_acme::Account,
+    transport: Transport,
+}
 
 impl Directory {
     /// `ca` verifies the CA's server; `None` uses the system's CAs. May read a file.
@@ -29,13 +36,9 @@ impl Directory {
     /// `ca` cannot be loaded.
     pub fn new(url: &str, ca: Option<CaSource>) -> Result<Self, Error> {
         let client = Client::new(ClientOptions { ca, http2: false }).map_err(Error::local)?;
-        let requires_https = !url.starts_with("http://");
         Ok(Self {
             url: url.to_owned(),
-            transport: Transport {
-                client,
-                requires_https,
-            },
+            transport: Transport::new(client, url),
         })
     }
 
@@ -44,44 +47,40 @@ impl Directory {
     }
 }
 
-impl ExternalAccount {
-    /// `hmac_key` is in base64, with either alphabet.
-    ///
-    /// # Errors
-    /// The key is malformed. The error does not quote it.
-    pub fn new(key_id: &str, hmac_key: &str) -> Result<Self, Error> {
-        let text = hmac_key.trim().trim_end_matches('=');
-        let text = text.replace('+', "-").replace('/', "_");
-        let key = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| {
-            Error::local("the external account's key is not base64; copy it from the CA again")
-        })?;
-        Ok(Self(ExternalAccountKey::new(key_id.to_owned(), &key)))
-    }
-}
-
 impl Account {
-    /// Registers an account, which agrees to the CA's terms of service. Also returns its
-    /// credentials, which are secret.
+    /// Registers an account for `key`, which agrees to the CA's terms of service, or finds the one
+    /// that the key already has. Returns its credentials, which are secret.
     ///
     /// # Errors
     /// The CA is unavailable or refuses.
     pub async fn register(
         directory: &Directory,
+        key: &CertificateKey,
         email: Option<&str>,
-        external: Option<&ExternalAccount>,
-    ) -> Result<(Self, String), Error> {
-        let contact = email.map(mailto);
-        let contact = contact.as_deref();
-        let request = NewAccount {
-            contact: contact.as_slice(),
-            terms_of_service_agreed: true,
-            only_return_existing: false,
+        external: Option<ExternalAccount>,
+    ) -> Result<String, Error> {
+        let key = key.0.serialize_der();
+        let library_key = || {
+            let parsed = Key::from_pkcs8_der(key.as_slice().into()).map_err(Error::local)?;
+            Ok::<_, Error>((parsed, key.clone().try_into().map_err(Error::local)?))
         };
-        let (url, external) = (directory.url.clone(), external.map(|it| &it.0));
-        let created = directory.builder().create(&request, url, external).await;
-        let (account, credentials) = created.map_err(Error::from_library)?;
-        let credentials = serde_json::to_string(&credentials).map_err(Error::local)?;
-        Ok((Self(account), credentials))
+        let (url, is_bound) = (&directory.url, external.is_some());
+        let builder = instant_acme::Account::builder_with_http(Box::new(Registration {
+            transport: directory.transport.clone(),
+            key: key.clone(),
+            contact: email.map(mailto),
+            external: external.map(Arc::new),
+        }));
+        let created = builder.create_from_key(library_key()?, url.clone()).await;
+        let (_, credentials) = match created.map_err(Error::from_account_request) {
+            // An earlier attempt with this key may have used up the binding.
+            Err(error) if is_bound && error.is_refusal() => {
+                let found = directory.builder().from_key(library_key()?, url.clone());
+                found.await.map_err(|_| error)?
+            }
+            result => result?,
+        };
+        serde_json::to_string(&credentials).map_err(Error::local)
     }
 
     /// Opens the account whose `credentials` were returned by [`Account::register`].
@@ -92,7 +91,24 @@ impl Account {
         let credentials = serde_json::from_str(credentials)
             .map_err(|_| Error::local("the stored ACME account is malformed"))?;
         let account = directory.builder().from_credentials(credentials).await;
-        account.map(Self).map_err(Error::from_library)
+        Ok(Self {
+            inner: account.map_err(Error::from_account_request)?,
+            transport: directory.transport.clone(),
+        })
+    }
+
+    /// The thumbprint of the account's public key.
+    pub fn thumbprint(&self) -> &str {
+        self.inner.key_thumbprint()
+    }
+
+    /// Whether the CA confirms that it has lost or deactivated the account (RFC 8555, 7.3.6).
+    /// `email` is the current contact address, because the library reads the status only in an update.
+    pub async fn is_gone(&self, email: Option<&str>) -> bool {
+        tokio::time::sleep(STATUS_DELAY).await;
+        let updated = self.set_email(email).await;
+        let is_not_found = |error: &Error| error.is_refusal() && error.is_transient();
+        updated.is_err_and(|error| error.kind() == ErrorKind::Unauthorized || is_not_found(&error))
     }
 
     /// Replaces the account's contact address.
@@ -102,8 +118,13 @@ impl Account {
     pub async fn set_email(&self, email: Option<&str>) -> Result<(), Error> {
         let contact = email.map(mailto);
         let contact = contact.as_deref();
-        let updated = self.0.update_contacts(contact.as_slice()).await;
-        updated.map_err(Error::from_account_request)
+        let updated = self.inner.update_contacts(contact.as_slice()).await;
+        updated.map_err(|error| match error {
+            instant_acme::Error::Str(text) if text.contains("account status") => {
+                Error::new(ErrorKind::Unauthorized, "the account is no longer valid")
+            }
+            error => Error::from_account_request(error),
+        })
     }
 
     /// Orders a certificate for one DNS name or IP address.
@@ -115,11 +136,9 @@ impl Account {
             Ok(address) => Identifier::Ip(address),
             Err(_) => Identifier::Dns(host.to_owned()),
         }];
-        let order = self.0.new_order(&NewOrder::new(&identifiers)).await;
-        Ok(Order::new(
-            order.map_err(Error::from_account_request)?,
-            host,
-        ))
+        let order = self.inner.new_order(&NewOrder::new(&identifiers)).await;
+        let order = order.map_err(Error::from_library)?;
+        Ok(Order::new(order, host, self.transport.clone()))
     }
 
     /// Fetches an earlier order for `host`, at whatever stage it has reached.
@@ -127,8 +146,13 @@ impl Account {
     /// # Errors
     /// The CA is unavailable, or no longer has the order.
     pub async fn resume_order(&self, url: &str, host: &str) -> Result<Order, Error> {
-        let order = self.0.order(url.to_owned()).await;
-        Ok(Order::new(order.map_err(Error::from_library)?, host))
+        let mut retry = Retry::request();
+        loop {
+            match self.inner.order(url.to_owned()).await {
+                Ok(order) => return Ok(Order::new(order, host, self.transport.clone())),
+                Err(error) => retry.after(error).await?,
+            }
+        }
     }
 }
 

@@ -74,12 +74,13 @@ impl Certificate {
     ) -> Result<Self, Error> {
         let unusable = |cause: &str| {
             let text = format!("the CA returned a certificate that {cause}");
-            Error::new(ErrorKind::Rejected, text)
+            Error::new(ErrorKind::InvalidOrder, text)
         };
         let blocks = pem::parse_many(chain).unwrap_or_default();
         let parsed: Option<Vec<_>> = blocks.iter().map(parse).collect();
         let leaf = parsed.as_ref().and_then(|chain| chain.first());
-        let leaf = leaf.ok_or_else(|| unusable("is malformed"))?;
+        // Another download may be intact.
+        let leaf = leaf.ok_or_else(|| Error::new(ErrorKind::Rejected, unusable("is malformed")))?;
         if *leaf.public_key().subject_public_key.data != *key.0.public_key_raw() {
             return Err(unusable("is for another key"));
         }

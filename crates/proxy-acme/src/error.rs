@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use http::StatusCode;
 use instant_acme::Problem;
 
 /// A message is cut after this many characters. Much of it comes from the CA, and it is stored.
@@ -16,8 +17,10 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     retry_after: Option<Duration>,
-    /// The CA's problem type is `unauthorized`, whose meaning depends on the request.
-    is_unauthorized: bool,
+    /// A replica of the CA that lags would respond like this.
+    may_be_stale: bool,
+    /// The scope of a limit, if the request or a subproblem determines it.
+    scope: Option<LimitScope>,
 }
 
 /// The class of an [`Error`].
@@ -31,17 +34,25 @@ pub enum ErrorKind {
     RateLimited,
     /// The CA could not validate the challenge.
     Validation,
-    /// The CA does not know the account or has deactivated it, so one must be registered again.
-    UnknownAccount,
-    /// The CA rejected a request, or returned an unusable certificate.
+    /// The CA refused the account, though perhaps only for this request.
+    Unauthorized,
+    /// The CA rejected a request, or its response is malformed.
     Rejected,
+    /// The order can no longer lead to a usable certificate.
+    InvalidOrder,
+    /// The CA was not asked, because of a limit that another host has hit.
+    Paused,
 }
 
-impl ErrorKind {
-    /// Whether the next attempt can resume the same order.
-    pub fn keeps_order(self) -> bool {
-        matches!(self, Self::Local | Self::Unavailable | Self::RateLimited)
-    }
+/// What a rate limit applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LimitScope {
+    /// One host, or its domain.
+    Host,
+    /// The account or the client's address, and so all hosts.
+    Issuer,
+    /// The CA does not specify it.
+    Unknown,
 }
 
 impl Error {
@@ -53,7 +64,8 @@ impl Error {
             kind,
             message: printable.take(MESSAGE_CHARS_MAX).collect(),
             retry_after: None,
-            is_unauthorized: false,
+            may_be_stale: false,
+            scope: None,
         }
     }
 
@@ -72,6 +84,59 @@ impl Error {
         self.retry_after
     }
 
+    /// The scope of the limit that an attempt for `host` has hit, if it hit one. ACME has no field
+    /// for that, so it mostly depends on the CA's text.
+    pub fn limit_scope(&self, host: &str) -> Option<LimitScope> {
+        let is_busy = self.kind == ErrorKind::Unavailable && self.retry_after.is_some();
+        if self.kind != ErrorKind::RateLimited && !is_busy {
+            return None;
+        }
+        let text = self.message.to_ascii_lowercase();
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c));
+        let mut words = words.map(|word| word.trim_matches('.'));
+        let is_parent = |word: &str| word.contains('.') && host.ends_with(&format!(".{word}"));
+        let mentions = |terms: &[&str]| terms.iter().any(|term| text.contains(term));
+        let inferred = if words.any(|word| word == host || is_parent(word))
+            || mentions(&["identifier", "domain", "name", "failed authorization"])
+        {
+            LimitScope::Host
+        } else if mentions(&["account", "ip address"]) {
+            LimitScope::Issuer
+        } else {
+            LimitScope::Unknown
+        };
+        Some(self.scope.unwrap_or(inferred))
+    }
+
+    /// Whether the CA has responded, and did not ask to try again later.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.kind, ErrorKind::Rejected | ErrorKind::Unauthorized)
+    }
+
+    /// Appends what else went wrong.
+    #[must_use]
+    pub fn with_note(self, note: impl Display) -> Self {
+        let message = Self::local(format!("{self}; {note}")).message;
+        Self { message, ..self }
+    }
+
+    /// Whether the same request may succeed in a moment.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.may_be_stale || self.kind == ErrorKind::Unavailable
+    }
+
+    pub(crate) fn with_status(mut self, status: StatusCode) -> Self {
+        match status {
+            StatusCode::NOT_FOUND => self.may_be_stale = true,
+            StatusCode::TOO_MANY_REQUESTS => self.kind = ErrorKind::RateLimited,
+            _ if status.is_server_error() && self.kind != ErrorKind::RateLimited => {
+                self.kind = ErrorKind::Unavailable;
+            }
+            _ => {}
+        }
+        self
+    }
+
     pub(crate) fn with_retry_after(mut self, retry_after: Option<Duration>) -> Self {
         self.retry_after = retry_after;
         self
@@ -80,38 +145,35 @@ impl Error {
     pub(crate) fn from_problem(problem: &Problem) -> Self {
         let (kind, summary) = match problem_type(problem) {
             "rateLimited" => (ErrorKind::RateLimited, "rate limited by the CA"),
-            "accountDoesNotExist" => (ErrorKind::UnknownAccount, "the CA has no such account"),
+            "accountDoesNotExist" => (ErrorKind::Unauthorized, "the CA has no such account"),
+            "unauthorized" => (ErrorKind::Unauthorized, "the CA rejected the request"),
             "serverInternal" | "badNonce" => (ErrorKind::Unavailable, "the CA failed"),
             _ => (ErrorKind::Rejected, "the CA rejected the request"),
         };
+        let has_identifier = problem.subproblems.iter().any(|it| it.identifier.is_some());
         Self {
-            is_unauthorized: problem_type(problem) == "unauthorized",
+            may_be_stale: problem_type(problem) == "orderNotReady",
+            scope: has_identifier.then_some(LimitScope::Host),
             ..Self::new(kind, format!("{summary}: {}", describe(problem)))
         }
     }
 
-    /// For a request that every valid account may make, where `unauthorized` means that the account
-    /// is deactivated (RFC 8555, 7.3.6).
+    /// For a request that names no host, so that a limit on it applies to all.
     pub(crate) fn from_account_request(error: instant_acme::Error) -> Self {
-        let mut error = Self::from_library(error);
-        if error.is_unauthorized {
-            error.kind = ErrorKind::UnknownAccount;
+        Self {
+            scope: Some(LimitScope::Issuer),
+            ..Self::from_library(error)
         }
-        error
     }
 
     pub(crate) fn from_library(error: instant_acme::Error) -> Self {
-        use instant_acme::Error::{Api, Other, Timeout};
+        use instant_acme::Error::{Api, Other};
         let invalid = |cause: &dyn Display| {
             let text = format!("the CA's response is not valid ACME: {cause}");
             Self::new(ErrorKind::Rejected, text)
         };
         match error {
             Api(problem) => Self::from_problem(&problem),
-            Timeout(_) => Self::new(
-                ErrorKind::Unavailable,
-                "timed out waiting for the CA to process the order",
-            ),
             // The transport's errors pass through the library.
             Other(cause) => match cause.downcast::<Self>() {
                 Ok(error) => *error,
@@ -140,17 +202,39 @@ pub(crate) fn describe(problem: &Problem) -> String {
 mod tests {
     use super::*;
 
-    fn response(name: &str) -> instant_acme::Error {
-        let json = format!(r#"{{"type": "{PROBLEM_PREFIX}{name}"}}"#);
-        instant_acme::Error::Api(serde_json::from_str(&json).unwrap())
-    }
-
     #[test]
-    fn unauthorized_means_a_deactivated_account_only_for_an_account_request() {
-        let kind = |name| Error::from_account_request(response(name)).kind();
-        assert_eq!(kind("unauthorized"), ErrorKind::UnknownAccount);
-        assert_eq!(kind("invalidContact"), ErrorKind::Rejected);
-        let other = Error::from_library(response("unauthorized"));
-        assert_eq!(other.kind(), ErrorKind::Rejected);
+    fn the_scope_of_a_limit_follows_from_the_text_or_the_request() {
+        use LimitScope::{Host, Issuer, Unknown};
+        let limit = |detail: &str, subproblems: &str| {
+            let json = format!(
+                r#"{{"type": "rateLimited", "detail": "{detail}", "subproblems": [{subproblems}]}}"#
+            );
+            instant_acme::Error::Api(serde_json::from_str(&json).unwrap())
+        };
+        let scope = |error: Error| error.limit_scope("www.a.test");
+        for (detail, expected) in [
+            ("too many new orders from this account", Issuer),
+            ("this account may not order WWW.a.test.", Host),
+            ("too many certificates for 'a.test'", Host),
+            ("too many certificates for this set of identifiers", Host),
+            ("too many failed authorizations on this account", Host),
+            ("slow down, see https://ca.test/limits", Unknown),
+        ] {
+            assert_eq!(
+                scope(Error::from_library(limit(detail, ""))),
+                Some(expected),
+                "{detail}"
+            );
+        }
+        let named = r#"{"identifier": {"type": "dns", "value": "www.a.test"}}"#;
+        assert_eq!(
+            scope(Error::from_library(limit("account", named))),
+            Some(Host)
+        );
+        assert_eq!(
+            scope(Error::from_account_request(limit("", ""))),
+            Some(Issuer)
+        );
+        assert_eq!(scope(Error::new(ErrorKind::Rejected, "account")), None);
     }
 }

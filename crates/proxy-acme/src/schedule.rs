@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::certificate::Validity;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, LimitScope};
 
 /// The delays after consecutive failures, in seconds. The first is short, because the next attempt
 /// uses another challenge type. Let's Encrypt allows five failed validations an hour.
@@ -14,6 +14,9 @@ const LOCAL_BACK_OFF_MAX: u64 = 60;
 const UNAVAILABLE_BACK_OFF_MAX: u64 = 1200;
 /// The shortest delay after a rate limit that specifies none.
 const RATE_LIMIT_BACK_OFF_MIN: u64 = 3600;
+/// The pauses of an issuer after consecutive limits of unknown scope, in seconds. The more hosts are
+/// refused in a row, the likelier it is that all would be.
+const PAUSES: [u64; 6] = [0, 3, 60, 300, 1200, 3600];
 
 /// When to renew a certificate that was obtained at `now`: after 60 to 67 % of the time that it has
 /// left. Counting from `now` keeps a backdated certificate from being due immediately.
@@ -34,6 +37,19 @@ pub fn retry_delay(error: &Error, failures: u32, jitter: f64) -> Duration {
     };
     let back_off = Duration::from_secs(seconds).mul_f64(1.0 + jitter / 4.0);
     back_off.max(error.retry_after().unwrap_or_default())
+}
+
+/// How long no host may order after the limit `error`, the last of `refusals` consecutive ones.
+pub fn pause_length(error: &Error, scope: LimitScope, refusals: u32) -> Duration {
+    let step = |index: u32| Duration::from_secs(PAUSES[(index as usize).min(PAUSES.len() - 1)]);
+    match (scope, error.retry_after()) {
+        (LimitScope::Host, _) => Duration::ZERO,
+        (LimitScope::Issuer, Some(asked)) => asked,
+        (LimitScope::Issuer, None) => step(refusals.saturating_add(1)),
+        (LimitScope::Unknown, asked) => {
+            step(refusals.saturating_sub(1)).min(asked.unwrap_or(Duration::MAX))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -63,6 +79,18 @@ mod tests {
                 prop_assert!(delay >= asked && delay >= Duration::from_secs(3));
             }
         }
+    }
+
+    #[test]
+    fn a_pause_grows_with_the_evidence_that_all_hosts_are_limited() {
+        let pauses = |scope, asked: Option<u64>| {
+            let error = Error::local("").with_retry_after(asked.map(Duration::from_secs));
+            [1, 2, 3, u32::MAX].map(|refusals| pause_length(&error, scope, refusals).as_secs())
+        };
+        assert_eq!(pauses(LimitScope::Issuer, Some(9000)), [9000; 4]);
+        assert_eq!(pauses(LimitScope::Issuer, None), [60, 300, 1200, 3600]);
+        assert_eq!(pauses(LimitScope::Unknown, Some(9000)), [0, 3, 60, 3600]);
+        assert_eq!(pauses(LimitScope::Unknown, Some(10)), [0, 3, 10, 10]);
     }
 
     #[test]

@@ -3,12 +3,14 @@
 //! Error responses are classified here, because the library drops their `Retry-After` header.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::header::RETRY_AFTER;
+use http::header::{RETRY_AFTER, USER_AGENT};
 use http::uri::Scheme;
-use http::{HeaderMap, Request, StatusCode};
+use http::{HeaderMap, Method, Request};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient, Problem};
 use proxy_client::{Client, Limits, Response};
@@ -19,6 +21,10 @@ const LIMITS: Limits = Limits {
     timeout: Duration::from_secs(20),
     body_bytes_max: 64 << 10,
 };
+/// step-ca validates a challenge before it responds, and waits 30 s for an unreachable host.
+const POST_TIMEOUT: Duration = Duration::from_secs(45);
+/// How much of an error page is quoted.
+const EXCERPT_BYTES_MAX: usize = 200;
 /// The longest `Retry-After` that is honoured. Public CAs count their limits over a week.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The longest pause between two polls of an order.
@@ -26,9 +32,11 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub(crate) struct Transport {
-    pub(crate) client: Client,
+    client: Client,
     /// The directory is on HTTPS, so every URL that it leads to must be.
-    pub(crate) requires_https: bool,
+    requires_https: bool,
+    /// The `Retry-After` of the last successful response.
+    poll_seconds: Arc<AtomicU64>,
 }
 
 impl HttpClient for Transport {
@@ -45,28 +53,45 @@ impl HttpClient for Transport {
 }
 
 impl Transport {
+    pub(crate) fn new(client: Client, directory: &str) -> Self {
+        Self {
+            client,
+            requires_https: !directory.starts_with("http://"),
+            poll_seconds: Arc::default(),
+        }
+    }
+
+    /// How long the last response asked to wait before the next poll.
+    pub(crate) fn poll_interval(&self) -> Duration {
+        Duration::from_secs(self.poll_seconds.load(Ordering::Relaxed)).min(POLL_INTERVAL_MAX)
+    }
+
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let url = head.uri.clone();
         if self.requires_https && url.scheme() != Some(&Scheme::HTTPS) {
             let text = format!("the CA returned the URL {url}, which is not HTTPS");
             return Err(Error::new(ErrorKind::Rejected, text));
         }
+        // The client adds Skein's name in place of the library's.
+        head.headers.remove(USER_AGENT);
+        let mut limits = LIMITS;
+        if head.method == Method::POST {
+            limits.timeout = POST_TIMEOUT;
+        }
         let Ok(body) = body.collect().await;
         let request = Request::from_parts(head, body.to_bytes());
-        let mut response = self.client.send(request, LIMITS).await.map_err(|error| {
+        let mut response = self.client.send(request, limits).await.map_err(|error| {
             let text = format!("no response from {url}: {error}");
             Error::new(ErrorKind::Unavailable, text)
         })?;
         let now = SystemTime::now();
         check_status(&response, now)?;
+        let interval = retry_after(&response.headers, now).unwrap_or_default();
+        self.poll_seconds
+            .store(interval.as_secs(), Ordering::Relaxed);
         // The library adds this header to the clock without a check for overflow.
-        let interval = retry_after(&response.headers, now);
         response.headers.remove(RETRY_AFTER);
-        if let Some(interval) = interval.filter(|interval| interval.as_secs() > 0) {
-            let seconds = interval.min(POLL_INTERVAL_MAX).as_secs();
-            response.headers.insert(RETRY_AFTER, seconds.into());
-        }
         let mut converted = http::Response::new(Full::new(response.body));
         *converted.status_mut() = response.status;
         *converted.headers_mut() = response.headers;
@@ -85,15 +110,15 @@ pub(crate) fn check_status(response: &Response, now: SystemTime) -> Result<(), E
         Some(problem) if problem_type(&problem) == "badNonce" => return Ok(()),
         Some(problem) => Error::from_problem(&problem),
         None => {
-            let kind = match status {
-                StatusCode::TOO_MANY_REQUESTS => ErrorKind::RateLimited,
-                _ if status.is_server_error() => ErrorKind::Unavailable,
-                _ => ErrorKind::Rejected,
-            };
-            Error::new(kind, format!("the CA responded with HTTP {status}"))
+            let excerpt = &response.body[..response.body.len().min(EXCERPT_BYTES_MAX)];
+            let excerpt = String::from_utf8_lossy(excerpt);
+            let text = format!("the CA responded with HTTP {status}: {}", excerpt.trim());
+            Error::new(ErrorKind::Rejected, text.trim_end_matches(": "))
         }
     };
-    Err(error.with_retry_after(retry_after(&response.headers, now)))
+    Err(error
+        .with_status(status)
+        .with_retry_after(retry_after(&response.headers, now)))
 }
 
 /// Parses both forms of `Retry-After` (RFC 9110, 10.2.3).
@@ -111,6 +136,8 @@ fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use http::StatusCode;
+
     use super::*;
 
     fn check(status: u16, retry_after: &str, body: &str) -> Result<(), Error> {
@@ -137,7 +164,7 @@ mod tests {
             (
                 400,
                 problem("accountDoesNotExist", "x"),
-                ErrorKind::UnknownAccount,
+                ErrorKind::Unauthorized,
             ),
             (400, problem("rejectedIdentifier", "x"), ErrorKind::Rejected),
             (301, String::new(), ErrorKind::Rejected),
@@ -145,6 +172,8 @@ mod tests {
         for (status, body, kind) in cases {
             assert_eq!(check(status, "", &body).unwrap_err().kind(), kind, "{body}");
         }
+        let page = check(403, "", "blocked by policy\n").unwrap_err();
+        assert!(page.to_string().ends_with("Forbidden: blocked by policy"));
         assert_eq!(check(400, "", &problem("badNonce", "x")), Ok(()));
     }
 

@@ -1,5 +1,6 @@
 //! Automatic HTTPS: `tls: auto` against a mock CA, and `tls: internal`.
 
+mod failures;
 mod mock_ca;
 
 use std::io::Read;
@@ -10,7 +11,7 @@ use serde_json::Value;
 use tls::{ClientContext, ClientSettings, PemSource, Version};
 
 use crate::harness::{Authority, Mesh, Node, SecureMesh, WAIT_TIMEOUT, until, until_some};
-use mock_ca::MockCa;
+use mock_ca::{MockCa, Reply};
 
 const HTTP: u16 = 8080;
 const HTTPS: u16 = 8443;
@@ -115,7 +116,7 @@ fn a_new_leader_finishes_the_orders_and_nodes_restart_without_the_store() {
 fn errors_are_reported_and_back_off_and_certificates_renew() {
     let mesh = Mesh::start(1);
     let ca = MockCa::start(mesh.addresses(HTTP));
-    ca.state().retry_after = Some(86_400);
+    ca.state().errors = [("new-order", Reply::limit("too many orders"))].into();
     mesh.apply(&(listeners(&ca, "") + &site("a.test")));
     let entry = wait_state(&mesh, "a.test", "failing");
     let error = "rate limited by the CA: too many orders (rateLimited)";
@@ -128,10 +129,10 @@ fn errors_are_reported_and_back_off_and_certificates_renew() {
     });
 
     // Another host is not held up, and the first keeps waiting.
-    ca.state().retry_after = None;
+    ca.state().errors.clear();
     mesh.apply(&site("a.test, b.test"));
     wait_served(&mesh, "b.test", &ca.root());
-    assert_eq!(ca.state().rate_limited, 1);
+    assert_eq!(ca.state().count("new-order a.test"), 1);
     assert_eq!(ca.state().orders.len(), 1);
 
     let renew = |host| mesh.skein(&["cert", "renew", host]);

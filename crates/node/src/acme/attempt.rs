@@ -3,6 +3,9 @@
 //! An attempt claims the certificate's order record, and each later write checks that claim. So a
 //! deposed leader cannot overwrite the work of its successor.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use proxy_acme::{
     Certificate, CertificateKey, Challenge, Error, ErrorKind, renewal_time, retry_delay,
 };
@@ -11,12 +14,13 @@ use proxy_config::compiled::{CertificateId, ChallengeType};
 use store_mvcc::Image;
 use tonic::Status;
 
-use crate::acme::record::{CHALLENGES, ISSUED, Issued, ORDERS, OrderState, now};
+use crate::acme::record::{CHALLENGES, ISSUED, Issued, ORDERS, OrderProgress, OrderState, now};
 use crate::trust::records::{self, Change, Record, Records};
 use crate::trust::secrets::data_keys::DataKeys;
 
 /// How often a write is repeated if the record changed concurrently, as when it is resealed.
 pub(super) const CONFLICTS_MAX: usize = 5;
+const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A claimed order record.
 pub(super) struct Attempt {
@@ -27,6 +31,10 @@ pub(super) struct Attempt {
     sealed_key: Option<PrivateKey>,
     /// The type of the challenge that this attempt has published.
     challenge: Option<ChallengeType>,
+    /// The CA is reachable, so a failure counts against the order.
+    pub(super) has_reached_ca: bool,
+    /// The record's revision before it was claimed.
+    replaced_revision: i64,
 }
 
 /// The result of a successful attempt.
@@ -70,31 +78,70 @@ impl Attempt {
             state,
             sealed_key,
             challenge: None,
+            has_reached_ca: false,
+            replaced_revision: revision(order.as_ref()),
         }))
     }
 
+    /// Completes when the claim is revoked, as by `skein cert renew`.
+    pub(super) fn superseded(&self) -> impl Future<Output = ()> + use<> {
+        let (records, key) = (self.records.clone(), ORDERS.key(&self.id));
+        let (claim, replaced) = (self.state.attempt, self.replaced_revision);
+        let is_revoked = move |record: Record| {
+            let state = record.decode::<OrderState>();
+            record.revision > replaced && state.is_some_and(|state| state.attempt != claim)
+        };
+        async move {
+            while !records::get(&records.local_image(), &key).is_some_and(is_revoked) {
+                tokio::time::sleep(CLAIM_CHECK_INTERVAL).await;
+            }
+        }
+    }
+
     /// The URL of an earlier attempt's order, and the key that its certificate is for.
-    pub(super) fn saved_order(&self, keys: &DataKeys) -> Option<(String, CertificateKey)> {
+    pub(super) async fn saved_order(
+        &self,
+        keys: &DataKeys,
+    ) -> Result<Option<(String, CertificateKey)>, Error> {
+        let Some(url) = self.state.url.clone() else {
+            return Ok(None);
+        };
         let record = Record {
             revision: 0,
             value: serde_json::Value::Null,
             secret: self.sealed_key.clone(),
         };
-        let key = record.open(keys, &ORDERS.key(&self.id)).ok()?;
-        Some((
-            self.state.url.clone()?,
-            CertificateKey::from_pem(&key).ok()?,
-        ))
+        let key = open(&self.records, keys, &ORDERS.key(&self.id), Some(&record)).await?;
+        Ok(key.and_then(|key| Some((url, CertificateKey::from_pem(&key).ok()?))))
     }
 
     /// Stores a new order, so that any leader can finish it.
-    pub(super) async fn save_order(&self, url: &str, key: &CertificateKey) -> Result<(), Error> {
+    pub(super) async fn save_order(
+        &self,
+        url: &str,
+        key: &CertificateKey,
+        account: &str,
+    ) -> Result<(), Error> {
         let name = ORDERS.key(&self.id);
         let sealed = self.records.seal(&name, &key.to_pem()).await;
         let sealed = sealed.map_err(store_error)?;
         self.commit(|mut state, _| {
             state.url = Some(url.to_owned());
+            state.progress = OrderProgress {
+                account: Some(account.to_owned()),
+                ..OrderProgress::default()
+            };
+            state.is_requested = false;
             Change::new().put(&name, &state, Some(sealed.clone()))
+        })
+        .await
+    }
+
+    /// Records that the order is about to be finalized.
+    pub(super) async fn mark_finalized(&self) -> Result<(), Error> {
+        self.commit(|mut state, sealed_key| {
+            state.progress.finalized_at.get_or_insert_with(now);
+            Change::new().put(&ORDERS.key(&self.id), &state, sealed_key)
         })
         .await
     }
@@ -149,19 +196,28 @@ impl Attempt {
         );
         self.commit(|mut state, mut sealed_key| {
             let mut change = Change::new();
-            state.attempt = None;
+            (state.attempt, state.is_requested) = (None, false);
             state.failures = failures;
             state.last_error = error.to_string();
             // The current second has begun already.
             state.retry_at = now() + 1 + retry_seconds;
             state.is_rate_limited =
                 error.kind() == ErrorKind::RateLimited || error.retry_after().is_some();
-            if error.kind() == ErrorKind::Validation {
-                state.failed_challenge = self.challenge.or(state.failed_challenge);
+            let is_finalized = state.progress.finalized_at.is_some();
+            if self.has_reached_ca
+                && !matches!(error.kind(), ErrorKind::Local | ErrorKind::RateLimited)
+            {
+                state.progress.failures = state.progress.failures.saturating_add(1);
+                let failed = self.challenge.filter(|_| !is_finalized);
+                state.failed_challenge = failed.or(state.failed_challenge);
             }
-            // The CA may still be validating an order that is kept, so its challenge stays too.
-            if !error.kind().keeps_order() {
-                (state.url, sealed_key) = (None, None);
+            // After other errors, the next attempt decides by the order's status. The CA may still
+            // be validating it, so the challenge stays too.
+            if matches!(
+                error.kind(),
+                ErrorKind::Validation | ErrorKind::InvalidOrder
+            ) {
+                (state.url, state.progress, sealed_key) = Default::default();
                 change = change.delete(&CHALLENGES.key(&self.id));
             }
             change.put(&ORDERS.key(&self.id), &state, sealed_key)
@@ -191,6 +247,24 @@ impl Attempt {
         }
         Err(Error::local("the order is being changed concurrently"))
     }
+}
+
+/// The secret of the record `name`; `None` if it has none, or its data key is lost.
+pub(super) async fn open(
+    records: &Records,
+    keys: &DataKeys,
+    name: &str,
+    record: Option<&Record>,
+) -> Result<Option<Arc<str>>, Error> {
+    let Some(record) = record else {
+        return Ok(None);
+    };
+    if let Ok(secret) = record.open(keys, name) {
+        return Ok(Some(secret));
+    }
+    // A new leader has all data keys only once it can seal.
+    records.seal(name, "").await.map_err(store_error)?;
+    Ok(record.open(keys, name).ok())
 }
 
 /// The revision to expect of a record that may be absent.

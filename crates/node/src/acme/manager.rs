@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use proxy_acme::Error;
+use proxy_acme::{Error, ErrorKind};
 use proxy_config::compiled::{CertificateId, INTERNAL_ISSUER, Issuer, managed_certificates};
 use store_mvcc::Image;
 use tokio::task::JoinSet;
@@ -18,10 +18,10 @@ use crate::acme::external::Acme;
 use crate::acme::internal;
 use crate::acme::plan::{self, Needed};
 use crate::acme::propagation::Propagation;
-use crate::acme::record::{PREFIX, now};
+use crate::acme::record::{ORDERS, OrderState, PREFIX, now};
 use crate::base::blocking;
 use crate::config::cache::ConfigCache;
-use crate::trust::records::{self, Change, Records};
+use crate::trust::records::{self, Change, Record, Records};
 use crate::trust::secrets::data_keys::DataKeys;
 
 /// How often the task looks for changes of leadership, config and records.
@@ -29,8 +29,12 @@ const TICK: Duration = Duration::from_millis(200);
 /// The longest time between two plans, in seconds.
 const PLAN_INTERVAL_MAX: u64 = 60;
 /// Concurrent attempts per issuer, so that a slow CA delays no other. Further ones wait.
-const ACME_ATTEMPTS_MAX: usize = 8;
+const ACME_ATTEMPTS_MAX: usize = 128;
 const INTERNAL_ATTEMPTS_MAX: usize = 32;
+/// How many of a CA's attempts may be younger than [`STARTING_TIME`]. Older ones mostly wait, as
+/// for an unreachable host, and must not hold up the others.
+const STARTING_ATTEMPTS_MAX: usize = 8;
+const STARTING_TIME: Duration = Duration::from_secs(2);
 /// Obsolete records that one transaction deletes.
 const DELETIONS_MAX: usize = 64;
 /// How long a new leader waits for data keys before it replaces a certificate that it cannot open.
@@ -49,18 +53,28 @@ pub(crate) struct Manager {
 
 /// What there is to do in one image.
 struct Plan {
-    /// The earliest first.
-    due: Vec<(CertificateId, Issuer)>,
+    /// The most urgent first.
+    due: Vec<Due>,
     deletions: Change,
     /// When the next certificate becomes due.
     next: u64,
+}
+
+/// A certificate that needs an attempt.
+struct Due {
+    id: CertificateId,
+    issuer: Issuer,
+    since: u64,
+    /// Its last attempt failed, and no operator is waiting for this one.
+    is_retry: bool,
 }
 
 /// The attempts in flight. Dropping it cancels them.
 #[derive(Default)]
 struct Attempts {
     tasks: JoinSet<CertificateId>,
-    by_issuer: BTreeMap<Arc<str>, Vec<Arc<str>>>,
+    /// When the attempt for each host started.
+    by_issuer: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Instant>>,
 }
 
 impl Manager {
@@ -117,16 +131,22 @@ impl Manager {
         let image = self.records.image().await?;
         let (manager, planned) = (self.clone(), image.clone());
         let plan = blocking::run(move || manager.plan(&planned, has_data_keys)).await;
-        for (id, issuer) in plan.due {
-            if attempts.admit(&id) {
-                let attempt = self.clone().attempt(image.clone(), id, issuer);
+        // Attempts make way for others as they age.
+        let next = if plan.due.is_empty() {
+            plan.next
+        } else {
+            now() + 1
+        };
+        for due in plan.due {
+            if attempts.admit(&due.id, due.is_retry, Instant::now()) {
+                let attempt = self.clone().attempt(image.clone(), due.id, due.issuer);
                 attempts.tasks.spawn(attempt);
             }
         }
         if !plan.deletions.is_empty() {
             self.records.commit(plan.deletions).await?;
         }
-        Ok(plan.next)
+        Ok(next)
     }
 
     fn plan(&self, image: &Image, has_data_keys: bool) -> Plan {
@@ -145,17 +165,25 @@ impl Manager {
         let (mut due, mut next) = (Vec::new(), now + PLAN_INTERVAL_MAX);
         for (id, certificate) in needed {
             let can_open = |key: &_| !has_data_keys || self.keys.can_open(key);
-            match plan::due_time(&set, &id, &certificate.issuer, now, can_open) {
-                time if time <= now => due.push((time, id, certificate.issuer)),
-                time => next = next.min(time),
+            let issuer = certificate.issuer;
+            let since = plan::due_time(&set, &id, &issuer, now, can_open);
+            let time = plan::pause(&set, &id, now).map_or(since, |pause| pause.until.max(since));
+            if time > now {
+                next = next.min(time);
+                continue;
             }
+            let order = ORDERS.get(&set, &id).and_then(Record::decode::<OrderState>);
+            let is_retry = order.is_some_and(|it| it.failures > 0 && !it.is_requested);
+            due.push(Due {
+                id,
+                issuer,
+                since,
+                is_retry,
+            });
         }
-        due.sort_by_key(|(time, ..)| *time);
+        due.sort_by_key(|due| (due.is_retry, due.since));
         Plan {
-            due: due
-                .into_iter()
-                .map(|(_, id, issuer)| (id, issuer))
-                .collect(),
+            due,
             deletions,
             next,
         }
@@ -176,12 +204,19 @@ impl Manager {
         let Some(mut attempt) = claimed else {
             return Ok(());
         };
+        let superseded = attempt.superseded();
         let obtained = match issuer {
             Issuer::Internal => internal::obtain(&self.records, &self.keys, &attempt.id.host).await,
-            Issuer::Acme(issuer) => self.acme.obtain(&mut attempt, issuer).await,
+            Issuer::Acme(issuer) => tokio::select! {
+                obtained = self.acme.obtain(&mut attempt, issuer) => obtained,
+                () = superseded => return Ok(()),
+            },
         };
+        let is_finalized = attempt.state.progress.finalized_at.is_some();
         match obtained {
             Ok(obtained) => attempt.succeed(obtained).await,
+            // It is due again when the pause ends. A finalized order would be due at once.
+            Err(error) if error.kind() == ErrorKind::Paused && !is_finalized => Ok(()),
             Err(error) => attempt.fail(&error).await,
         }
     }
@@ -189,15 +224,22 @@ impl Manager {
 
 impl Attempts {
     /// Registers an attempt, unless one is in flight for `id`, or its issuer is at the limit.
-    fn admit(&mut self, id: &CertificateId) -> bool {
+    /// Retries get only half of a CA's capacity.
+    fn admit(&mut self, id: &CertificateId, is_retry: bool, now: Instant) -> bool {
+        let hosts = self.by_issuer.entry(id.issuer.clone()).or_default();
+        let starting = hosts
+            .values()
+            .filter(|start| now - **start < STARTING_TIME)
+            .count();
         let limit = match &*id.issuer {
             INTERNAL_ISSUER => INTERNAL_ATTEMPTS_MAX,
+            _ if starting >= STARTING_ATTEMPTS_MAX => 0,
+            _ if is_retry => ACME_ATTEMPTS_MAX / 2,
             _ => ACME_ATTEMPTS_MAX,
         };
-        let hosts = self.by_issuer.entry(id.issuer.clone()).or_default();
-        let is_admitted = hosts.len() < limit && !hosts.contains(&id.host);
+        let is_admitted = hosts.len() < limit && !hosts.contains_key(&id.host);
         if is_admitted {
-            hosts.push(id.host.clone());
+            hosts.insert(id.host.clone(), now);
         }
         is_admitted
     }
@@ -209,7 +251,7 @@ impl Attempts {
             match result {
                 Ok(id) => {
                     let hosts = self.by_issuer.entry(id.issuer).or_default();
-                    hosts.retain(|host| *host != id.host);
+                    hosts.remove(&id.host);
                 }
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 // The runtime is shutting down.
@@ -228,4 +270,25 @@ pub(super) fn needed(config: &ConfigCache, image: &Image) -> Needed {
     configs
         .flat_map(|it| managed_certificates(it.checked.resources()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waiting_attempts_make_way_and_retries_leave_capacity() {
+        let (mut attempts, mut now) = (Attempts::default(), Instant::now());
+        let mut admit = |is_retry| {
+            now += STARTING_TIME;
+            let ids = (0..200).map(|number| CertificateId {
+                issuer: "ca".into(),
+                host: format!("{number}.test").into(),
+            });
+            ids.filter(|id| attempts.admit(id, is_retry, now)).count()
+        };
+        for is_retry in [true, false] {
+            assert_eq!([is_retry; 9].map(&mut admit), [8, 8, 8, 8, 8, 8, 8, 8, 0]);
+        }
+    }
 }

@@ -2,15 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use proxy_acme::InternalRoot;
+use proxy_acme::{InternalRoot, OrderStatus};
 use proxy_config::PrivateKey;
 use proxy_config::compiled::{CaSource, CertificateId, ChallengeType, Issuer, ManagedCertificate};
 
-use crate::acme::record::{CHALLENGES, INTERNAL_ROOT, ISSUED, Issued, ORDERS, OrderState, Table};
+use crate::acme::record::{
+    CHALLENGES, INTERNAL_ROOT, ISSUED, Issued, ORDERS, OrderState, PAUSES_PREFIX, Pause, Table,
+};
 use crate::trust::records::{Record, RecordSet};
 
 /// How far in the future a certificate's validity may begin before it is replaced, in seconds.
 const CLOCK_SKEW_MAX: u64 = 60;
+/// Failed attempts after which an order is replaced: before it is finalized, and afterwards.
+const OPEN_ORDER_FAILURES_MAX: u32 = 2;
+const FINALIZED_ORDER_FAILURES_MAX: u32 = 6;
+/// How long a finalized order is kept although the CA denies it or no listener needs it, and how
+/// long a pause counts towards the next one, in seconds.
+const RETENTION: u64 = 86_400;
 
 /// The certificates that the config needs on any node.
 pub(super) type Needed = BTreeMap<CertificateId, ManagedCertificate>;
@@ -45,6 +53,36 @@ pub(super) fn due_time(
     }
 }
 
+/// The pause of its issuer that a certificate must wait for, if any.
+pub(super) fn pause(set: &RecordSet, id: &CertificateId, now: u64) -> Option<Pause> {
+    let pause: Pause = set.get(&Pause::key(&id.issuer))?.decode()?;
+    let order = ORDERS.get(set, id).and_then(Record::decode::<OrderState>);
+    let is_exempt = order.is_some_and(|it| it.is_requested || it.progress.finalized_at.is_some());
+    (pause.until > now && !is_exempt).then_some(pause)
+}
+
+/// Whether to continue with the stored order, rather than start another. `status` is `None` if the
+/// CA does not return the order.
+pub(super) fn keeps_order(order: &OrderState, status: Option<OrderStatus>, now: u64) -> bool {
+    let (failures, is_requested) = (order.progress.failures, order.is_requested);
+    match status {
+        // The attempt reports the reason.
+        Some(OrderStatus::Invalid) => failures == 0 && !is_requested,
+        Some(OrderStatus::Pending) if is_requested => false,
+        Some(OrderStatus::Pending | OrderStatus::Ready) => failures < OPEN_ORDER_FAILURES_MAX,
+        Some(OrderStatus::Processing) if is_requested && failures > 0 => false,
+        None if !is_recently_finalized(order, now) => false,
+        _ => failures < FINALIZED_ORDER_FAILURES_MAX,
+    }
+}
+
+fn is_recently_finalized(order: &OrderState, now: u64) -> bool {
+    order
+        .progress
+        .finalized_at
+        .is_some_and(|time| now.saturating_sub(time) < RETENTION)
+}
+
 /// Identifies the settings that can make an attempt fail.
 pub(super) fn settings_checksum(issuer: &Issuer) -> u32 {
     let Issuer::Acme(acme) = issuer else {
@@ -69,7 +107,9 @@ pub(super) fn obsolete(set: &RecordSet, needed: &Needed, now: u64) -> Vec<String
     };
     let is_over = |record: &Record| {
         let order = record.decode::<OrderState>();
-        order.is_none_or(|it| !it.is_rate_limited || it.retry_at < now)
+        order.is_none_or(|it| {
+            (!it.is_rate_limited || it.retry_at < now) && !is_recently_finalized(&it, now)
+        })
     };
     let mut keys = Vec::new();
     let mut collect = |table: Table, is_obsolete: &dyn Fn(&Record) -> bool| {
@@ -80,6 +120,12 @@ pub(super) fn obsolete(set: &RecordSet, needed: &Needed, now: u64) -> Vec<String
     collect(ISSUED, &has_expired);
     collect(ORDERS, &is_over);
     collect(CHALLENGES, &|_| true);
+    for (key, record) in set.iter().filter(|(key, _)| key.starts_with(PAUSES_PREFIX)) {
+        let until = record.decode::<Pause>().map_or(0, |pause| pause.until);
+        if now.saturating_sub(until) > RETENTION {
+            keys.push(key.clone());
+        }
+    }
     keys
 }
 
@@ -197,6 +243,51 @@ mod tests {
             listeners: Vec::new(),
         };
         assert!(obsolete(&set, &Needed::from([(id(), certificate)]), 901).is_empty());
+    }
+
+    #[test]
+    fn an_order_is_kept_longest_if_it_may_have_a_certificate() {
+        use OrderStatus::{Invalid, Pending, Processing, Ready, Valid};
+        // The number of failures at which it is replaced: automatically, and on request.
+        for (status, finalized_at, expected) in [
+            (Some(Pending), None, [2, 0]),
+            (Some(Invalid), None, [1, 0]),
+            (Some(Ready), Some(1), [2, 2]),
+            (Some(Processing), Some(1), [6, 1]),
+            (Some(Valid), None, [6, 6]),
+            (None, Some(1), [6, 6]),
+            (None, Some(0), [0, 0]),
+            (None, None, [0, 0]),
+        ] {
+            let limits = [false, true].map(|is_requested| {
+                let mut order = OrderState {
+                    is_requested,
+                    ..OrderState::default()
+                };
+                order.progress.finalized_at = finalized_at;
+                while keeps_order(&order, status, RETENTION) {
+                    order.progress.failures += 1;
+                }
+                order.progress.failures
+            });
+            assert_eq!(limits, expected, "{status:?}");
+        }
+    }
+
+    #[test]
+    fn a_finalized_order_outlasts_its_listener_and_ignores_a_pause() {
+        let limit = Pause {
+            until: 9,
+            ..Pause::default()
+        };
+        let mut set = RecordSet::from([(Pause::key("internal"), record(limit))]);
+        assert!(pause(&set, &id(), 8).is_some() && pause(&set, &id(), 9).is_none());
+        let mut order = OrderState::default();
+        order.progress.finalized_at = Some(1);
+        set.insert(ORDERS.key(&id()), record(order));
+        assert!(pause(&set, &id(), 8).is_none());
+        assert!(obsolete(&set, &Needed::new(), RETENTION).is_empty());
+        assert_eq!(obsolete(&set, &Needed::new(), 2 * RETENTION).len(), 2);
     }
 
     #[test]

@@ -6,6 +6,8 @@
 //! | `challenges/ISSUER/HOST` | [`proxy_acme::Challenge`] | | yes |
 //! | `orders/ISSUER/HOST` | [`OrderState`] | the next certificate's key | no |
 //! | `accounts/ISSUER[/KEY_ID]` | [`AccountState`] | its credentials | no |
+//! | `registrations/ISSUER[/KEY_ID]` | [`AccountState`] | the next account's key | no |
+//! | `pauses/ISSUER` | [`Pause`] | | no |
 //! | `internal-root` | [`proxy_acme::InternalRoot`] | its key | no |
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -22,6 +24,8 @@ pub(super) const ISSUED: Table = Table("certificates/issued/");
 pub(super) const CHALLENGES: Table = Table("certificates/challenges/");
 pub(super) const ORDERS: Table = Table("certificates/orders/");
 pub(super) const ACCOUNTS_PREFIX: &str = "certificates/accounts/";
+pub(super) const REGISTRATIONS_PREFIX: &str = "certificates/registrations/";
+pub(super) const PAUSES_PREFIX: &str = "certificates/pauses/";
 pub(super) const INTERNAL_ROOT: &str = "certificates/internal-root";
 
 /// Whether a node that runs `config` needs the record `key`. Every node needs every challenge,
@@ -100,6 +104,10 @@ pub(super) struct OrderState {
     pub(super) attempt: Option<u32>,
     /// The ACME order to resume.
     pub(super) url: Option<String>,
+    /// More about that order. Skein 0.2 omits it.
+    pub(super) progress: OrderProgress,
+    /// `skein cert renew` is waiting for the next attempt.
+    pub(super) is_requested: bool,
     /// The number of consecutive failed attempts.
     pub(super) failures: u32,
     pub(super) last_error: String,
@@ -111,6 +119,36 @@ pub(super) struct OrderState {
     pub(super) failed_challenge: Option<ChallengeType>,
     /// A checksum of the issuer's settings during the last attempt.
     pub(super) settings: u32,
+}
+
+/// What decides whether an ACME order is still worth resuming.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct OrderProgress {
+    /// The thumbprint of the account that it belongs to.
+    pub(super) account: Option<String>,
+    /// From this time on, the CA may have issued a certificate for the record's key.
+    pub(super) finalized_at: Option<u64>,
+    /// The attempts in which the CA was reachable, and yet did not complete the order.
+    pub(super) failures: u32,
+}
+
+/// The rate limits that an issuer has returned since it last accepted an order.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Pause {
+    /// No account or order is requested before this time.
+    pub(super) until: u64,
+    /// Repeated refusals of one host count once.
+    pub(super) refusals: u32,
+    pub(super) last_host: String,
+    pub(super) last_error: String,
+}
+
+impl Pause {
+    pub(super) fn key(issuer: &str) -> String {
+        format!("{PAUSES_PREFIX}{issuer}")
+    }
 }
 
 /// What the CA knows about an ACME account.
@@ -128,6 +166,15 @@ pub(super) fn now() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_order_that_0_2_stored_is_read() {
+        let stored = r#"{"attempt": null, "url": "https://ca.test/1", "failures": 2, "last_error": "",
+            "retry_at": 9, "is_rate_limited": false, "failed_challenge": null, "settings": 1}"#;
+        let order: OrderState = serde_json::from_str(stored).unwrap();
+        assert!(order.url.is_some() && !order.is_requested);
+        assert_eq!((order.failures, order.progress.failures), (2, 0));
+    }
 
     #[test]
     fn a_node_without_listeners_needs_only_challenges() {

@@ -47,10 +47,10 @@ impl Certificates for CertificateService {
             for (id, certificate) in needed.iter().filter(|(id, _)| is_requested(id)) {
                 certificates.push(describe(&set, id, Some(certificate), now()));
                 let (key, order) = (ORDERS.key(id), ORDERS.get(&set, id));
-                let state = OrderState {
-                    retry_at: 0,
-                    ..order.and_then(Record::decode).unwrap_or_default()
-                };
+                let mut state: OrderState = order.and_then(Record::decode).unwrap_or_default();
+                (state.retry_at, state.is_requested) = (0, true);
+                // This ends an attempt in flight, which may be waiting for a stuck order.
+                state.attempt = None;
                 let secret = order.and_then(|order| order.secret.clone());
                 change = change
                     .expect(&key, revision(order))
@@ -128,11 +128,12 @@ fn describe(
     let order = ORDERS.get(set, id).and_then(Record::decode::<OrderState>);
     let order = order.unwrap_or_default();
     let due = needed.map(|needed| plan::due_time(set, id, &needed.issuer, now, |_| true));
+    let pause = plan::pause(set, id, now).filter(|_| due.is_some_and(|due| due <= now));
     let not_after = certificate.as_ref().map(|it| it.validity.not_after);
     let state = match (due, not_after) {
         (None, _) => State::Unused,
         (_, Some(not_after)) if not_after < now => State::Expired,
-        _ if order.failures > 0 => State::Failing,
+        _ if order.failures > 0 || pause.is_some() => State::Failing,
         (_, None) => State::Pending,
         (Some(due), _) if due <= now => State::Renewing,
         _ => State::Valid,
@@ -145,9 +146,11 @@ fn describe(
         listeners: listeners.map(ToString::to_string).collect(),
         serial: certificate.map(|it| it.serial).unwrap_or_default(),
         not_after: not_after.unwrap_or(0),
-        next_attempt: due.unwrap_or(0),
+        next_attempt: pause.as_ref().map(|it| it.until).or(due).unwrap_or(0),
         failures: order.failures,
-        last_error: order.last_error,
+        last_error: pause.map_or(order.last_error, |it| {
+            format!("all orders are paused: {}", it.last_error)
+        }),
     }
 }
 

@@ -1,6 +1,6 @@
-//! A small ACME CA that validates HTTP-01 on every node, and can stall, rate limit and forget.
+//! A small ACME CA that validates HTTP-01 on every node, and can stall, fail and forget.
 //!
-//! It does not verify signatures; `tests/system/run pebble` runs against a real CA.
+//! It does not verify signatures; the system checks `pebble` and `step-ca` use real CAs.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -36,9 +36,18 @@ pub(super) struct State {
     pub(super) nodes: Vec<SocketAddr>,
     /// The order status in which each of these hosts stalls.
     pub(super) stalls: BTreeMap<&'static str, &'static str>,
-    /// If set, new orders are rate limited for this many seconds.
-    pub(super) retry_after: Option<u64>,
-    pub(super) rate_limited: usize,
+    /// Each request as `RESOURCE HOST`.
+    requests: Vec<String>,
+    /// The responses to the requests that start with each key.
+    pub(super) errors: BTreeMap<&'static str, Reply>,
+    /// The next request for each of these resources gets a 404.
+    pub(super) lagging: Vec<&'static str>,
+    /// Requests for this resource take effect, but get a 502.
+    pub(super) lost_response: &'static str,
+    /// As with a single-use external account, only the first registration succeeds.
+    pub(super) is_single_use: bool,
+    /// As in step-ca, a failed challenge stays pending. TLS-ALPN-01 is offered too, and succeeds.
+    pub(super) stays_pending: bool,
     pub(super) lifetime: Duration,
 }
 
@@ -48,9 +57,11 @@ pub(super) struct Order {
     key_authorization: String,
     pub(super) validation: Option<Result<(), String>>,
     pub(super) certificate: Option<String>,
+    pub(super) is_deactivated: bool,
 }
 
-struct Reply {
+#[derive(Clone)]
+pub(super) struct Reply {
     status: u16,
     header: String,
     body: String,
@@ -71,8 +82,12 @@ impl MockCa {
             orders: Vec::new(),
             nodes,
             stalls: BTreeMap::new(),
-            retry_after: None,
-            rate_limited: 0,
+            requests: Vec::new(),
+            errors: BTreeMap::new(),
+            lagging: Vec::new(),
+            lost_response: "",
+            is_single_use: false,
+            stays_pending: false,
             lifetime: Duration::from_secs(90 * 24 * 3600),
         }));
         let shared = Arc::clone(&state);
@@ -118,6 +133,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
             return Ok(());
         }
     }
+    assert!(head.contains("user-agent: skein/"), "{head}");
     let length = head
         .lines()
         .find_map(|it| it.strip_prefix("content-length: "));
@@ -141,11 +157,51 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
 }
 
 impl State {
+    /// The number of requests that start with `prefix`.
+    pub(super) fn count(&self, prefix: &str) -> usize {
+        self.requests
+            .iter()
+            .filter(|it| it.starts_with(prefix))
+            .count()
+    }
+
     fn handle(&mut self, path: &str, protected: &Value, payload: &Value) -> Reply {
-        let url = self.url.clone();
         let path = &path[1..];
         let (resource, number) = path.split_once('/').unwrap_or((path, "0"));
         let number: usize = number.parse().expect("a number");
+        let host = match self.orders.get(number) {
+            Some(order) if path.contains('/') && resource != "account" => &order.host,
+            _ => payload["identifiers"][0]["value"].as_str().unwrap_or(""),
+        };
+        let request = format!("{resource} {host}");
+        self.requests.push(request.clone());
+        if let Some((_, reply)) = self.errors.iter().find(|it| request.starts_with(*it.0)) {
+            return reply.clone();
+        }
+        if let Some(index) = self.lagging.iter().position(|it| *it == resource) {
+            self.lagging.remove(index);
+            return Reply::error(404, "malformed", "not found");
+        }
+        if let Some((_, account)) = protected["kid"].as_str().and_then(|it| it.rsplit_once('/'))
+            && self.accounts[account.parse::<usize>().expect("a number")].is_none()
+        {
+            return Reply::error(400, "accountDoesNotExist", "unknown account");
+        }
+        let reply = self.process(resource, number, protected, payload);
+        match resource == self.lost_response {
+            true => Reply::error(502, "serverInternal", "no response"),
+            false => reply,
+        }
+    }
+
+    fn process(
+        &mut self,
+        resource: &str,
+        number: usize,
+        protected: &Value,
+        payload: &Value,
+    ) -> Reply {
+        let url = self.url.clone();
         match resource {
             "directory" => Reply::ok(json!({
                 "newNonce": format!("{url}/nonce"),
@@ -153,22 +209,18 @@ impl State {
                 "newOrder": format!("{url}/new-order"),
             })),
             "nonce" => Reply::ok(""),
-            "new-account" => {
-                let jwk = &protected["jwk"];
-                let key = json!({"crv": "P-256", "kty": "EC", "x": jwk["x"], "y": jwk["y"]});
-                let thumbprint = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(key.to_string()));
-                self.accounts.push(Some(thumbprint));
-                let location = format!("{url}/account/{}", self.accounts.len() - 1);
-                Reply::ok("{}").with("location", location)
-            }
+            "new-account" => self.new_account(&protected["jwk"], payload),
+            "account" => Reply::ok(json!({"status": "valid"})),
             "new-order" => self.new_order(protected, payload),
             "order" => Reply::ok(self.order(number)),
-            "authorization" => Reply::ok(json!({
-                "identifier": {"type": "dns", "value": self.orders[number].host},
-                "status": self.challenge(number)["status"].as_str().filter(|it| *it != "processing")
-                    .unwrap_or("pending"),
-                "challenges": [self.challenge(number)],
-            })),
+            "authorization" => {
+                self.orders[number].is_deactivated |= payload["status"] == "deactivated";
+                Reply::ok(self.authorization(number))
+            }
+            "tls-challenge" => {
+                self.orders[number].validation = Some(Ok(()));
+                Reply::ok(self.challenge(number))
+            }
             "challenge" => {
                 self.orders[number].validation = Some(self.validate(number));
                 Reply::ok(self.challenge(number))
@@ -184,19 +236,29 @@ impl State {
         }
     }
 
+    fn new_account(&mut self, jwk: &Value, payload: &Value) -> Reply {
+        let key = json!({"crv": "P-256", "kty": "EC", "x": jwk["x"], "y": jwk["y"]});
+        let thumbprint = Some(BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(key.to_string())));
+        if payload["onlyReturnExisting"] != true {
+            if self.is_single_use && !self.accounts.is_empty() {
+                return Reply::error(401, "unauthorized", "the binding is used up");
+            }
+            if !self.accounts.contains(&thumbprint) {
+                self.accounts.push(thumbprint.clone());
+            }
+        }
+        match self.accounts.iter().position(|it| *it == thumbprint) {
+            Some(at) => Reply::ok("{}").with("location", format!("{}/account/{at}", self.url)),
+            None => Reply::error(400, "accountDoesNotExist", "unknown key"),
+        }
+    }
+
     fn new_order(&mut self, protected: &Value, payload: &Value) -> Reply {
         let account = protected["kid"]
             .as_str()
             .and_then(|it| it.rsplit('/').next());
         let account: usize = account.expect("an account").parse().expect("a number");
-        let Some(thumbprint) = &self.accounts[account] else {
-            return Reply::error(400, "accountDoesNotExist", "unknown account");
-        };
-        if let Some(seconds) = self.retry_after {
-            self.rate_limited += 1;
-            return Reply::error(429, "rateLimited", "too many orders")
-                .with("retry-after", seconds);
-        }
+        let thumbprint = self.accounts[account].as_ref().expect("it exists");
         let number = self.orders.len();
         self.orders.push(Order {
             host: payload["identifiers"][0]["value"]
@@ -215,6 +277,7 @@ impl State {
         match (&order.validation, &order.certificate) {
             (None, _) => "pending",
             _ if stall == Some("pending") => "pending",
+            (Some(Err(_)), _) if self.stays_pending => "pending",
             (Some(Err(_)), _) => "invalid",
             (_, None) => "ready",
             _ => stall.unwrap_or("valid"),
@@ -230,9 +293,29 @@ impl State {
         })
     }
 
+    fn authorization(&self, number: usize) -> Value {
+        let status = match self.status(number) {
+            _ if self.orders[number].is_deactivated => "deactivated",
+            status @ ("pending" | "invalid") => status,
+            _ => "valid",
+        };
+        let mut challenges = vec![self.challenge(number)];
+        if self.stays_pending {
+            let url = format!("{}/tls-challenge/{number}", self.url);
+            challenges.push(json!({
+                "type": "tls-alpn-01", "status": "pending", "token": "t", "url": url,
+            }));
+        }
+        let identifier = json!({"type": "dns", "value": self.orders[number].host});
+        json!({"identifier": identifier, "status": status, "challenges": challenges})
+    }
+
     fn challenge(&self, number: usize) -> Value {
         let (status, error) = match &self.orders[number].validation {
             None => ("pending", None),
+            Some(Err(detail)) if self.stays_pending => {
+                ("pending", Some(problem("connection", detail)))
+            }
             Some(_) if self.status(number) == "pending" => ("processing", None),
             Some(Ok(())) => ("valid", None),
             Some(Err(detail)) => ("invalid", Some(problem("unauthorized", detail))),
@@ -278,7 +361,12 @@ impl Reply {
         }
     }
 
-    fn error(status: u16, kind: &str, detail: &str) -> Self {
+    /// A rate limit for a day.
+    pub(super) fn limit(detail: &str) -> Self {
+        Self::error(429, "rateLimited", detail).with("retry-after", 86_400)
+    }
+
+    pub(super) fn error(status: u16, kind: &str, detail: &str) -> Self {
         Self {
             status,
             ..Self::ok(problem(kind, detail))
