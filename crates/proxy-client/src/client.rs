@@ -13,7 +13,8 @@ use hyper::body::Incoming;
 use model::CaSource;
 
 use crate::connect::{Connector, Origin};
-use crate::message::{Error, Limits, Response};
+use crate::guard::{Guard, Permits};
+use crate::message::{Error, Limits, Response, USER_AGENT};
 use crate::pool::Pool;
 use crate::trust::Trust;
 
@@ -38,6 +39,7 @@ pub struct ClientOptions {
 pub struct Client {
     trust: Arc<Trust>,
     http2: bool,
+    permits: Option<Permits>,
     pools: Arc<Mutex<HashMap<Origin, Arc<Pool>>>>,
 }
 
@@ -62,6 +64,7 @@ impl Client {
         Ok(Self {
             trust,
             http2: options.http2,
+            permits: None,
             pools: Arc::default(),
         })
     }
@@ -72,6 +75,15 @@ impl Client {
         Self {
             pools: Arc::default(),
             ..self.clone()
+        }
+    }
+
+    /// The same, which connects only where `permits` allows.
+    #[must_use]
+    pub fn restricted(&self, permits: Option<Permits>) -> Self {
+        Self {
+            permits,
+            ..self.with_own_connections()
         }
     }
 
@@ -95,11 +107,13 @@ impl Client {
 
     fn pool(&self, origin: Origin) -> Arc<Pool> {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        pools.retain(|_, pool| pool.is_permitted());
         if pools.len() >= ORIGINS_MAX && !pools.contains_key(&origin) {
             pools.clear();
         }
         let pool = pools.entry(origin).or_insert_with_key(|origin| {
-            let connector = Connector::new(origin.clone(), Arc::clone(&self.trust));
+            let guard = self.permits.clone().map(Guard::new);
+            let connector = Connector::new(origin.clone(), Arc::clone(&self.trust), guard);
             Arc::new(Pool::new(connector, self.http2))
         });
         Arc::clone(pool)
@@ -135,6 +149,8 @@ impl Client {
         }
         head.uri = uri.build().map_err(invalid)?;
 
+        let user_agent = head.headers.entry(header::USER_AGENT);
+        user_agent.or_insert(const { HeaderValue::from_static(USER_AGENT) });
         head.headers.remove(header::TRANSFER_ENCODING);
         let expects_body = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
         if expects_body || !body.is_empty() || head.headers.contains_key(header::CONTENT_LENGTH) {

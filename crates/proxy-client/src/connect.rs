@@ -1,8 +1,8 @@
-//! Opens connections: TCP, then TLS, then the HTTP handshake.
+//! Opens connections: TCP, a forward proxy's tunnel, TLS, and then the HTTP handshake.
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use crate::guard::Guard;
+use crate::https_proxy::HttpsProxy;
 use crate::message::Error;
 use crate::resolver::Resolver;
 use crate::tls_stream::TlsStream;
@@ -72,15 +74,19 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub(crate) struct Connector {
     origin: Origin,
     resolver: Resolver,
+    proxy_resolver: OnceLock<Resolver>,
     trust: Arc<Trust>,
+    pub(crate) guard: Option<Guard>,
 }
 
 impl Connector {
-    pub(crate) fn new(origin: Origin, trust: Arc<Trust>) -> Self {
+    pub(crate) fn new(origin: Origin, trust: Arc<Trust>, guard: Option<Guard>) -> Self {
         Self {
             resolver: Resolver::new(origin.host(), origin.port()),
+            proxy_resolver: OnceLock::new(),
             origin,
             trust,
+            guard,
         }
     }
 
@@ -108,10 +114,35 @@ impl Connector {
         Ok(sender)
     }
 
+    /// A connection to the server, and the address of its first hop.
+    async fn connect(&self) -> Result<(TcpStream, SocketAddr), Error> {
+        let origin = &self.origin;
+        let proxy = HttpsProxy::select(origin.host(), origin.port());
+        let Some(proxy) = proxy.filter(|_| origin.is_https) else {
+            let addresses = self.resolver.addresses().await?;
+            if let Some(guard) = &self.guard {
+                guard.admit(&addresses)?;
+            }
+            let connected = connect_to_any(&addresses).await;
+            return connected.map_err(|error| self.failure(&error));
+        };
+        let resolver = || Resolver::new(proxy.host.trim_matches(['[', ']']), proxy.port);
+        let resolver = self.proxy_resolver.get_or_init(resolver);
+        let target = format!("{}:{}", origin.authority.host(), origin.port());
+        let tunnel = async {
+            let addresses = resolver.addresses().await.map_err(io::Error::other)?;
+            let (mut socket, address) = connect_to_any(&addresses).await?;
+            proxy.tunnel(&mut socket, &target).await?;
+            Ok((socket, address))
+        };
+        tunnel.await.map_err(|error: io::Error| {
+            let action = format!("cannot connect to {target} through the proxy {proxy}");
+            Error::caused_by(&action, &error)
+        })
+    }
+
     async fn open(&self, http2: bool) -> Result<Box<dyn Stream>, Error> {
-        let addresses = self.resolver.addresses().await?;
-        let connected = connect_to_any(&addresses).await;
-        let (socket, address) = connected.map_err(|error| self.failure(&error))?;
+        let (socket, address) = self.connect().await?;
         if !self.origin.is_https {
             return Ok(Box::new(socket));
         }

@@ -5,11 +5,19 @@
 
 mod client;
 mod connect;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod guard;
+mod https_proxy;
 mod message;
+mod no_proxy;
 mod pool;
 mod resolver;
 mod tls_stream;
 mod trust;
 
 pub use client::{Client, ClientOptions};
-pub use message::{Error, Limits, Response};
+pub use guard::Permits;
+pub use https_proxy::{HttpsProxy, ProxyUrlError, ProxyUse};
+pub use message::{Error, Limits, Response, USER_AGENT};
+pub use no_proxy::NoProxy;

@@ -5,6 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 
+/// The `User-Agent` of a call that specifies none. Common firewall rules require the header.
+pub const USER_AGENT: &str = concat!("skein/", env!("CARGO_PKG_VERSION"));
+
 /// The limits of one call.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {

@@ -83,6 +83,11 @@ impl Pool {
         }
     }
 
+    /// Whether its connections may still be used.
+    pub(crate) fn is_permitted(&self) -> bool {
+        self.connector.guard.as_ref().is_none_or(|it| it.holds())
+    }
+
     /// Counts a call as in flight until the permit is dropped.
     pub(crate) fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
         self.in_flight.try_acquire().map_err(|_| {

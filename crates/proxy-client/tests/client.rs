@@ -17,7 +17,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use model::CaSource;
-use proxy_client::{Client, ClientOptions, Error, Limits, Response};
+use proxy_client::{
+    Client, ClientOptions, Error, HttpsProxy, Limits, NoProxy, ProxyUse, Response, USER_AGENT,
+};
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -106,6 +108,7 @@ async fn echo(
     let host = head.headers.get("host").map(|host| host.to_str().unwrap());
     let seen = format!("{:?} {} {}", head.version, head.uri, host.unwrap_or("-"));
     let response = http::Response::builder().header("seen", seen);
+    let response = response.header("agent", &head.headers["user-agent"]);
     let body = Full::new(body.collect().await?.to_bytes());
     let response = match head.uri.path() {
         "/hang" => pending().await,
@@ -133,6 +136,51 @@ fn request(url: &str, body: impl Into<Bytes>) -> Request<Bytes> {
 
 async fn post(client: &Client, url: &str) -> Result<Response, Error> {
     client.send(request(url, "hello"), LIMITS).await
+}
+
+#[tokio::test]
+async fn sends_a_user_agent_unless_the_request_has_one() {
+    let url = Server::plain().await.url("http", "/");
+    for client in [client(false, None), client(true, None)] {
+        assert_eq!(
+            post(&client, &url).await.unwrap().headers["agent"],
+            USER_AGENT
+        );
+        let own = Request::get(&url).header("user-agent", "own");
+        let response = client.send(own.body(Bytes::new()).unwrap(), LIMITS).await;
+        assert_eq!(response.unwrap().headers["agent"], "own");
+    }
+}
+
+/// The proxy is that of the whole process, but the other tests call loopback, which is exempt.
+#[tokio::test]
+async fn tunnels_through_the_proxy_and_verifies_the_server() {
+    let (server, ca) = Server::tls("a.invalid", &["h2", "http/1.1"]).await;
+    let proxy = Server::start(move |mut socket, _| async move {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(socket.read_u8().await.unwrap().into());
+        }
+        assert!(head.starts_with("CONNECT ") && head.contains(".invalid:443 HTTP/1.1\r\n"));
+        assert!(head.contains("Proxy-Authorization: Basic YTpi\r\n"));
+        socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+        let mut upstream = TcpStream::connect(("127.0.0.1", server.port))
+            .await
+            .unwrap();
+        let _ = tokio::io::copy_bidirectional(&mut socket, &mut upstream).await;
+    });
+    let proxy = proxy.await;
+    let settings = HttpsProxy::new(&format!("a:b@127.0.0.1:{}", proxy.port), NoProxy::default());
+    settings.unwrap().install(ProxyUse::Explicit);
+    for client in [client(false, Some(&ca)), client(true, Some(&ca))] {
+        assert_eq!(
+            post(&client, "https://a.invalid/").await.unwrap().body,
+            "hello"
+        );
+        let error = post(&client, "https://b.invalid/").await.unwrap_err();
+        assert!(error.to_string().contains("certificate"), "{error}");
+    }
+    assert_eq!(proxy.connections(), 4);
 }
 
 #[tokio::test]

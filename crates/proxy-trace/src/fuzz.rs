@@ -7,11 +7,15 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
 use crate::propagation::{Trace, trace_state};
+use crate::retry_info::retry_delay;
 
 type Target = fn(&[u8]);
 
 /// The targets by name.
-pub const TARGETS: &[(&str, Target)] = &[("trace_headers", trace_headers)];
+pub const TARGETS: &[(&str, Target)] = &[
+    ("trace_headers", trace_headers),
+    ("otlp_status", otlp_status),
+];
 
 const NAMES: [&str; 8] = [
     "traceparent",
@@ -40,6 +44,11 @@ pub(crate) fn settings() -> Tracing {
         attributes: Box::default(),
         header_attributes: Box::default(),
     }
+}
+
+/// The input is a collector's `google.rpc.Status`.
+fn otlp_status(bytes: &[u8]) {
+    assert!(retry_delay(bytes).is_none() || String::from_utf8_lossy(bytes).contains("RetryInfo"));
 }
 
 /// Each line of the input is a header: one byte that selects its name, then its value.

@@ -23,6 +23,7 @@ mod export;
 pub mod fuzz;
 mod propagation;
 mod queue;
+mod retry_info;
 #[cfg(test)]
 mod testing;
 

@@ -23,12 +23,10 @@ const LIMITS: Limits = Limits {
 const RETRIES_MAX: u32 = 5;
 /// The longest wait before the first retry. It doubles with each further one.
 const BACK_OFF_BASE: Duration = Duration::from_millis(500);
-/// The longest `Retry-After` that is followed.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// The longest `Retry-After` or `RetryInfo` delay that is followed.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// How long the requests to a retired collector may still take.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(1);
-
-const USER_AGENT: &str = concat!("skein/", env!("CARGO_PKG_VERSION"));
 
 #[derive(Debug)]
 enum Encoder {
@@ -127,7 +125,6 @@ impl Collector {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.settings.url.clone();
         let headers = request.headers_mut();
-        headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         headers.extend(self.settings.headers.clone());
         let content_type = match self.settings.protocol {
             ExportProtocol::OtlpHttp => "application/x-protobuf",

@@ -1,18 +1,24 @@
 //! What a collector's response means for the exported spans
 //! (<https://opentelemetry.io/docs/specs/otlp/>).
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
 use http::header;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message as _;
 use proxy_client::Response;
 use proxy_config::compiled::ExportProtocol;
 
+use crate::retry_info::retry_delay;
+
 /// The size of the header of a gRPC message: the compression flag and the length.
 pub(super) const GRPC_HEADER_BYTES: usize = 5;
 /// `CANCELLED`, `DEADLINE_EXCEEDED`, `ABORTED`, `OUT_OF_RANGE`, `UNAVAILABLE` and `DATA_LOSS`.
 const RETRIABLE_GRPC_STATUSES: [u16; 6] = [1, 4, 10, 11, 14, 15];
+/// Retriable only with a `RetryInfo`. Without one, the request may simply be too large.
+const RESOURCE_EXHAUSTED: u16 = 8;
 const RETRIABLE_STATUSES: [u16; 4] = [429, 502, 503, 504];
 /// How much of a collector's error message is logged.
 const MESSAGE_CHARS_MAX: usize = 200;
@@ -63,10 +69,13 @@ pub(super) fn check(protocol: ExportProtocol, response: &Response) -> Result<(),
     }
 }
 
-/// Only the form in seconds is read; a date gets the usual back-off.
 fn retry_after(response: &Response) -> Option<Duration> {
-    let seconds = response.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
-    Some(Duration::from_secs(seconds.parse().ok()?))
+    let text = response.headers.get(header::RETRY_AFTER)?.to_str().ok()?;
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(text).ok()?;
+    date.duration_since(SystemTime::now()).ok()
 }
 
 fn check_grpc_status(response: &Response) -> Result<(), ExportError> {
@@ -84,13 +93,19 @@ fn check_grpc_status(response: &Response) -> Result<(), ExportError> {
     }
     let reason = quoted(field("grpc-message").unwrap_or_default());
     let message = format!("the collector responded with gRPC status {code}: {reason}");
-    Err(match RETRIABLE_GRPC_STATUSES.contains(&code) {
-        true => ExportError::Temporary {
-            message,
-            retry_after: None,
+    let retry_after = field("grpc-status-details-bin")
+        .and_then(|it| BASE64_STANDARD_NO_PAD.decode(it.trim_end_matches('=')).ok())
+        .and_then(|status| retry_delay(&status));
+    let is_throttled = code == RESOURCE_EXHAUSTED && retry_after.is_some();
+    Err(
+        match is_throttled || RETRIABLE_GRPC_STATUSES.contains(&code) {
+            true => ExportError::Temporary {
+                message,
+                retry_after,
+            },
+            false => ExportError::Permanent(message),
         },
-        false => ExportError::Permanent(message),
-    })
+    )
 }
 
 /// A body that cannot be decoded counts as a success, which the status has already reported.
@@ -163,6 +178,30 @@ mod tests {
             };
             assert_eq!(retry_after, expected);
         }
+    }
+
+    #[test]
+    fn a_throttled_export_is_retried_after_the_collectors_delay() {
+        let status = b"\x08\x08\x1a\x05\x0a\x03a/b\x1a\x32\x0a\x28\
+            type.googleapis.com/google.rpc.RetryInfo\x12\x06\x0a\x04\x08\x02\x10\x05";
+        let delay = |code, details: &str| {
+            let fields = [("grpc-status", code), ("grpc-status-details-bin", details)];
+            match check(OtlpGrpc, &response(200, &fields)) {
+                Err(ExportError::Temporary { retry_after, .. }) => retry_after,
+                _ => None,
+            }
+        };
+        let details = BASE64_STANDARD_NO_PAD.encode(status);
+        assert_eq!(delay("8", &details), Some(Duration::new(2, 5)));
+        assert_eq!(
+            delay("14", &format!("{details}==")),
+            Some(Duration::new(2, 5))
+        );
+        assert_eq!(delay("3", &details), None);
+        assert_eq!(delay("8", &details[..40]), None);
+
+        let dated = response(429, &[("retry-after", "Fri, 01 Jan 2100 00:00:00 GMT")]);
+        assert!(retry_after(&dated) > Some(Duration::from_secs(86_400)));
     }
 
     #[test]
