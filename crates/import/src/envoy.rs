@@ -13,10 +13,12 @@ mod header_edits;
 mod http_options;
 mod input;
 mod listener;
+mod manifests;
 mod matchers;
 mod read;
 mod routes;
 mod settings;
+mod superseded;
 mod tls;
 mod tracing;
 
@@ -24,6 +26,7 @@ use serde_json::json;
 
 use self::context::Context;
 use self::input::Input;
+pub(crate) use self::manifests::embedded_files;
 use self::read::compact;
 use crate::field::Field;
 use crate::finding::Impact;
@@ -32,7 +35,7 @@ use crate::output::Output;
 
 /// Converts `documents`, which together are the config of one Envoy.
 pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut Output) {
-    let input = Input::read(documents);
+    let input = Input::read(&manifests::without_objects(documents));
     let cx = &mut Context::new(&input, options, output);
     for &field in &input.bootstraps {
         bootstrap::convert(field, &input, cx);
@@ -58,6 +61,7 @@ pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut O
         );
     }
     add_defaults(cx);
+    superseded::report(documents);
     for (name, _) in options
         .cluster_endpoints
         .iter()

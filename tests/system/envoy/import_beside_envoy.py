@@ -14,6 +14,7 @@ import json
 import re
 import shlex
 import ssl
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -119,6 +120,7 @@ class Application(Handler):
         status = [*re.findall(r"\w+", self.headers["x-statuses"] or "")[len(attempts) :], "200"][0]
         lines = [f"{self.server.name} {self.command} {self.path}", *header_lines(self.headers.items()), f"body {body}"]
         attempts.append(" | ".join(lines))
+        time.sleep(float(self.headers["x-delay-seconds"] or 0))
         if status == "stall":
             self.rfile.read(1)
         elif self.headers["upgrade"]:

@@ -4,9 +4,10 @@
 # needs: ip unshare envoy
 """Imports each file of a collection of real configs, and prints one line per file and the totals.
 
-The directory has the subdirectories envoy, istio and gateway-api; any may be missing. Fails if an import ends with
-another code than 0 or 3, if an output is not valid, or if fewer than the minimum of the files that a real Envoy accepts
-import with exit code 0.
+The directory has the subdirectories envoy, istio and gateway-api with the projects' own examples, and wild/envoy with
+files from ordinary repositories; any may be missing. Fails if an import ends with another code than 0 or 3, if an
+output is not valid, or if too few files import with exit code 0: 65 % of wild/envoy, and the minimum of the examples
+that a real Envoy accepts.
 """
 
 import argparse
@@ -14,11 +15,12 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from harness.checks import check, skip
+from harness.checks import check, skip, skip_part
 from harness.envoy import envoy_rejection
 from harness.sandbox import Sandbox, sandbox
 
 PRODUCTS = ("envoy", "istio", "gateway-api")
+WILD_PERCENT_MIN = 65
 
 
 @dataclass
@@ -52,6 +54,14 @@ def import_all(box: Sandbox, corpus: Path, minimum: int) -> None:
     check(sum(complete) >= minimum, f"that is fewer than {minimum}")
 
 
+def import_wild(box: Sandbox, directory: Path) -> None:
+    if not (files := sorted(directory.glob("*.yaml"))):
+        return skip_part(f"needs configs from ordinary repositories in {directory}")
+    complete = sum(import_file(box, "envoy", file).is_complete for file in files)
+    print(f"wild/envoy: {complete} of {len(files)} files import with exit code 0")
+    check(100 * complete >= WILD_PERCENT_MIN * len(files), f"that is less than {WILD_PERCENT_MIN} %")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("directory", type=Path, nargs="?", default="../shared/corpus", help="[%(default)s]")
@@ -61,6 +71,7 @@ def main() -> None:
         skip(f"needs a collection of configs in {options.directory}")
     with sandbox(isolated=True) as box:
         import_all(box, options.directory.resolve(), options.minimum)
+        import_wild(box, options.directory.resolve() / "wild/envoy")
 
 
 if __name__ == "__main__":

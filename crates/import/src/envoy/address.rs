@@ -76,3 +76,22 @@ pub(super) fn network(range: Field<'_>) -> Result<String, Lost> {
         )),
     }
 }
+
+/// The scheme, host and port of a cluster's first endpoint.
+pub(super) fn cluster_origin(cluster: Field<'_>) -> Option<String> {
+    let listed = || {
+        let locality = *cluster.list("load_assignment.endpoints").first()?;
+        locality
+            .list("lb_endpoints")
+            .first()?
+            .at("endpoint.address")
+    };
+    let address = listed().or_else(|| cluster.list("hosts").first().copied())?;
+    let address = SocketAddress::read(address.get("socket_address")?).ok()?;
+    let has_tls = cluster.has("transport_socket") || cluster.has("tls_context");
+    Some(format!(
+        "{}://{}",
+        if has_tls { "https" } else { "http" },
+        address.text()
+    ))
+}

@@ -1,9 +1,12 @@
 //! Clusters.
 
 mod balance;
+mod discovery;
 mod endpoints;
 mod health;
 mod protocol;
+
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
@@ -11,7 +14,7 @@ use self::endpoints::Endpoints;
 pub(super) use self::endpoints::labels as subset_labels;
 use self::protocol::Protocol;
 use super::context::Context;
-use super::read::{Lost, Read, compact, extend, whole_percent};
+use super::read::{Lost, Read, compact, extend, parses, whole_percent};
 use super::tls::{self, Transport};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
@@ -80,6 +83,10 @@ fn convert<'a>(name: &'a str, field: Field<'a>, cx: &mut Context<'a, '_>) {
         .map_or_else(|_| Vec::new(), |_| endpoints.to_value());
     let mut cluster = head(&cx.skein_name(name), listed);
     let transport = transport.unwrap_or_default();
+    report_unverifiable(field, &transport["tls"], &endpoints);
+    let has_names = endpoints.hosts().any(|it| !parses::<IpAddr>(it));
+    let family = discovery::dns_family(field).filter(|_| has_names);
+    extend(&mut cluster, json!({ "dns_family": family }));
     extend(&mut cluster, protocol.settings(!transport["tls"].is_null()));
     extend(&mut cluster, balance::convert(field));
     extend(&mut cluster, transport);
@@ -122,6 +129,33 @@ fn transport<'a>(
         .map(|it| tls::upstream(it, protocol.http, protocol.auto_sni, cx));
     let settings = json!({ "tls": tls.transpose()?, "proxy_protocol": transport.proxy_protocol });
     if varies { Err(Lost) } else { Ok(settings) }
+}
+
+/// Without a CA, Envoy accepts any certificate, and Skein only one from the system's CAs. Public
+/// CAs issue none for private names.
+fn report_unverifiable(cluster: Field<'_>, tls: &Value, endpoints: &Endpoints<'_>) {
+    const PRIVATE_DOMAINS: [&str; 5] = ["local", "localhost", "internal", "svc", "lan"];
+    if tls.is_null()
+        || ["trusted_ca", "pinned_sha256", "auto_sni"]
+            .iter()
+            .any(|it| !tls[it].is_null())
+    {
+        return;
+    }
+    let is_private = |name: &&str| {
+        let parts = name.trim_end_matches('.').rsplit_once('.');
+        parses::<IpAddr>(name) || parts.is_none_or(|(_, last)| PRIVATE_DOMAINS.contains(&last))
+    };
+    let mut names = endpoints
+        .hosts()
+        .map(|host| tls["sni"].as_str().unwrap_or(host));
+    if let Some(name) = names.find(is_private) {
+        let consequence = format!(
+            "requests fail unless the system's CAs have certified {name:?}, which Envoy does not \
+             check; set `tls.trusted_ca` or `tls.pinned_sha256`"
+        );
+        cluster.differs(Routing, &consequence);
+    }
 }
 
 fn tcp_keepalive(keepalive: Field<'_>) -> Value {

@@ -16,8 +16,9 @@ mod overrides;
 mod placement;
 mod rate_limit;
 mod rbac;
+mod route_cache;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub(super) use self::filter::{Downstream, Filter};
 use self::jwt::Jwt;
@@ -203,12 +204,18 @@ impl<'a> HttpFilters<'a> {
                 |own| jwt.named_requirement(own),
             ),
             ("health_check", _) => Vec::new(),
+            ("grpc_web", _) => vec![Filter::new("grpc_web", json!({}))],
             ("cors", _) => Vec::from_iter(cors::convert(applied, filter.field)),
             ("rbac", _) => match own.map_or(Some(config), |own| own.get("rbac")) {
                 Some(config) => rbac::convert(config, &self.rbac_inputs(position)),
                 None => Vec::new(),
             },
-            ("ext_authz", _) => Vec::from_iter(ext_authz::convert(config, &applied.configs, cx)?),
+            ("ext_authz", _) => Vec::from_iter(ext_authz::convert(
+                config,
+                &applied.configs,
+                self.downstream,
+                cx,
+            )?),
             ("local_ratelimit", _) => Vec::from_iter(rate_limit::convert(own.unwrap_or(config))),
             ("fault", _) => Vec::from_iter(fault::convert(own.unwrap_or(config))),
             ("compressor" | "gzip", _) => Vec::from_iter(compress::convert(config, own)),

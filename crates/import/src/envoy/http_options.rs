@@ -1,10 +1,13 @@
 //! The options of HTTP/1.1 and HTTP/2, which listeners and clusters share.
 
+use std::ops::RangeInclusive;
+
 use serde_json::{Value, json};
 
-use super::read::Read;
+use super::read::{Read, compact};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
+use crate::value;
 
 /// Whose connections the options are for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,9 +90,6 @@ pub(super) fn http2(options: Field<'_>) -> Option<Value> {
     options.drop_each(
         &[
             "hpack_table_size",
-            "max_concurrent_streams",
-            "initial_stream_window_size",
-            "initial_connection_window_size",
             "max_outbound_frames",
             "max_outbound_control_frames",
             "max_consecutive_inbound_frames_with_empty_payload",
@@ -106,7 +106,7 @@ pub(super) fn http2(options: Field<'_>) -> Option<Value> {
             "stream_reset_rate",
         ],
         Behavior,
-        "Skein's HTTP/2 settings and limits are fixed",
+        "this HTTP/2 setting is fixed in Skein",
     );
     let keepalive = options.get("connection_keepalive")?;
     keepalive.drop_each(
@@ -119,4 +119,31 @@ pub(super) fn http2(options: Field<'_>) -> Option<Value> {
         keepalive.nonzero_time_of("timeout"),
     );
     Some(json!({ "interval": interval?, "timeout": timeout? }))
+}
+
+/// The `http2` block for `Http2ProtocolOptions`. Envoy's windows are fixed, and Skein's grow up to
+/// their limit.
+pub(super) fn http2_limits(options: Field<'_>) -> Value {
+    options.drop_each(
+        &["initial_connection_window_size"],
+        Behavior,
+        "a connection's window follows those of its streams",
+    );
+    let within = |name, range: RangeInclusive<u64>| {
+        let wanted = options.number_of(name)?;
+        let nearest = wanted.clamp(*range.start(), *range.end());
+        if nearest != wanted {
+            options.drop_each(
+                &[name],
+                Behavior,
+                &format!("the nearest possible value, {nearest}, is used"),
+            );
+        }
+        Some(nearest)
+    };
+    let window = within("initial_stream_window_size", (64 << 10)..=(32 << 20));
+    compact(json!({
+        "max_concurrent_streams": within("max_concurrent_streams", 1..=65_536),
+        "max_stream_window_size": window.map(value::size),
+    }))
 }

@@ -7,6 +7,7 @@ mod manager;
 mod merge;
 mod tcp;
 mod tcp_proxy;
+mod trust;
 mod udp;
 
 use proxy_config::{Bind, DEFAULT_NAMESPACE};

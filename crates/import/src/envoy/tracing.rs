@@ -3,7 +3,7 @@
 use proxy_config::parse_documents;
 use serde_json::{Map, Value, json};
 
-use super::address::SocketAddress;
+use super::address::cluster_origin;
 use super::context::Context;
 use super::extension::Extension;
 use super::read::{Read, compact, extend};
@@ -87,7 +87,7 @@ fn collector<'a>(provider: &Extension<'a>, cx: &mut Context<'a, '_>) -> Option<V
         .at("grpc_service.google_grpc.target_uri")
         .and_then(Field::text);
     let origin = cluster
-        .and_then(|it| origin(it, cx))
+        .and_then(|it| cluster_origin(cx.cluster_field(it)?))
         .or_else(|| Some(format!("http://{}", target?)))?;
     let uri = service.and_then(|it| it.text_of("uri")).unwrap_or_default();
     let uri = uri.split_once("://").map_or(uri, |(_, rest)| rest);
@@ -154,26 +154,6 @@ fn exporter_settings(config: Field<'_>) {
     ] {
         config.drop_all(&[(path, Telemetry, "the exporter uses its own settings")]);
     }
-}
-
-/// The scheme, host and port of a cluster's first endpoint.
-fn origin(name: &str, cx: &Context<'_, '_>) -> Option<String> {
-    let cluster = cx.cluster_field(name)?;
-    let listed = || {
-        let locality = *cluster.list("load_assignment.endpoints").first()?;
-        locality
-            .list("lb_endpoints")
-            .first()?
-            .at("endpoint.address")
-    };
-    let address = listed().or_else(|| cluster.list("hosts").first().copied())?;
-    let address = SocketAddress::read(address.get("socket_address")?).ok()?;
-    let has_tls = cluster.has("transport_socket") || cluster.has("tls_context");
-    Some(format!(
-        "{}://{}",
-        if has_tls { "https" } else { "http" },
-        address.text()
-    ))
 }
 
 fn tags(config: Field<'_>) -> Value {

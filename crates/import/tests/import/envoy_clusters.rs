@@ -161,3 +161,37 @@ fn unsupported_discovery_and_unknown_fields_block() {
     import_cluster(&[cluster("web", ""), cluster("web", "")].join(", "))
         .blocked_by("defined twice");
 }
+
+#[test]
+fn a_dns_cluster_keeps_its_address_family() {
+    for (fields, family) in [
+        ("", json!("v6_preferred")),
+        ("dns_lookup_family: V4_ONLY", json!("v4_only")),
+        ("dns_lookup_family: ALL", json!(null)),
+    ] {
+        let text =
+            cluster("a", &format!("type: STRICT_DNS, {fields}")).replace("10.0.0.1", "a.test");
+        assert_eq!(
+            import_cluster(&text).complete().only("Cluster")["dns_family"],
+            family
+        );
+    }
+}
+
+#[test]
+fn unverified_tls_to_a_private_name_blocks() {
+    for name in ["", "api", "api.shop.svc.cluster.local"] {
+        import_cluster(&cluster("a", &format!("tls_context: {{ sni: '{name}' }}")))
+            .blocked_by("the system's CAs");
+    }
+}
+
+#[test]
+fn a_field_beside_its_replacement_has_no_effect() {
+    let socket = typed("UpstreamTlsContext", "sni: new.test");
+    let fields = format!("tls_context: {{ sni: old.test }}, transport_socket: {socket}");
+    let imported = import_cluster(&cluster("a", &fields))
+        .complete()
+        .reports("`transport_socket` takes precedence");
+    assert_eq!(imported.only("Cluster")["tls"]["sni"], "new.test");
+}

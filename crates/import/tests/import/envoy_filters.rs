@@ -79,7 +79,7 @@ fn a_protecting_filter_that_is_not_converted_denies_requests() {
             "basic_auth",
             "users: { inline_string: 'ann:hunter2' }".to_owned(),
         ),
-        ("ext_authz", "include_peer_certificate: true".to_owned()),
+        ("ext_authz", "metadata_context_namespaces: [a]".to_owned()),
         ("jwt_authn", jwt("local_jwks: { filename: /etc/keys }")),
         ("jwt_authn", jwt(secret)),
         (
@@ -346,4 +346,46 @@ fn a_host_is_denied_in_every_spelling_and_allowed_in_those_that_envoy_strips() {
     ] {
         assert_eq!(condition("ALLOW", stripping)["regex"], expected);
     }
+}
+
+#[test]
+fn grpc_web_is_converted_and_a_lost_filter_is_named() {
+    let listener = import_filter("grpc_web", "").complete().only("Listener");
+    assert_eq!(listener["filters"], json!([{ "grpc_web": {} }]));
+    for kind in ["ext_proc", "grpc_json_transcoder"] {
+        import_filter(kind, "").blocked_by(&format!("the filter `{kind}`"));
+    }
+}
+
+#[test]
+fn a_check_with_a_fixed_path_becomes_forward_auth() {
+    let service = "http_service: { server_uri: { cluster: b }, path_override: /auth, \
+                   authorization_request: { headers_to_add: \
+                   [{ key: X-Forwarded-Uri, value: '%REQ(:PATH)%' }] } }";
+    let listener = import_filter("ext_authz", service)
+        .blocked_by("always sends GET")
+        .only("Listener");
+    let check = &listener["filters"][0]["ext_authz"];
+    assert_eq!(
+        [&check["protocol"], &check["path"]],
+        ["forward_auth", "/auth"]
+    );
+}
+
+#[test]
+fn keys_are_fetched_from_the_address_of_their_cluster() {
+    let fields = "providers: { a: { issuer: a, remote_jwks: { http_uri: \
+                  { uri: 'http://localhost:8080/keys', cluster: b } } } }, \
+                  rules: [{ match: { prefix: / }, requires: { provider_name: a } }]";
+    let yaml = import_filter("jwt_authn", fields).complete().0.yaml;
+    assert!(yaml.contains("http://10.0.0.1:80/keys"), "{yaml}");
+}
+
+#[test]
+fn clearing_the_route_cache_blocks_only_if_routes_read_headers() {
+    let fields = "clear_route_cache: true, http_service: { server_uri: { cluster: b } }";
+    import_filter("ext_authz", fields).complete();
+    let route = "match: { prefix: /, headers: [{ name: x-user }] }, route: { cluster: a }";
+    let (check, routes) = (filter("ext_authz", fields), route_config(&[route], ""));
+    import_manager(&format!("http_filters: [{check}], {routes}")).blocked_by("clear_route_cache");
 }

@@ -33,6 +33,7 @@ static_resources:
 
 fn with_endpoint(text: &str, cluster: &str) -> Imported {
     let options = Options {
+        namespace: None,
         cluster_endpoints: vec![(cluster.to_owned(), "10.0.0.9:443".to_owned())],
     };
     Imported(converted_with(
@@ -222,4 +223,79 @@ fn an_inline_key_becomes_one_secret_and_stays_out_of_the_report() {
     import_key(json!({ "filename": "[redacted]" })).blocked_by("hides the paths");
     let redacted = import_key(json!({ "inline_string": "[redacted]" })).blocked_by("redacts keys");
     assert!(redacted.all("Listener").is_empty());
+}
+
+#[test]
+fn a_config_map_is_read_and_other_objects_are_named() {
+    let object = |kind: &str| format!("apiVersion: v1\nkind: {kind}\n");
+    let file = format!(
+        "admin: {{}}\n    static_resources: {{ clusters: [{}] }}",
+        cluster("a", "")
+    );
+    let text = format!(
+        "{}data:\n  envoy.yaml: |\n    {file}\n---\n{}",
+        object("ConfigMap"),
+        object("Service")
+    );
+    import(&text)
+        .complete()
+        .reports("input.yaml:5: telemetry: admin")
+        .only("Cluster");
+    import(&object("Service")).blocked_by("this is a Kubernetes Service");
+    import(&object("EnvoyFilter")).blocked_by("patches Istio's proxies");
+}
+
+#[test]
+fn damage_from_copying_or_templates_is_named() {
+    let clusters = |more| {
+        format!(
+            "static_resources:\n  clusters:\n  - {}\n",
+            cluster("a", more)
+        )
+    };
+    for (text, cause) in [
+        (
+            format!("```yaml\n{}```\n", clusters("")),
+            "Markdown code fence",
+        ),
+        (
+            clusters("").replace("  clusters", "\u{a0} clusters"),
+            "no-break space",
+        ),
+        (
+            clusters("connect_timeout: \u{201c}1s\u{201d}"),
+            "typographic quote",
+        ),
+        (
+            clusters("connect_timeout: $TIMEOUT"),
+            "template placeholder",
+        ),
+    ] {
+        let outcome = import::convert(
+            Product::Envoy,
+            &[("a.yaml", &text)],
+            &Options::default(),
+            &|_| Ok(()),
+        );
+        assert_eq!(
+            format!("{outcome:?}").matches(cause).count(),
+            1,
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn equal_findings_share_a_line() {
+    let clusters = ["a", "b", "c"].map(|name| cluster(name, "dns_refresh_rate: 1s"));
+    let imported = import(&format!(
+        "static_resources: {{ clusters: [{}] }}",
+        clusters.join(",\n  ")
+    ));
+    let lines = import::report_lines(&imported.0.findings);
+    assert_eq!((imported.0.findings.len(), lines.len()), (3, 1));
+    assert!(
+        lines[0].ends_with("(3 times: also line 2, line 3)"),
+        "{lines:?}"
+    );
 }

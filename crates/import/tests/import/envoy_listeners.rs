@@ -323,3 +323,30 @@ fn logs_and_tracing_go_into_defaults() {
             .is_empty()
     );
 }
+
+#[test]
+fn trusted_ranges_and_http2_limits_are_carried_over() {
+    let ranges = "xff_trusted_cidrs: { cidrs: [{ address_prefix: 10.0.0.0, prefix_len: 8 }] }";
+    let http2 = "{ max_concurrent_streams: 50, initial_stream_window_size: 268435456 }";
+    let settings = format!(
+        "original_ip_detection_extensions: [{}], http2_protocol_options: {http2}",
+        typed("XffConfig", ranges)
+    );
+    let listener = import_manager(&settings).complete().only("Listener");
+    assert_eq!(listener["trusted_proxies"], json!(["10.0.0.0/8"]));
+    assert_eq!(listener["trusted_hops"], Value::Null);
+    assert_eq!(listener["untrusted_forwarded_headers"], "keep");
+    assert_eq!(
+        listener["http2"],
+        json!({ "max_concurrent_streams": 50, "max_stream_window_size": "32MiB" })
+    );
+}
+
+#[test]
+fn a_check_lacks_the_peer_certificate_only_on_a_tls_listener() {
+    let filters = "http_filters: [{ name: envoy.ext_authz, config: { include_peer_certificate: \
+                   true, http_service: { server_uri: { cluster: b } } } }]";
+    import_manager(filters).complete();
+    import_chains(&[chain("", &manager("a", filters), &server_tls("a", ""))])
+        .blocked_by("include_peer_certificate");
+}

@@ -218,3 +218,25 @@ fn route_names_become_valid_and_unique() {
     let expected = json!(["httproute-shop-rule-0", "route-7", "cart", "cart-2"]);
     assert_eq!(each(&imported, "name"), expected);
 }
+
+#[test]
+fn grpc_streams_have_the_timeout_that_envoy_applies() {
+    let new = "max_stream_duration: { grpc_timeout_header_max: 0s }";
+    for (fields, timeouts) in [
+        (new, json!(["0s"])),
+        (
+            &format!("{new}, timeout: 3s, max_grpc_timeout: 5s"),
+            json!(["0s"]),
+        ),
+        ("max_grpc_timeout: 0s", json!(["0s", "15s"])),
+        ("max_grpc_timeout: 40s, timeout: 0s", json!(["40s", "0s"])),
+        ("max_grpc_timeout: 0s, timeout: 0s", json!(["0s"])),
+    ] {
+        let route = format!("match: {{ prefix: / }}, route: {{ cluster: a, {fields} }}");
+        assert_eq!(
+            each(&import_routes(&[&route]).complete(), "timeout"),
+            timeouts,
+            "{fields}"
+        );
+    }
+}

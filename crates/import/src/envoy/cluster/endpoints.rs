@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use proxy_config::{Address, Name};
 use serde_json::{Map, Value, json};
 
+use super::discovery;
 use crate::envoy::address::SocketAddress;
 use crate::envoy::context::Context;
-use crate::envoy::extension::Extension;
 use crate::envoy::read::{Lost, Read, compact, lost, parses};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Telemetry};
@@ -45,7 +45,7 @@ impl<'a> Endpoints<'a> {
             .and_then(|it| it.text_of("service_name"))
             .filter(|it| !it.is_empty());
         eds.into_iter().for_each(|it| it.same_all(&["eds_config"]));
-        let is_supported = discovery(cluster).is_ok();
+        let is_supported = discovery::check(cluster).is_ok();
         let endpoints = Self::find(name, service.unwrap_or(name), Some(cluster), cx);
         if !is_supported {
             return Self::default();
@@ -79,7 +79,11 @@ impl<'a> Endpoints<'a> {
         if let Some(assignment) = inline.or_else(|| cx.assignments.get(service)) {
             endpoints.add_assignment(assignment, cluster.is_some_and(weighs_localities));
         }
-        for host in cluster.into_iter().flat_map(|it| it.list("hosts")) {
+        for host in cluster
+            .filter(|_| inline.is_none())
+            .into_iter()
+            .flat_map(|it| it.list("hosts"))
+        {
             endpoints.list.extend(address(host).map(Endpoint::new));
         }
         let supplied = cx
@@ -270,6 +274,15 @@ impl<'a> Endpoints<'a> {
         }
     }
 
+    /// The name or IP address of each endpoint.
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &str> {
+        let parts = self
+            .list
+            .iter()
+            .filter_map(|it| it.address.rsplit_once(':'));
+        parts.map(|(host, _)| host.trim_matches(['[', ']']))
+    }
+
     pub(super) fn to_value(&self) -> Vec<Value> {
         self.list.iter().map(Endpoint::to_value).collect()
     }
@@ -368,73 +381,4 @@ pub(super) fn label_map(values: Field<'_>) -> Map<String, Value> {
         }
     }
     labels
-}
-
-/// Reads how the cluster discovers its endpoints.
-fn discovery(cluster: Field<'_>) -> Result<(), Lost> {
-    dns_settings(cluster);
-    if let Some(field) = cluster.get("cluster_type") {
-        let custom = Extension::of(field);
-        if !custom.is("DnsCluster", "dns")
-            && !custom.is("", "strict_dns")
-            && !custom.is("", "logical_dns")
-        {
-            let consequence = format!(
-                "clusters of the type {:?} are not supported, so its requests fail; list its \
-                 endpoints, with priorities for failover",
-                custom.label()
-            );
-            return Err(lost(field, Routing, &consequence));
-        }
-        custom.config.into_iter().for_each(dns_settings);
-    }
-    let Some(kind) = cluster.get("type") else {
-        return Ok(());
-    };
-    match kind.keyword().as_deref() {
-        None | Some("STATIC" | "STRICT_DNS" | "EDS") => {}
-        Some("LOGICAL_DNS") => kind.differs(
-            Behavior,
-            "all addresses of the name are used, not only the first",
-        ),
-        Some("ORIGINAL_DST") => {
-            cluster.same_all(&["original_dst_lb_config"]);
-            let consequence = "Skein does not forward to the original destination, so its requests \
-                               fail; list the endpoints";
-            return Err(lost(kind, Routing, consequence));
-        }
-        Some(_) => {
-            kind.invalid("unknown cluster type; write STATIC, STRICT_DNS, LOGICAL_DNS or EDS")
-        }
-    }
-    Ok(())
-}
-
-fn dns_settings(cluster: Field<'_>) {
-    cluster.same_all(&["respect_dns_ttl", "all_addresses_in_single_endpoint"]);
-    cluster.drop_each(
-        &[
-            "dns_refresh_rate",
-            "dns_jitter",
-            "dns_failure_refresh_rate",
-            "dns_min_refresh_rate",
-        ],
-        Behavior,
-        "a name is resolved again when its TTL expires, after 5 s to 5 min",
-    );
-    cluster.drop_each(
-        &["dns_lookup_family"],
-        Behavior,
-        "both A and AAAA records are used; IPv6 addresses are skipped if the node has no route",
-    );
-    cluster.drop_each(
-        &[
-            "dns_resolvers",
-            "use_tcp_for_dns_lookups",
-            "dns_resolution_config",
-            "typed_dns_resolver_config",
-        ],
-        Behavior,
-        "names are resolved with the node's DNS settings",
-    );
 }

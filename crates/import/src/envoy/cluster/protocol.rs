@@ -17,6 +17,7 @@ pub(super) struct Protocol {
     pub(super) connections: Value,
     /// Fields of the Cluster.
     general: Value,
+    http2: Value,
     preserves_case: bool,
 }
 
@@ -31,6 +32,7 @@ impl Protocol {
             auto_sni: false,
             connections: json!({}),
             general: json!({}),
+            http2: Value::Null,
             preserves_case: false,
         };
         extend(
@@ -57,6 +59,8 @@ impl Protocol {
     fn read_options(&mut self, options: Field<'_>) {
         self.read_shared(options);
         if let Some(explicit) = options.get("explicit_http_config") {
+            // This replaces the version that the deprecated fields have set.
+            self.http = "h1";
             self.read_versions(explicit);
         }
         if let Some(mirrored) = options.get("use_downstream_protocol_config") {
@@ -105,6 +109,7 @@ impl Protocol {
         }
         if let Some(http2) = parent.get("http2_protocol_options") {
             self.http = "h2";
+            self.http2 = http_options::http2_limits(http2);
             extend(
                 &mut self.connections,
                 json!({ "connection_keepalive": http_options::http2(http2) }),
@@ -174,6 +179,7 @@ impl Protocol {
         let preserves_case = self.preserves_case && self.http != "h2";
         let mut settings =
             json!({ "http": http, "preserve_header_case": preserves_case.then_some(true) });
+        extend(&mut settings, json!({ "http2": http.map(|_| &self.http2) }));
         extend(&mut settings, self.general.clone());
         settings
     }

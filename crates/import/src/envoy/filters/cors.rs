@@ -48,7 +48,14 @@ pub(super) fn convert(applied: &Applied<'_>, filter: Field<'_>) -> Option<Filter
     let mut settings = origins(*policies.iter().find(has_origins).unwrap_or(&policy));
     let allows_none = settings == json!({});
     settings["methods"] = json!(unique(methods.map(str::to_ascii_uppercase)));
-    settings["expose_headers"] = json!(headers("expose_headers"));
+    let mut exposed = headers("expose_headers");
+    if flag("allow_credentials") == Some(true) && exposed.iter().any(|it| it == "*") {
+        let why = "`*` is left out of `expose_headers`, because browsers ignore it in requests \
+                   with credentials; name the headers that scripts read";
+        policy.differs(Impact::Behavior, why);
+        exposed.retain(|it| it != "*");
+    }
+    settings["expose_headers"] = json!(exposed);
     let max_age = Duration::from_secs(max_age.unwrap_or(MAX_AGE_DEFAULT));
     settings["max_age"] = json!(value::duration(max_age));
     settings["credentials"] = json!(flag("allow_credentials"));

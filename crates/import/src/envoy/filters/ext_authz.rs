@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::filter::Filter;
+use super::filter::{Downstream, Filter};
+use super::route_cache;
 use crate::envoy::context::Context;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::{Lost, Read, extend, lost};
@@ -30,9 +31,10 @@ const IMPLICIT_HEADERS: [&str; 5] = [
 pub(super) fn convert<'a>(
     config: Field<'a>,
     overrides: &[Field<'a>],
+    downstream: Downstream,
     cx: &mut Context<'a, '_>,
 ) -> Result<Option<Filter>, Lost> {
-    account_for(config)?;
+    account_for(config, downstream)?;
     let checks = overrides.iter().filter_map(|it| it.get("check_settings"));
     let checks: Vec<_> = checks.collect();
     checks
@@ -122,11 +124,9 @@ fn grpc<'a>(service: Field<'a>, cx: &mut Context<'a, '_>) -> Result<Value, Lost>
 }
 
 fn http<'a>(service: Field<'a>, cx: &mut Context<'a, '_>) -> Result<Value, Lost> {
-    let why = "all requests are denied, because a check always has the request's path; use \
-               `path_prefix`";
-    if drop_enabled(service, &["path_override"], Impact::Security, why) {
-        return Err(Lost);
-    }
+    let why = "a fixed path needs `forward_auth`, which always sends GET and allows on any 2xx; \
+               check that the service takes the method from x-forwarded-method";
+    let is_fixed = drop_enabled(service, &["path_override"], Impact::Security, why);
     drop_retries(service, &["retry_policy"]);
     // Envoy does not use the URI.
     (service.get("server_uri").into_iter()).for_each(|it| it.same_all(&["uri"]));
@@ -146,7 +146,9 @@ fn http<'a>(service: Field<'a>, cx: &mut Context<'a, '_>) -> Result<Value, Lost>
     Ok(without_defaults(json!({
         "cluster": service.at("server_uri.cluster").and_then(|name| cx.cluster(name)),
         "timeout": timeout(duration(service, "server_uri.timeout")),
-        "path_prefix": prefix.filter(|prefix| !prefix.is_empty()),
+        "protocol": is_fixed.then_some("forward_auth"),
+        "path": text(service, "path_override"),
+        "path_prefix": prefix.filter(|prefix| !prefix.is_empty() && !is_fixed),
         "request_headers": names("authorization_request.allowed_headers")?,
         "service_headers": fixed_headers(&service.list("authorization_request.headers_to_add"))?,
         "upstream_headers": unique(upstream),
@@ -204,8 +206,14 @@ fn fixed_headers(headers: &[Field<'_>]) -> Result<Value, Lost> {
             .to_ascii_lowercase();
         let value = text(*header, "value").unwrap_or_default();
         let is_variable = value.replace("%%", "").contains('%');
-        if is_variable && matches!(&*name, "x-forwarded-host" | "x-forwarded-proto") {
-            // Skein sets these itself.
+        let is_set_by_skein = match &*name {
+            "x-forwarded-host" | "x-forwarded-proto" => is_variable,
+            "x-forwarded-uri" => value.eq_ignore_ascii_case("%REQ(:path)%"),
+            "x-forwarded-method" => value.eq_ignore_ascii_case("%REQ(:method)%"),
+            "x-forwarded-for" => value == "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+            _ => false,
+        };
+        if is_set_by_skein {
             continue;
         }
         if is_variable || value.parse::<proxy_config::HeaderText>().is_err() {
@@ -223,7 +231,7 @@ fn drop_retries(service: Field<'_>, paths: &[&str]) {
     drop_enabled(service, paths, Impact::Behavior, why);
 }
 
-fn account_for(config: Field<'_>) -> Result<(), Lost> {
+fn account_for(config: Field<'_>, downstream: Downstream) -> Result<(), Lost> {
     config.same_all(&[
         "stat_prefix",
         "failure_mode_allow_header_add",
@@ -250,21 +258,23 @@ fn account_for(config: Field<'_>) -> Result<(), Lost> {
         Impact::Behavior,
         why,
     );
-    let why = "the request keeps the route that it had before the check; route on what the client \
-               sends";
-    drop_enabled(config, &["clear_route_cache"], Impact::Routing, why);
+    route_cache::report(config);
     let why = "all requests are checked, because Skein keeps no metadata; use `skip_filters`";
     drop_enabled(config, &["filter_enabled_metadata"], Impact::Routing, why);
-    let missing = [
+    let mut missing = vec![
         "metadata_context_namespaces",
         "typed_metadata_context_namespaces",
         "route_metadata_context_namespaces",
         "route_typed_metadata_context_namespaces",
-        "include_peer_certificate",
-        "include_tls_session",
         "bootstrap_metadata_labels_key",
         "encode_raw_headers",
     ];
+    let of_tls = ["include_peer_certificate", "include_tls_session"];
+    match downstream.tls {
+        true => missing.extend(of_tls),
+        false => config.same_all(&of_tls),
+    }
+
     let why = "all requests are denied, because a check would lack what the service may decide by; \
                remove the field if the service does not use it, and import again";
     let lacks_input = drop_enabled(config, &missing, Impact::Security, why);

@@ -51,7 +51,7 @@ impl Filter {
     }
 
     pub(crate) fn may_reject(&self) -> bool {
-        !matches!(self.kind, "compress" | "cors")
+        !matches!(self.kind, "compress" | "cors" | "grpc_web")
     }
 
     pub(super) fn at(self, position: usize) -> Self {

@@ -59,7 +59,6 @@ const OMITTED: [(&[&str], Impact, &str); 8] = [
     ),
     (
         &[
-            "grpc_web",
             "grpc_http1_bridge",
             "grpc_http1_reverse_bridge",
             "grpc_json_transcoder",
@@ -67,8 +66,8 @@ const OMITTED: [(&[&str], Impact, &str); 8] = [
             "connect_grpc_bridge",
         ],
         Impact::Routing,
-        "Skein does not translate between gRPC and other protocols, so these calls reach the \
-         upstream unchanged; translate them there, or keep an Envoy for them",
+        "Skein translates only gRPC-Web, so these calls reach the upstream unchanged; translate \
+         them there, or keep an Envoy for them",
     ),
     (
         &["stateful_session"],
@@ -92,7 +91,7 @@ const OMITTED: [(&[&str], Impact, &str); 8] = [
 pub(super) fn account_for(kind: &str, filter: Field<'_>, config: Field<'_>) -> Result<(), Lost> {
     if let Some((_, impact, why)) = OMITTED.iter().find(|(kinds, ..)| kinds.contains(&kind)) {
         config.same();
-        filter.dropped(*impact, why);
+        filter.dropped(*impact, &format!("the filter `{kind}` is left out: {why}"));
         return Ok(());
     }
     let advice = match kind {
@@ -129,8 +128,8 @@ pub(super) fn account_for(kind: &str, filter: Field<'_>, config: Field<'_>) -> R
         _ => "replace it, or keep an Envoy for it",
     };
     let why = format!(
-        "all requests that pass this filter are denied, because Skein does not run it and it may \
-         protect them; {advice}, and remove the filter `unconverted-…` from the output"
+        "all requests that pass the filter `{kind}` are denied, because Skein does not run it and \
+         it may protect them; {advice}, and remove the filter `unconverted-…` from the output"
     );
     Err(lost(config, Impact::Security, &why))
 }
@@ -197,13 +196,20 @@ fn global_rate_limit(config: Field<'_>) -> Result<(), Lost> {
 /// A Plugin needs the module's digest and an upload, so the import can only explain the steps.
 fn wasm(config: Field<'_>) -> Lost {
     let module = text(config, "config.vm_config.code.local.filename").unwrap_or("FILE");
+    let fails_open = is_on(config, "config.fail_open")
+        || text(config, "config.failure_policy") == Some("FAIL_OPEN");
+    let pauses = is_on(config, "config.allow_on_headers_stop_iteration");
     let root = text(config, "config.root_id").map(|id| format!(", root_id: {id:?}"));
-    let settings = config.at("config.configuration").map(|_| ", config: …");
+    let settings = [
+        root.as_deref(),
+        config.at("config.configuration").map(|_| ", config: …"),
+        fails_open.then_some(", fail_open: true"),
+        pauses.then_some(", pause_headers_only: true"),
+    ];
     let why = format!(
         "all requests are denied until the module is uploaded; run `skein plugin add NAME \
-         {module}`, and replace the filter `unconverted-wasm` with `wasm: {{ plugin: NAME{}{} }}`",
-        root.unwrap_or_default(),
-        settings.unwrap_or_default()
+         {module}`, and replace the filter `unconverted-wasm` with `wasm: {{ plugin: NAME{} }}`",
+        settings.into_iter().flatten().collect::<String>()
     );
     lost(config, Impact::Security, &why)
 }

@@ -59,7 +59,6 @@ fn account_for(config: Field<'_>) {
         "rate_limits",
         "always_consume_default_token_bucket",
         "max_dynamic_descriptors",
-        "rate_limited_as_resource_exhausted",
         "enable_retry_after_header",
     ]);
     let why = "only the default bucket applies; add a `rate_limit` with `by` to the routes that \
@@ -72,6 +71,13 @@ fn account_for(config: Field<'_>) {
     ];
     let why = "these headers are not added; a rejection has `retry-after`";
     drop_enabled(config, &headers, Impact::Behavior, why);
+    let why = "the gRPC status of a call over the limit cannot be configured";
+    drop_enabled(
+        config,
+        &["rate_limited_as_resource_exhausted"],
+        Impact::Behavior,
+        why,
+    );
     if let Some(field) = config.get("status")
         && status(field).is_some_and(|code| code != 429)
     {

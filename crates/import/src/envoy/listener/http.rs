@@ -47,7 +47,7 @@ pub(super) fn convert<'a>(
                 tls: chain.tls.is_some(),
                 shares_listener,
                 port: Some(port),
-                trusts_forwarded_for: manager.trusted_hops > 0,
+                trusts_forwarded_for: manager.trusts_forwarded_for(),
             };
             let mut routed = routes::convert(&site, cx);
             if shares_listener {

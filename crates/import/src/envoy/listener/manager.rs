@@ -3,17 +3,17 @@
 use proxy_config::HeaderText;
 use serde_json::{Value, json};
 
+use super::trust::Trust;
 use crate::envoy::context::Context;
-use crate::envoy::extension::Extension;
 use crate::envoy::http_options::{self, Side};
-use crate::envoy::read::{Lost, Read, compact, extend, lost, parses};
+use crate::envoy::read::{Lost, Read, compact, extend, parses};
 use crate::envoy::{access_log, tracing};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
 
 pub(super) struct Manager<'a> {
     pub(super) field: Field<'a>,
-    pub(super) trusted_hops: u64,
+    trust: Trust,
     pub(super) is_http1_only: bool,
     /// The `x_forwarded_client_cert`, unless it is the default.
     pub(super) forwards_client_cert: Option<&'static str>,
@@ -28,7 +28,7 @@ impl<'a> Manager<'a> {
         checks_peer: bool,
         cx: &mut Context<'a, '_>,
     ) -> Result<Self, Lost> {
-        let trusted_hops = trusted_hops(field, checks_peer)?;
+        let trust = Trust::of(field, checks_peer)?;
         let codec = field.keyword_of("codec_type");
         if matches!(codec.as_deref(), Some("HTTP1" | "HTTP2")) {
             field.drop_each(
@@ -53,7 +53,7 @@ impl<'a> Manager<'a> {
         }
         Ok(Self {
             field,
-            trusted_hops,
+            trust,
             is_http1_only: codec.as_deref() == Some("HTTP1"),
             forwards_client_cert: client_cert_header(field),
             escaped_slashes: escaped_slashes(field),
@@ -61,9 +61,13 @@ impl<'a> Manager<'a> {
         })
     }
 
+    pub(super) fn trusts_forwarded_for(&self) -> bool {
+        self.trust != Trust::default()
+    }
+
     /// Whether the two trust and reject the same in requests.
     pub(super) fn trusts_like(&self, other: &Self) -> bool {
-        self.trusted_hops == other.trusted_hops
+        self.trust == other.trust
             && self.forwards_client_cert == other.forwards_client_cert
             && self.escaped_slashes == other.escaped_slashes
     }
@@ -71,10 +75,17 @@ impl<'a> Manager<'a> {
     /// The fields of a Listener on `port`.
     pub(super) fn settings(&self, port: u64) -> Value {
         let mut settings = json!({
-            "trusted_hops": (self.trusted_hops > 0).then_some(self.trusted_hops),
+            "trusted_hops": (self.trust.hops > 0).then_some(self.trust.hops),
+            "trusted_proxies": self.trust.proxies,
+            "untrusted_forwarded_headers": "keep",
             "escaped_slashes": self.escaped_slashes,
         });
         extend(&mut settings, self.timeouts.clone());
+        let http2 = self
+            .field
+            .get("http2_protocol_options")
+            .map(http_options::http2_limits);
+        extend(&mut settings, json!({ "http2": http2 }));
         extend(&mut settings, json!({ "headers": self.headers(port) }));
         settings
     }
@@ -99,7 +110,7 @@ impl<'a> Manager<'a> {
         let appends_port = field.flag_of("append_x_forwarded_port") == Some(true);
         let forwarded_port = appends_port.then(|| port.to_string());
         let port_header = compact(json!({ "x-forwarded-port": forwarded_port }));
-        let port_edit = if self.trusted_hops > 0 {
+        let port_edit = if self.trusts_forwarded_for() {
             "add_if_absent"
         } else {
             "set"
@@ -113,57 +124,6 @@ impl<'a> Manager<'a> {
             })),
         }))
     }
-}
-
-/// The number of entries of `x-forwarded-for` that Envoy trusts.
-fn trusted_hops(manager: Field<'_>, checks_peer: bool) -> Result<u64, Lost> {
-    let uses_peer = manager.flag_of("use_remote_address") == Some(true);
-    let mut configured = manager.number_of("xff_num_trusted_hops").unwrap_or(0);
-    for field in manager.list("original_ip_detection_extensions") {
-        let extension = Extension::of(field);
-        let config = extension
-            .config
-            .filter(|it| extension.is("XffConfig", "xff") && !it.has("xff_trusted_cidrs"));
-        let consequence = "the client's address can only come from a number of hops in \
-                           x-forwarded-for, so the chain's connections are refused; use that";
-        let config = config.ok_or_else(|| lost(field, Security, consequence))?;
-        config.same_all(&["skip_xff_append"]);
-        configured = config.number_of("xff_num_trusted_hops").unwrap_or(0);
-    }
-    // Without `use_remote_address`, Envoy takes the last entry for the client.
-    let hops = configured.saturating_add(u64::from(!uses_peer));
-    let needs_peer = checks_peer || mentions(manager, &["direct_remote_ip", "source_ip"]);
-    if hops == 1 && !uses_peer && needs_peer && !mentions(manager, &["remote_ip"]) {
-        manager.differs(
-            Behavior,
-            "rules check the address of the connection, so x-forwarded-for and x-forwarded-proto \
-             from clients are not trusted",
-        );
-        return Ok(0);
-    }
-    if hops > 0 && checks_peer {
-        let consequence = "a Listener that trusts x-forwarded-for cannot check the address of the \
-                           connection, so the chain's connections are refused; use a firewall";
-        return Err(lost(manager, Security, consequence));
-    }
-    if !uses_peer {
-        manager.differs(
-            Behavior,
-            "without `use_remote_address` Envoy trusts x-forwarded-for, so `trusted_hops` is set, \
-             and Skein also appends to it; remove the setting if clients connect directly",
-        );
-    }
-    Ok(hops)
-}
-
-/// Whether an address range below `field` has one of these names.
-fn mentions(field: Field<'_>, names: &[&str]) -> bool {
-    let is_range = |name: &&str| field.peek(name).is_some_and(|it| it.has("address_prefix"));
-    names.iter().any(is_range)
-        || field
-            .peek_parts()
-            .into_iter()
-            .any(|part| mentions(part, names))
 }
 
 fn escaped_slashes(manager: Field<'_>) -> Option<&'static str> {

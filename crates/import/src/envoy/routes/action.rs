@@ -87,7 +87,7 @@ impl<'a> Action<'a> {
         Ok(Self {
             field,
             kind: Kind::Forward(settings),
-            variants: targets.variants,
+            variants: forward::with_grpc_routes(field, targets.variants),
             edits: targets.edits,
         })
     }
@@ -119,6 +119,7 @@ impl<'a> Action<'a> {
                 if fields.get("to").is_some() {
                     fields["rewrite"] = rewrite;
                     extend(&mut fields, settings.clone());
+                    extend(&mut fields, variant.fields.clone());
                 }
             }
             Kind::Redirect => {

@@ -7,7 +7,11 @@ use serde_json::{Value, json};
 
 use super::retry;
 use super::scope::HostScope;
+use super::targets::Variant;
 use crate::envoy::filters::Effects;
+use crate::envoy::matchers::conditions::{Condition, Conditions, Header};
+use crate::envoy::matchers::path::Overlap;
+use crate::envoy::matchers::text::Test;
 use crate::envoy::read::Read;
 use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, text};
 use crate::field::Field;
@@ -29,7 +33,7 @@ pub(super) fn settings(
         .or_else(|| duration(manager, MANAGER_STREAM_DURATION));
     let hashes = action.list("hash_policy").into_iter().filter_map(hash);
     without_defaults(json!({
-        "timeout": value::duration(duration(action, "timeout").unwrap_or(TIMEOUT_DEFAULT)),
+        "timeout": value::duration(timeout(action)),
         "idle_timeout": action.time_of("idle_timeout"),
         "max_stream_duration": stream.filter(|it| !it.is_zero()).map(value::duration),
         "grpc_timeout_max": grpc_timeout_max(action).map(value::duration),
@@ -46,6 +50,43 @@ pub(super) fn account_for_manager(manager: Field<'_>) {
     duration(manager, MANAGER_STREAM_DURATION);
 }
 
+/// Envoy has no route timeout once the route has a `max_stream_duration`, even an empty one.
+fn timeout(action: Field<'_>) -> Duration {
+    let timeout = duration(action, "timeout");
+    if !action.has("max_stream_duration") {
+        return timeout.unwrap_or(TIMEOUT_DEFAULT);
+    }
+    if timeout.is_some_and(|it| !it.is_zero()) {
+        let why = "Envoy ignores this beside `max_stream_duration`, so the route has no timeout";
+        action.drop_each(&["timeout"], Impact::Behavior, why);
+    }
+    Duration::ZERO
+}
+
+/// For gRPC calls, even without a deadline, `max_grpc_timeout` replaces `timeout`. If the two
+/// differ, the calls need a route of their own.
+pub(super) fn with_grpc_routes(action: Field<'_>, variants: Vec<Variant>) -> Vec<Variant> {
+    let limit = grpc_timeout_max(action).filter(|_| !action.has("max_stream_duration"));
+    let Some(limit) = limit.filter(|it| *it != timeout(action)) else {
+        return variants;
+    };
+    // The prefix includes gRPC-Web, which Envoy has translated by then.
+    let header = Header::new("content-type", Test::Prefix("application/grpc".to_owned()));
+    let is_grpc = Conditions::of(Condition::Header(header));
+    let mut all = Vec::new();
+    for variant in variants {
+        if let Overlap::Exactly(conditions) = variant.conditions.and(&is_grpc)
+            && variant.fields.get("to").is_some()
+        {
+            let mut fields = variant.fields.clone();
+            fields["timeout"] = json!(value::duration(limit));
+            all.push(Variant { conditions, fields });
+        }
+        all.push(variant);
+    }
+    all
+}
+
 fn grpc_timeout_max(action: Field<'_>) -> Option<Duration> {
     let offsets = [
         "grpc_timeout_offset",
@@ -53,15 +94,18 @@ fn grpc_timeout_max(action: Field<'_>) -> Option<Duration> {
     ];
     let why = "a call's `grpc-timeout` applies in full";
     drop_enabled(action, &offsets, Impact::Behavior, why);
-    let Some(old) = action.get("max_grpc_timeout") else {
-        return duration(action, "max_stream_duration.grpc_timeout_header_max");
+    let Some(stream) = action.get("max_stream_duration") else {
+        return duration(action, "max_grpc_timeout");
     };
-    if duration(action, "timeout") != Some(Duration::ZERO) {
-        let why = "a call without a deadline ends at the route's `timeout`; set `timeout: 0s` for \
-                   long streams";
-        old.differs(Impact::Behavior, why);
+    let limit = duration(stream, "grpc_timeout_header_max")?;
+    let total = duration(stream, "max_stream_duration").filter(|it| !it.is_zero());
+    if total.is_some_and(|total| limit.is_zero() || limit > total) {
+        stream.differs(
+            Impact::Behavior,
+            "a call ends at `max_stream_duration` even if its deadline is later",
+        );
     }
-    old.duration()
+    Some(limit)
 }
 
 /// The manager's upgrades, as the route changes them.

@@ -88,7 +88,10 @@ pub(super) fn read<'a>(
     };
     // The most specific level that has mirrors replaces the others.
     let levels = [action, scope.host.field, scope.site.config.field];
-    let mut policies = levels.iter().map(|it| it.list("request_mirror_policies"));
+    let mut policies = levels.iter().flat_map(|level| {
+        let names = ["request_mirror_policies", "request_mirror_policy"].into_iter();
+        names.map(move |name| level.list(name))
+    });
     for policy in policies.find(|it| !it.is_empty()).unwrap_or_default() {
         variants = with_mirror(variants, policy, cx);
     }

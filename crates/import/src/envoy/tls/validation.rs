@@ -102,7 +102,7 @@ impl Validation {
             matchers = context.list("match_subject_alt_names");
             matchers.extend(context.list("verify_subject_alt_name"));
         }
-        context.same_all(&["match_subject_alt_names"]);
+
         for &matcher in &matchers {
             match subject_name(matcher) {
                 Some(name) => push_new(&mut self.names, name),

@@ -5,7 +5,9 @@ use std::time::Duration;
 use proxy_config::filter::jwt::JwtSpec;
 use serde_json::{Value, json};
 
+use crate::envoy::address::cluster_origin;
 use crate::envoy::context::Context;
+use crate::envoy::filters::route_cache;
 use crate::envoy::read::{Lost, Read, lost};
 use crate::envoy::settings::{drop_enabled, duration, inline_text, is_on, number, text, texts};
 use crate::field::Field;
@@ -134,8 +136,8 @@ fn remote_keys(remote: Field<'_>, cx: &Context<'_, '_>) -> Value {
     let mut url = text(remote, "http_uri.uri").unwrap_or_default().to_owned();
     let mut trusted_ca = None;
     if let Some(name) = remote.at("http_uri.cluster") {
-        let why = "Skein fetches the keys from the URL's own host, not through this cluster; check \
-                   that nodes can reach it, and set `jwks.trusted_ca` for a private CA";
+        let why = "Skein fetches the keys from `jwks.url`, not through this cluster; check that \
+                   nodes can reach it, and set `jwks.trusted_ca` for a private CA";
         name.differs(Impact::Behavior, why);
         let cluster = name.text().and_then(|name| cx.cluster_field(name));
         let socket = cluster.and_then(|it| {
@@ -159,6 +161,10 @@ fn remote_keys(remote: Field<'_>, cx: &Context<'_, '_>) -> Value {
             trusted_ca = file
                 .and_then(Field::peek_text)
                 .filter(|it| it.starts_with('/'));
+        } else if let Some(origin) = cluster.and_then(cluster_origin) {
+            // Envoy never resolves the URL's host, which is often the one that browsers use.
+            let rest = url.split_once("://").map_or(&*url, |(_, rest)| rest);
+            url = origin + rest.find('/').map_or("/", |slash| &rest[slash..]);
         }
     }
     let timeout = duration(remote, "http_uri.timeout").filter(|it| !it.is_zero());
@@ -177,9 +183,7 @@ fn handling(provider: Field<'_>) -> Value {
         "failed_status_in_metadata",
         "normalize_payload_in_metadata",
     ]);
-    let why = "the request keeps the route that it had before its token was verified; do not route \
-               on the claims' headers";
-    drop_enabled(provider, &["clear_route_cache"], Impact::Routing, why);
+    route_cache::report(provider);
     let why = "the payload has no padding; accept that in the upstream";
     drop_enabled(
         provider,
