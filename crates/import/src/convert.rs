@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
+use proxy_config::document::with_root_cause;
 use proxy_config::{Diagnostic, Resource};
 
 use crate::field::Field;
-use crate::finding::Finding;
+use crate::finding::{Finding, Impact};
 use crate::options::{Options, Product};
 use crate::output::Output;
 use crate::source::Source;
@@ -36,7 +37,81 @@ pub fn convert(
     options: &Options,
     check: &dyn Fn(&Resource) -> Result<(), String>,
 ) -> Result<Conversion, Vec<Diagnostic>> {
-    let source = Source::parse(inputs)?;
+    let run = |inputs: &[(&str, &str)]| convert_once(product, inputs, options, check);
+    let mut outcome = run(inputs);
+    match (
+        lookalike(inputs, &problems(&outcome), |it| problems(&run(it))),
+        &mut outcome,
+    ) {
+        (None, _) => {}
+        (Some(cause), Err(errors)) => errors.insert(0, cause),
+        (Some(cause), Ok(conversion)) => {
+            conversion
+                .findings
+                .extend(cause.location.map(|location| Finding {
+                    location,
+                    path: String::new(),
+                    impact: Impact::Routing,
+                    consequence: format!("{}; {}", cause.message, cause.remedy),
+                }));
+        }
+    }
+    outcome
+}
+
+/// The errors, or else the blocking findings.
+fn problems(outcome: &Result<Conversion, Vec<Diagnostic>>) -> Vec<Diagnostic> {
+    let findings = match outcome {
+        Ok(conversion) => conversion.findings.iter(),
+        Err(errors) => return errors.clone(),
+    };
+    let diagnostic = |finding: &Finding| Diagnostic {
+        resource: String::new(),
+        path: finding.path.clone(),
+        message: finding.consequence.clone(),
+        remedy: String::new(),
+        location: Some(finding.location.clone()),
+    };
+    findings
+        .filter(|it| it.impact.is_blocking())
+        .map(diagnostic)
+        .collect()
+}
+
+/// The character, such as a typographic quote, that is valid YAML but causes the `problems`.
+fn lookalike(
+    inputs: &[(&str, &str)],
+    problems: &[Diagnostic],
+    problems_of: impl Fn(&[(&str, &str)]) -> Vec<Diagnostic>,
+) -> Option<Diagnostic> {
+    let file = &*problems.first()?.location.as_ref()?.file;
+    let index = inputs
+        .iter()
+        .position(|(name, text)| *name == file && !text.is_ascii())?;
+    let explained = with_root_cause(file, inputs[index].1, |text| {
+        let mut inputs = inputs.to_vec();
+        inputs[index].1 = text;
+        Err::<(), _>(problems_of(&inputs))
+    });
+    let cause = explained.err()?.into_iter().next()?;
+    problems
+        .iter()
+        .all(|it| it.message != cause.message)
+        .then_some(cause)
+}
+
+fn convert_once(
+    product: Product,
+    inputs: &[(&str, &str)],
+    options: &Options,
+    check: &dyn Fn(&Resource) -> Result<(), String>,
+) -> Result<Conversion, Vec<Diagnostic>> {
+    let mut source = Source::parse(inputs)?;
+    if product == Product::Envoy {
+        for (at, text) in envoy::embedded_files(&Field::documents(&source)) {
+            source.add(&at.file, &text, at.line)?;
+        }
+    }
     let documents = Field::documents(&source);
     let mut output = Output::default();
     match product {

@@ -64,6 +64,21 @@ impl<'a> Field<'a> {
         }
     }
 
+    /// Whether this is the field `name` of its map.
+    pub(crate) fn is_named(self, name: &str) -> bool {
+        self.key().is_some_and(|key| is_spelling_of(key, name))
+    }
+
+    pub(crate) fn parent(self) -> Option<Self> {
+        self.slot().parent.map(|id| Self { id, ..self })
+    }
+
+    /// The fields in this one that would now be reported as unrecognised.
+    pub(crate) fn unread(self) -> impl Iterator<Item = Self> {
+        let ids = self.source.unread(self.id).into_iter();
+        ids.map(move |id| Self { id, ..self })
+    }
+
     pub(crate) fn is_map(self) -> bool {
         matches!(self.slot().content, Content::Map(_))
     }
@@ -74,8 +89,7 @@ impl<'a> Field<'a> {
 
     /// Like [`get`](Self::get), but leaves no trace.
     pub(crate) fn peek(self, name: &str) -> Option<Self> {
-        let mut parts = self.parts();
-        parts.find(|part| part.key().is_some_and(|key| is_spelling_of(key, name)))
+        self.parts().find(|part| part.is_named(name))
     }
 
     /// The parts of a list or map, which do not count as read.
@@ -126,6 +140,12 @@ impl<'a> Field<'a> {
         let value = wrapped.unwrap_or(self).peek_text().and_then(parse);
         match value {
             Some(_) => self.same(),
+            None if self
+                .peek_text()
+                .is_some_and(|it| it.starts_with('$') || it.contains("{{")) =>
+            {
+                self.invalid("this is a template placeholder; render the template first")
+            }
             None => self.invalid(&format!("this is not {expected}; correct the value")),
         }
         value
@@ -178,6 +198,18 @@ impl<'a> Field<'a> {
     /// Skein already does what this field, and everything in it, asks for.
     pub(crate) fn same(self) {
         self.source.advance(self.id, Progress::Done);
+    }
+
+    /// Accounts for the fields at these dotted paths, which may lead through lists. It is for
+    /// settings that are read only when needed: unlike [`same`](Self::same), it hides no typo.
+    pub(crate) fn known(self, paths: &[&str]) {
+        for path in paths {
+            let mut fields = vec![self];
+            for step in path.split('.') {
+                fields = fields.iter().flat_map(|it| it.list(step)).collect();
+            }
+            fields.into_iter().for_each(Self::same);
+        }
     }
 
     /// This field, and everything in it, is not carried over.

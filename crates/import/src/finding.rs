@@ -1,5 +1,6 @@
 //! A field that was not carried over as it is, and how much that matters.
 
+use std::collections::HashMap;
 use std::fmt;
 
 use proxy_config::Location;
@@ -60,4 +61,37 @@ impl fmt::Display for Finding {
             field => write!(f, "{field}: {}", self.consequence),
         }
     }
+}
+
+/// How many further places a line lists, unless the finding blocks the import.
+const PLACES_SHOWN: usize = 5;
+
+/// The lines of the report. Equal findings about fields of the same name share one line.
+pub fn report_lines(findings: &[Finding]) -> Vec<String> {
+    let (mut groups, mut positions) = (Vec::<(&Finding, Vec<String>)>::new(), HashMap::new());
+    for finding in findings {
+        let last = finding.path.rsplit('.').next().unwrap_or_default();
+        let key = (finding.impact, &finding.consequence, last.split('[').next());
+        let position = *positions.entry(key).or_insert(groups.len());
+        let Location { file, line, .. } = &finding.location;
+        match groups.get_mut(position) {
+            Some((first, places)) if first.location.file == *file => {
+                places.push(format!("line {line}"))
+            }
+            Some((_, places)) => places.push(format!("{file}:{line}")),
+            None => groups.push((finding, Vec::new())),
+        }
+    }
+    let line = |(first, mut places): (&Finding, Vec<String>)| {
+        let count = places.len() + 1;
+        if places.len() > PLACES_SHOWN && !first.impact.is_blocking() {
+            places.truncate(PLACES_SHOWN);
+            places.push("…".to_owned());
+        }
+        match count {
+            1 => first.to_string(),
+            _ => format!("{first} ({count} times: also {})", places.join(", ")),
+        }
+    };
+    groups.into_iter().map(line).collect()
 }

@@ -24,6 +24,8 @@ use crate::finding::Impact;
 use crate::kubernetes::builder::Builder;
 use crate::kubernetes::hosts::write_sites;
 use crate::kubernetes::inventory::Inventory;
+use crate::kubernetes::listeners::Transport;
+use crate::kubernetes::namespaces;
 use crate::kubernetes::object::{Object, objects};
 use crate::kubernetes::read::required;
 use crate::options::Options;
@@ -33,7 +35,9 @@ const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute"
 const OTHER_KINDS: [&str; 3] = ["Gateway", "ReferenceGrant", "BackendTLSPolicy"];
 
 pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut Output) {
-    let (inventory, objects) = Inventory::collect(objects(documents));
+    let objects = objects(documents, options);
+    namespaces::suggest(&objects, options);
+    let (inventory, objects) = Inventory::collect(objects);
     let is_converted = |object: &Object<'_>| {
         object.is_gateway_api()
             && ROUTE_KINDS
@@ -62,6 +66,7 @@ pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut O
         attachments.extend(attach(route, &mut gateways, &mut backends));
     }
 
+    close_unrouted_names(&mut gateways, &mut backends);
     let sites = sites::build(&attachments, &gateways, &mut backends.builder);
     gateways.listeners.write(backends.builder.output);
     write_sites(&sites, backends.builder.output);
@@ -112,11 +117,29 @@ fn attach<'a>(
             && let Some(listener) = gateways.sections[index].listener
         {
             let mut targets = rules::stream_targets(route, spec, backends);
-            targets.retain(|_| !is_closed);
+            if is_closed {
+                targets = vec![backends.no_backend(spec, 1)];
+            }
             for name in hostnames {
                 gateways.listeners.all[listener].forward(spec, &name, &targets);
             }
         }
     }
     attachments
+}
+
+/// The API closes a connection whose server name has no route, where Skein would send a TLS alert.
+fn close_unrouted_names(gateways: &mut Gateways<'_>, backends: &mut Backends<'_>) {
+    for section in &gateways.sections {
+        if let Some(listener) = section.listener.map(|it| &mut gateways.listeners.all[it])
+            && listener.socket.transport == Transport::Passthrough
+            && !listener.has_default_route()
+        {
+            listener.forward(
+                section.origin,
+                "*",
+                &[backends.no_backend(section.origin, 1)],
+            );
+        }
+    }
 }

@@ -13,7 +13,9 @@ mod http_route;
 mod matches;
 mod mesh;
 mod peer_authentication;
+mod protocols;
 mod service_entry;
+mod service_policy;
 mod traffic_policy;
 mod virtual_service;
 
@@ -23,6 +25,7 @@ use crate::field::Field;
 use crate::kubernetes::builder::Builder;
 use crate::kubernetes::hosts::write_sites;
 use crate::kubernetes::inventory::Inventory;
+use crate::kubernetes::namespaces;
 use crate::kubernetes::object::{Object, objects};
 use crate::options::Options;
 use crate::output::Output;
@@ -37,7 +40,9 @@ const KINDS: [&str; 6] = [
 ];
 
 pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut Output) {
-    let (inventory, objects) = Inventory::collect(objects(documents));
+    let objects = objects(documents, options);
+    namespaces::suggest(&objects, options);
+    let (inventory, objects) = Inventory::collect(objects);
     let is_converted = |object: &Object<'_>| object.is_istio() && KINDS.contains(&object.kind);
     let (objects, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(is_converted);
     others.iter().for_each(Object::report_unconverted);
@@ -62,6 +67,7 @@ pub(crate) fn convert(documents: &[Field<'_>], options: &Options, output: &mut O
         peer_authentication::check(object, builder);
     }
 
+    protocols::apply_http_rules(&sites, &policies, builder);
     gateways.listeners.write(builder.output);
     write_sites(&sites, builder.output);
     let output = destinations.finish(documents.first().copied());

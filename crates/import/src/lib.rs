@@ -19,6 +19,6 @@ mod source;
 mod value;
 
 pub use convert::{Conversion, convert};
-pub use finding::{Finding, Impact};
+pub use finding::{Finding, Impact, report_lines};
 pub use options::{Options, Product};
 pub use output::NO_RESOURCES;

@@ -16,4 +16,6 @@ pub enum Product {
 pub struct Options {
     /// Pairs of a cluster's name in the input and one of its endpoints, as `HOST:PORT`.
     pub cluster_endpoints: Vec<(String, String)>,
+    /// The namespace of the Kubernetes objects that have none.
+    pub namespace: Option<String>,
 }

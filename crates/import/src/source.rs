@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use proxy_config::document::{Node, Position, Value, parse_trees};
+use proxy_config::document::{Node, Position, Value, parse_trees, with_root_cause};
 use proxy_config::{Diagnostic, Location};
 
 use crate::finding::{Finding, Impact};
@@ -63,23 +63,29 @@ impl Source {
         let mut source = Self::default();
         let mut errors = Vec::new();
         for (name, text) in inputs {
-            let file = Arc::from(*name);
-            match parse_trees(name, text) {
-                Ok(trees) => {
-                    for tree in trees {
-                        let location = location(&file, tree.position);
-                        let id = source.insert(tree, location, None, Step::Document);
-                        source.documents.push(id);
-                    }
-                }
-                Err(found) => errors.extend(found),
-            }
+            errors.extend(source.add(name, text, 0).err().into_iter().flatten());
         }
         if errors.is_empty() {
             Ok(source)
         } else {
             Err(errors)
         }
+    }
+
+    /// Adds the documents of `text`, which follows `lines_before` lines of the input `name`.
+    pub(crate) fn add(
+        &mut self,
+        name: &str,
+        text: &str,
+        lines_before: usize,
+    ) -> Result<(), Vec<Diagnostic>> {
+        let (file, text) = (Arc::from(name), "\n".repeat(lines_before) + text);
+        for tree in with_root_cause(name, &text, |text| parse_trees(name, text))? {
+            let location = location(&file, tree.position);
+            let id = self.insert(tree, location, None, Step::Document);
+            self.documents.push(id);
+        }
+        Ok(())
     }
 
     fn insert(&mut self, node: Node, at: Location, parent: Option<usize>, step: Step) -> usize {
@@ -164,23 +170,26 @@ impl Source {
 
     /// All findings, including one for each field that no converter has read.
     pub(crate) fn finish(self) -> Result<Vec<Finding>, Vec<Diagnostic>> {
-        self.documents.iter().for_each(|id| self.report_unread(*id));
+        for id in self.documents.iter().flat_map(|id| self.unread(*id)) {
+            self.report(id, Impact::Routing, UNRECOGNISED);
+        }
         match self.errors.into_inner() {
             errors if errors.is_empty() => Ok(self.findings.into_inner()),
             errors => Err(errors),
         }
     }
 
-    fn report_unread(&self, id: usize) {
+    /// The outermost values in `id` that no converter has accounted for.
+    pub(crate) fn unread(&self, id: usize) -> Vec<usize> {
         let slot = &self.slots[id];
         match (slot.progress.get(), &slot.content) {
-            (Progress::Done, _) | (_, Content::Null) => {}
+            (Progress::Done, _) | (_, Content::Null) => Vec::new(),
             // Unlike an empty map, an empty list is the same as an absent one.
-            (_, Content::List(items)) if items.is_empty() => {}
+            (_, Content::List(items)) if items.is_empty() => Vec::new(),
             (Progress::Entered, Content::List(parts) | Content::Map(parts)) => {
-                parts.iter().for_each(|part| self.report_unread(*part));
+                parts.iter().flat_map(|part| self.unread(*part)).collect()
             }
-            _ => self.report(id, Impact::Routing, UNRECOGNISED),
+            _ => vec![id],
         }
     }
 }

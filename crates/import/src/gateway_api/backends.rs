@@ -1,15 +1,17 @@
 //! Turns `backendRefs` into Clusters, with the TLS of BackendTLSPolicies, or into Services.
 
+use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::json;
 
 use super::grants::{Grants, Referrer, kind_of};
 use crate::field::Field;
 use crate::finding::Impact::{Routing, Security};
-use crate::kubernetes::builder::{Builder, Host, Protocol, Upstream};
+use crate::kubernetes::builder::{Builder, Host, Upstream};
 use crate::kubernetes::certificates::Credential;
 use crate::kubernetes::object::{Id, Object};
 use crate::kubernetes::read::{Map, compact, number, port, required, text};
 use crate::kubernetes::route::Target;
+use crate::kubernetes::service::Protocol;
 
 /// How a route uses its backends.
 #[derive(Debug, Clone, Copy)]
@@ -18,6 +20,15 @@ pub(super) struct Usage<'s> {
     /// Whether the route's parent is a Service, so that its backends are Services too.
     pub(super) is_mesh: bool,
     pub(super) is_http2: bool,
+}
+
+/// The backends of a rule.
+#[derive(Debug, Default)]
+pub(super) struct Split {
+    /// Empty unless one of them gets traffic.
+    pub(super) targets: Vec<Target>,
+    /// The total weight of the invalid backends, whose share the API requires to fail.
+    pub(super) invalid_weight: u64,
 }
 
 /// One target of a BackendTLSPolicy.
@@ -34,6 +45,8 @@ pub(super) struct Backends<'a> {
     pub(super) builder: Builder<'a>,
     pub(super) grants: &'a Grants<'a>,
     policies: Vec<TlsPolicy<'a>>,
+    /// The Cluster without endpoints, once it is written.
+    no_backend: Option<Id>,
     client_certificate: Option<Credential<'a>>,
 }
 
@@ -70,29 +83,47 @@ impl<'a> Backends<'a> {
             builder,
             grants,
             policies,
+            no_backend: None,
             client_certificate,
         }
     }
 
-    /// The weighted backends of a rule, or `None` if one that gets traffic cannot be converted.
-    pub(super) fn targets(
+    /// The weighted backends of a rule. Invalid ones are reported with `consequence`.
+    pub(super) fn split(
         &mut self,
         references: &[Field<'a>],
         usage: Usage<'_>,
         consequence: &str,
-    ) -> Option<Vec<Target>> {
-        let (mut targets, mut is_complete) = (Vec::new(), true);
+    ) -> Split {
+        let mut split = Split::default();
         for reference in references {
             let weight = number(*reference, "weight").unwrap_or(1);
             match self.target(*reference, usage, consequence) {
-                Some(target) => targets.push(Target { weight, ..target }),
-                None => is_complete &= weight == 0,
+                Some(target) => split.targets.push(Target { weight, ..target }),
+                None => split.invalid_weight = split.invalid_weight.saturating_add(weight),
             }
         }
-        if targets.iter().all(|target| target.weight == 0) {
-            targets.clear();
+        if split.targets.iter().all(|target| target.weight == 0) {
+            split.targets.clear();
         }
-        is_complete.then_some(targets)
+        split
+    }
+
+    /// A target without endpoints, for the connections that the API requires to be closed.
+    pub(super) fn no_backend(&mut self, origin: Field<'_>, weight: u64) -> Target {
+        let output = &mut *self.builder.output;
+        let id = self.no_backend.get_or_insert_with(|| {
+            let name = output.name("Cluster", DEFAULT_NAMESPACE, "no-backend");
+            output.add(
+                origin,
+                json!({ "kind": "Cluster", "name": name, "service": name }),
+            );
+            Id::new(DEFAULT_NAMESPACE, &name)
+        });
+        Target {
+            weight,
+            ..Target::cluster(id.clone())
+        }
     }
 
     /// One backend. If it cannot be converted, it is reported with `consequence`.
@@ -126,7 +157,16 @@ impl<'a> Backends<'a> {
             subset: None,
             is_http2,
         };
-        if !usage.is_mesh || !self.builder.given_endpoints(&upstream).is_empty() {
+        let is_given = !self.builder.given_endpoints(&upstream).is_empty();
+        if !is_given && self.builder.inventory.lacks(&id, number) {
+            let text = format!(
+                "the input has no Service `{id}` with this port, so {consequence}; import it \
+                 too, or pass --cluster-endpoint"
+            );
+            reference.dropped(Routing, &text);
+            return None;
+        }
+        if !usage.is_mesh || is_given {
             return self.cluster(reference, &id, upstream).map(Target::cluster);
         }
         if id.namespace != usage.referrer.namespace {
@@ -136,28 +176,13 @@ impl<'a> Backends<'a> {
             reference.dropped(Routing, &text);
             return None;
         }
-        let service = self.builder.service(reference, &id, number);
+        let service = self.builder.service(reference, &id);
         let protocol = if is_http2 {
             Protocol::Http2
         } else {
             Protocol::Http
         };
-        service
-            .accepts(reference, protocol)
-            .then(|| Target::service(service.id.clone()))
-    }
-
-    /// Whether the port of a backend declares that it takes WebSockets.
-    pub(super) fn takes_websockets(&self, reference: Field<'_>, namespace: &str) -> bool {
-        let id = Id::new(
-            text(reference, "namespace").unwrap_or(namespace),
-            text(reference, "name").unwrap_or_default(),
-        );
-        let declared = self.builder.inventory.port(&id, port(reference, "port"));
-        matches!(
-            declared.and_then(|it| it.app_protocol),
-            Some("kubernetes.io/ws" | "kubernetes.io/wss")
-        )
+        service.route_to(reference, number, protocol)
     }
 
     fn cluster(&mut self, origin: Field<'a>, service: &Id, upstream: Upstream) -> Option<Id> {
@@ -165,7 +190,7 @@ impl<'a> Backends<'a> {
             return Some(id);
         }
         let endpoints = match self.builder.given_endpoints(&upstream) {
-            given if given.is_empty() => json!([self.builder.dns_endpoint(origin, &upstream)?]),
+            given if given.is_empty() => json!(self.builder.endpoints(origin, &upstream)?),
             given => json!(given),
         };
         let http = upstream.is_http2.then_some("h2");
@@ -260,9 +285,22 @@ impl<'a> Backends<'a> {
             }
         }
         // The others lost to an older policy, or are for ports that no route uses.
-        self.policies
+        for validation in self
+            .policies
             .iter()
-            .for_each(|it| it.spec.get("validation").into_iter().for_each(Field::same));
+            .filter_map(|it| it.spec.get("validation"))
+        {
+            validation.known(&[
+                "hostname",
+                "well_known_ca_certificates",
+                "ca_certificate_refs.group",
+                "ca_certificate_refs.kind",
+                "ca_certificate_refs.name",
+                "subject_alt_names.type",
+                "subject_alt_names.hostname",
+                "subject_alt_names.uri",
+            ]);
+        }
         self.builder.finish(origin);
     }
 }

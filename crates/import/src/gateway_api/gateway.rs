@@ -15,6 +15,16 @@ use crate::kubernetes::object::{Id, Object};
 use crate::kubernetes::read::{Map, compact, keyword, port, required, text};
 
 const LEFT_OUT: &str = "the listener is left out";
+/// The fields of `allowedRoutes`, which are read for each route that wants to attach.
+const ALLOWED_ROUTES: [&str; 7] = [
+    "kinds.group",
+    "kinds.kind",
+    "namespaces.from",
+    "namespaces.selector.match_labels",
+    "namespaces.selector.match_expressions.key",
+    "namespaces.selector.match_expressions.operator",
+    "namespaces.selector.match_expressions.values",
+];
 
 #[derive(Debug)]
 pub(super) struct Section<'a> {
@@ -94,8 +104,7 @@ impl<'a> Gateways<'a> {
                     field.same();
                 }
             }
-            // The settings for ports without TLS have no effect.
-            spec.at("tls.frontend").into_iter().for_each(Field::same);
+            account_for_frontend(spec);
             let paths = [
                 "tls.backend.client_certificate_ref",
                 "backend_tls.client_certificate_ref",
@@ -113,7 +122,22 @@ impl<'a> Gateways<'a> {
             }
             gateways.known.insert(object.id.clone());
         }
+        gateways.reject_misdirected_requests();
         gateways
+    }
+
+    /// The API asks for a 421 if a request's host belongs to another section than its SNI.
+    fn reject_misdirected_requests(&mut self) {
+        for (index, listener) in self.listeners.all.iter_mut().enumerate() {
+            let sections = self.sections.iter().filter(|it| it.listener == Some(index));
+            let names: BTreeSet<_> = sections.map(|it| &it.hostname).collect();
+            if names.len() > 1
+                && listener.tls.is_some()
+                && listener.socket.transport == Transport::Http
+            {
+                listener.fields.insert("sni_domains".into(), json!(names));
+            }
+        }
     }
 
     /// Returns `None` after reporting that the section is left out.
@@ -169,13 +193,14 @@ impl<'a> Gateways<'a> {
             self.listeners.all[index].fields.extend(compact(filters));
         }
         let allowed_routes = field.get("allowed_routes");
-        allowed_routes.into_iter().for_each(Field::same);
+        allowed_routes.inspect(|it| it.known(&ALLOWED_ROUTES));
+        let hostname = text(field, "hostname").unwrap_or("*").to_ascii_lowercase();
         self.sections.push(Section {
             origin: field,
             gateway,
             name: text(field, "name"),
             listener: Some(index),
-            hostname: text(field, "hostname").unwrap_or("*").to_ascii_lowercase(),
+            hostname,
             allowed_routes,
         });
         Some(())
@@ -263,5 +288,20 @@ impl<'a> Reader<'a, '_> {
             "mode": is_optional.then_some("optional"),
         }));
         Some(compact(json!({ "client_certificate": client })))
+    }
+}
+
+/// The settings for ports without TLS have no effect, so no section reads them.
+fn account_for_frontend(spec: Field<'_>) {
+    spec.known(&["tls.frontend.per_port.port"]);
+    let per_port = spec
+        .list("tls.frontend.per_port")
+        .into_iter()
+        .map(|it| it.get("tls"));
+    for tls in per_port.chain([spec.at("tls.frontend.default")]).flatten() {
+        tls.known(&["validation.mode"]);
+        for reference in tls.list("validation.ca_certificate_refs") {
+            reference.known(&["group", "kind", "namespace", "name"]);
+        }
     }
 }

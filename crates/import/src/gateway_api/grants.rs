@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::field::Field;
 use crate::finding::Impact;
-use crate::kubernetes::object::{Id, Object};
+use crate::kubernetes::object::{GATEWAY_API_GROUP, Id, Object};
 use crate::kubernetes::read::{required, text};
 
 /// The object that holds a reference.
@@ -18,7 +18,7 @@ pub(super) struct Referrer<'s> {
 struct Grant<'a> {
     from: Referrer<'a>,
     namespace: String,
-    kind: &'a str,
+    kind: String,
     name: Option<&'a str>,
 }
 
@@ -33,9 +33,18 @@ impl<'a> Grants<'a> {
     pub(super) fn read(objects: &[&Object<'a>], unconverted: &[Object<'a>]) -> Self {
         let mut all = Self::default();
         for (object, spec) in objects.iter().filter_map(|it| Some((it, it.spec(&[])?))) {
-            spec.same();
+            spec.known(&[
+                "from.kind",
+                "from.namespace",
+                "to.group",
+                "to.kind",
+                "to.name",
+            ]);
             let word = |field, name| text(field, name).unwrap_or_default();
             for from in spec.list("from") {
+                if word(from, "group") != GATEWAY_API_GROUP {
+                    continue;
+                }
                 all.grants
                     .extend(spec.list("to").into_iter().map(|to| Grant {
                         from: Referrer {
@@ -43,7 +52,7 @@ impl<'a> Grants<'a> {
                             namespace: word(from, "namespace"),
                         },
                         namespace: object.id.namespace.clone(),
-                        kind: word(to, "kind"),
+                        kind: kind_of(to, ""),
                         name: text(to, "name"),
                     }));
             }

@@ -222,7 +222,13 @@ fn allows(section: &Section<'_>, route: &Object<'_>, inventory: &Inventory<'_>) 
         return Some(section.gateway.namespace == *namespace);
     };
     let kinds = allowed.list("kinds");
-    if !kinds.is_empty() && !kinds.iter().any(|it| text(*it, "kind") == Some(route.kind)) {
+    let is_ours = |it: &Field<'_>| {
+        text(*it, "kind") == Some(route.kind)
+            && it
+                .get("group")
+                .is_none_or(|group| group.text() == Some(GATEWAY_API_GROUP))
+    };
+    if !kinds.is_empty() && !kinds.iter().any(is_ours) {
         return Some(false);
     }
     match text(allowed, "namespaces.from") {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::backends::{Backends, Usage};
+use super::backends::{Backends, Split, Usage};
 use super::filters::{Filters, Origin, Redirect};
 use super::grants::Referrer;
 use super::matches::{self, Match, Precedence};
@@ -13,10 +13,11 @@ use crate::finding::Impact::{Behavior, Routing};
 use crate::kubernetes::http::HeaderEdits;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::read::{Map, compact, nonzero_time, number, text};
-use crate::kubernetes::route::{REFUSES, Route, Target, is_valid};
+use crate::kubernetes::route::{REFUSES, Route, Target, is_valid, partial_percent};
 use crate::value;
 
 const RETRIES_MAX: u64 = 10;
+const GRPC_UNAVAILABLE: u8 = 14;
 
 /// One match of an HTTP or gRPC rule.
 #[derive(Debug, Clone)]
@@ -69,6 +70,11 @@ pub(super) fn read<'a>(
     backends: &mut Backends<'a>,
 ) -> Vec<Rule> {
     let usage = usage(route, is_mesh);
+    if !is_mesh && !usage.is_http2 {
+        let text = "the API leaves some defaults open: WebSockets are allowed, and without \
+                    `timeouts` a response must start within Skein's `route_timeout` (15s)";
+        spec.differs(Behavior, text);
+    }
     let mut rules = Vec::new();
     for field in spec.list("rules") {
         let action = action(field, usage, scheme, backends);
@@ -131,24 +137,28 @@ fn action<'a>(
         Routing,
         "sessions are not pinned to a backend; set the route's `hash` and the Cluster's `balance`",
     )]);
-    let targets = backends.targets(&references, usage, REFUSES);
+    let split = backends.split(&references, usage, "its share of the requests fails");
     let policies = policies(rule);
     let mut route = Route::default();
-    match targets {
-        None => filters.is_incomplete = true,
-        Some(_) if filters.redirect.is_some() => {}
-        // The API's response for a rule that leads nowhere.
-        Some(targets) if targets.is_empty() => route = Route::respond(500),
-        Some(targets) => {
-            (route.to, route.mirrors) = (targets, filters.mirrors);
+    match filters.redirect {
+        Some(_) => {}
+        // The API requires a 500, and for gRPC the status that a 503 stands for.
+        None if split.targets.is_empty() => {
+            route = Route::respond(if usage.is_http2 { 503 } else { 500 })
+        }
+        None => {
+            filters.chain.extend(invalid_share(&split, usage.is_http2));
+            (route.to, route.mirrors) = (split.targets, filters.mirrors);
             if let Some(host) = &filters.headers.host {
                 filters.rewrite.entry("host").or_insert_with(|| json!(host));
             }
-            let mut references = references.iter();
-            let upgrades =
-                references.any(|it| backends.takes_websockets(*it, usage.referrer.namespace));
-            let upgrades = upgrades.then_some(["websocket"]);
-            route.set(json!({ "rewrite": filters.rewrite, "upgrades": upgrades }));
+            route.set(json!({ "rewrite": filters.rewrite }));
+            // The API leaves these open, and Skein's defaults would break streams.
+            match usage {
+                Usage { is_mesh: true, .. } if route.to.iter().all(|it| it.is_service) => {}
+                Usage { is_http2: true, .. } => route.set(json!({ "timeout": "0s" })),
+                _ => route.set(json!({ "upgrades": ["websocket"] })),
+            }
             route.fields.extend(policies);
         }
     }
@@ -163,6 +173,18 @@ fn action<'a>(
     } else {
         action
     }
+}
+
+/// The filter that fails the share of the invalid backends.
+fn invalid_share(split: &Split, is_grpc: bool) -> Option<Value> {
+    let valid: f64 = split.targets.iter().map(|it| it.weight as f64).sum();
+    let invalid = Some(split.invalid_weight).filter(|it| *it > 0)? as f64;
+    let abort = compact(json!({
+        "status": 500,
+        "grpc_status": is_grpc.then_some(GRPC_UNAVAILABLE),
+        "percent": partial_percent(100.0 * invalid / (valid + invalid)),
+    }));
+    Some(json!({ "name": "invalid-backends", "fault": { "abort": abort } }))
 }
 
 /// `timeout` and `retry`. The API leaves their defaults open, so Skein's apply.
@@ -223,11 +245,17 @@ pub(super) fn stream_targets<'a>(
         text(*rule, "name");
         rule.list("backend_refs")
     });
-    let consequence = "the route's connections are refused";
-    let targets = backends.targets(
+    let consequence = "its share of the connections is closed";
+    let Split {
+        mut targets,
+        invalid_weight,
+    } = backends.split(
         &references.unwrap_or_default(),
         usage(route, false),
         consequence,
     );
-    targets.unwrap_or_default()
+    if invalid_weight > 0 || targets.is_empty() {
+        targets.push(backends.no_backend(spec, invalid_weight.max(1)));
+    }
+    targets
 }

@@ -11,6 +11,7 @@ use crate::field::Field;
 use crate::kubernetes::builder::Builder;
 use crate::kubernetes::hosts::{Site, covers, specificity};
 use crate::kubernetes::object::Id;
+use crate::kubernetes::service::Protocol;
 use crate::value::unique;
 
 /// The rules of one route on one parent.
@@ -118,27 +119,37 @@ fn listener_sites<'a>(
 fn service_sites<'a>(attachments: &[Attachment<'a>], builder: &mut Builder<'a>) -> Vec<Site<'a>> {
     for attachment in attachments {
         if let Parent::Service { id, port } = &attachment.parent {
-            builder.service(attachment.origin, id, *port);
+            let service = builder.service(attachment.origin, id);
+            let index = service.port(*port);
+            let port = &mut service.ports[index];
+            port.protocol = port.known_protocol().or(Some(Protocol::Http));
         }
     }
     let mut sites = Vec::new();
-    for (source, services) in &builder.services {
-        for service in services {
+    for (source, service) in &builder.services {
+        for (index, own) in service.ports.iter().enumerate() {
+            let takes_routes = service.ports.len() == 1
+                || own.known_protocol().is_some_and(|it| it != Protocol::Tcp);
             let applies = |it: &&Attachment<'a>| match &it.parent {
                 Parent::Service { id, port } => {
-                    id == source && (port.is_none() || *port == service.port)
+                    id == source && port.map_or(takes_routes, |it| it == own.dialled())
                 }
                 Parent::Section { .. } => false,
             };
             let applying: Vec<_> = attachments.iter().filter(applies).collect();
             let mut rules: Vec<_> = applying.iter().flat_map(|it| &it.rules).collect();
             rules.sort_by_key(|rule| Reverse(rule.precedence));
-            sites.extend(applying.first().map(|first| Site {
-                origin: first.origin,
-                owner: service.id.clone(),
-                domain: service.domain(),
-                listener: None,
-                routes: rules.iter().map(|rule| rule.route(None)).collect(),
+            sites.extend(applying.first().map(|first| {
+                Site {
+                    origin: first.origin,
+                    owner: service.id.clone(),
+                    domain: service.domain(index),
+                    listener: None,
+                    routes: rules
+                        .iter()
+                        .map(|rule| builder.route_for_port(rule.route(None), index))
+                        .collect(),
+                }
             }));
         }
     }

@@ -27,7 +27,7 @@ use crate::kubernetes::listeners::{Listener, Transport};
 use crate::kubernetes::object::{Id, Object};
 use crate::kubernetes::read::{Map, compact};
 
-/// An Authorization before it is written for each Service of its coverage.
+/// An Authorization before it is written.
 struct Draft<'a, 'p> {
     policy: &'p Policy<'a>,
     coverage: Coverage,
@@ -59,18 +59,10 @@ pub(super) fn convert<'a>(
     ordered.sort_by_key(|(policy, _)| policy.id.namespace == ROOT_NAMESPACE);
     for (policy, listeners) in ordered {
         for coverage in policy.coverage(!listeners.is_empty(), &services, builder) {
-            let service = coverage
-                .id()
-                .and_then(|id| builder.inventory.services.get(&id));
-            let ports = service
-                .iter()
-                .flat_map(|it| &it.ports)
-                .map(|it| it.target)
-                .collect();
             let mut calls = Calls {
                 builder,
                 namespace: &coverage.namespace,
-                ports,
+                service: coverage.id(),
                 trust_domain: &mut trust_domain,
             };
             let mut rules = translate(&policy.alternatives, policy.effect, &mut calls);
@@ -110,7 +102,7 @@ impl<'a> Draft<'a, '_> {
         });
         let rules: Vec<_> = rules.collect();
         if self.policy.effect == Effect::Allow {
-            return self.resources(&self.coverage, &json!({ "allow": rules }), builder);
+            return vec![self.resource(&self.coverage, json!({ "allow": rules }), builder)];
         }
         // Istio allows the rest unless an ALLOW policy applies. In Skein that takes a rule, which
         // must not reach the Services that such a policy restricts.
@@ -133,13 +125,13 @@ impl<'a> Draft<'a, '_> {
                 "no ALLOW policy in the input applies, so a rule allows all other calls; remove \
                  it when you add one",
             );
-            return self.resources(
+            return vec![self.resource(
                 &self.coverage,
-                &json!({ "allow": [everyone], "deny": rules }),
+                json!({ "allow": [everyone], "deny": rules }),
                 builder,
-            );
+            )];
         }
-        let mut resources = self.resources(&self.coverage, &json!({ "deny": rules }), builder);
+        let mut resources = vec![self.resource(&self.coverage, json!({ "deny": rules }), builder)];
         if !restricted.iter().any(|it| it.includes(&self.coverage)) {
             self.policy.origin.differs(
                 Behavior,
@@ -154,39 +146,28 @@ impl<'a> Draft<'a, '_> {
                 .filter(|it| self.coverage.includes(it) && is_open(it))
                 .collect();
             for coverage in open {
-                resources.extend(self.resources(
-                    &coverage,
-                    &json!({ "allow": [everyone] }),
-                    builder,
-                ));
+                resources.push(self.resource(&coverage, json!({ "allow": [everyone] }), builder));
             }
         }
         resources
     }
 
-    /// One Authorization for each Skein Service of `coverage`, or one for its namespace.
-    fn resources(&self, coverage: &Coverage, rules: &Value, builder: &mut Builder<'a>) -> Vec<Map> {
-        let services: Vec<_> = match coverage.id().and_then(|id| builder.services.get(&id)) {
-            Some(services) => services.iter().map(|it| Some(it.id.name.clone())).collect(),
-            None => vec![None],
-        };
-        let write = |service| {
-            let name =
-                builder
-                    .output
-                    .name("Authorization", &coverage.namespace, &self.policy.id.name);
-            let id = Id::new(&coverage.namespace, &name);
-            let mut resource = compact(json!({
-                "kind": "Authorization",
-                "namespace": id.namespace_field(),
-                "name": name,
-                "service": service,
-                "dry_run": self.policy.is_dry_run,
-            }));
-            resource.extend(compact(rules.clone()));
-            resource
-        };
-        services.into_iter().map(write).collect()
+    /// The Authorization for the Service of `coverage`, or for its namespace.
+    fn resource(&self, coverage: &Coverage, rules: Value, builder: &mut Builder<'a>) -> Map {
+        let name = builder
+            .output
+            .name("Authorization", &coverage.namespace, &self.policy.id.name);
+        let service = coverage.id().and_then(|id| builder.services.get(&id));
+        let id = Id::new(&coverage.namespace, &name);
+        let mut resource = compact(json!({
+            "kind": "Authorization",
+            "namespace": id.namespace_field(),
+            "name": name,
+            "service": service.map(|it| &it.id.name),
+            "dry_run": self.policy.is_dry_run,
+        }));
+        resource.extend(compact(rules));
+        resource
     }
 }
 

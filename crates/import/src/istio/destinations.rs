@@ -11,13 +11,15 @@ use serde_json::{Value, json};
 use super::host::{check_export, resolve};
 use super::service_entry::ServiceEntry;
 use super::traffic_policy::{Policy, all_sections, originates_tls};
+use super::{protocols, service_policy};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security};
-use crate::kubernetes::builder::{Builder, Host, Protocol, Upstream};
+use crate::kubernetes::builder::{Builder, Host, Upstream};
 use crate::kubernetes::hosts::{covers, specificity};
 use crate::kubernetes::object::{Id, Object};
 use crate::kubernetes::read::{Labels, compact, labels, number, port, required, selects, text};
 use crate::kubernetes::route::{REFUSES, Target};
+use crate::kubernetes::service::Protocol;
 use crate::output::Output;
 
 #[derive(Debug)]
@@ -156,6 +158,10 @@ impl<'a> Destinations<'a> {
         };
         let subset = self.subset_labels(field, &upstream);
         upstream.subset = None;
+        let follows_port = upstream.port.is_none();
+        if follows_port {
+            upstream.port = protocols::first_port_for(protocol, &id, self.builder.inventory);
+        }
         let policy = self.policy(&upstream);
         let declared = self
             .builder
@@ -167,16 +173,14 @@ impl<'a> Destinations<'a> {
             Protocol::Http if is_http2 => Protocol::Http2,
             other => other,
         };
-        let service = self.builder.service(field, &id, upstream.port);
+        let service = self.builder.service(field, &id);
         service.subset_keys.insert(subset.keys().cloned().collect());
         let target = Target {
             subset,
-            follows_port: upstream.port.is_none(),
-            ..Target::service(service.id.clone())
+            follows_port,
+            ..service.route_to(field, upstream.port, protocol)?
         };
-        service
-            .accepts(field, protocol)
-            .then(|| (target, policy.hash()))
+        Some((target, policy.hash()))
     }
 
     /// Whether a Kubernetes Service's endpoints are not instances that Skein's nodes run.
@@ -190,6 +194,11 @@ impl<'a> Destinations<'a> {
         };
         let declared = self.builder.inventory.services.get(id);
         declared.is_some_and(|service| service.external_name.is_some())
+            || !self
+                .builder
+                .inventory
+                .fixed_addresses(id, upstream.port)
+                .is_empty()
             || !self.builder.given_endpoints(&whole).is_empty()
             || self.entry(upstream).is_some()
             || self.policy(upstream).originates_tls()
@@ -250,6 +259,17 @@ impl<'a> Destinations<'a> {
             policy.apply(field, port);
         }
         policy
+    }
+
+    /// The policy for a port of a Kubernetes Service.
+    pub(super) fn port_policy(&self, id: &Id, port: Option<u16>) -> Policy<'a> {
+        let host = Host::Service(id.clone());
+        self.policy(&Upstream {
+            host,
+            port,
+            subset: None,
+            is_http2: false,
+        })
     }
 
     fn mark_applied(&mut self, policy: &Policy<'_>) {
@@ -341,7 +361,8 @@ impl<'a> Destinations<'a> {
                     port: port.map(|port| port.target).or(upstream.port),
                     ..upstream.clone()
                 };
-                vec![json!(self.builder.dns_endpoint(origin, &target)?)]
+                let endpoints = self.builder.endpoints(origin, &target)?;
+                endpoints.into_iter().map(Value::from).collect()
             }
             None => Vec::new(),
         };
@@ -380,7 +401,7 @@ impl<'a> Destinations<'a> {
                 && !self.builder.has_cluster(&upstream.host)
                 && !self.needs_cluster(&upstream)
             {
-                self.builder.service(origin, id, None);
+                self.builder.service(origin, id);
             }
         }
         for entry in self.entries.clone() {
@@ -390,7 +411,7 @@ impl<'a> Destinations<'a> {
 
     /// Sidecars apply a ServiceEntry to every call for its hosts, and Skein only to routes.
     fn add_entry(&mut self, entry: &ServiceEntry<'a>) {
-        let direct = "Skein neither intercepts nor restricts the calls to hosts outside `.skein`";
+        let direct = "Skein routes no calls to outside hosts, and only `egress` restricts them";
         for name in &entry.hosts {
             let host = resolve(name, &entry.namespace, self.builder.inventory);
             let is_routed = self.builder.has_cluster(&host);
@@ -424,21 +445,15 @@ impl<'a> Destinations<'a> {
     /// Applies the traffic policies to the Services, and writes the Services and Clusters.
     pub(super) fn finish(mut self, origin: Option<Field<'_>>) -> &'a mut Output {
         let mut services = std::mem::take(&mut self.builder.services);
-        for (id, services) in &mut services {
-            for service in services {
-                let host = Host::Service(id.clone());
-                let policy = self.policy(&Upstream {
-                    host,
-                    port: service.port,
-                    subset: None,
-                    is_http2: false,
-                });
-                self.mark_applied(&policy);
-                service.settings = policy.service_settings();
-                if policy.upgrades_to_http2() && service.protocol != Some(Protocol::Tcp) {
-                    service.protocol = Some(Protocol::Http2);
-                }
-            }
+        for (id, service) in &mut services {
+            let policies = Vec::from_iter(
+                service
+                    .ports
+                    .iter()
+                    .map(|it| self.port_policy(id, it.number)),
+            );
+            policies.iter().for_each(|it| self.mark_applied(it));
+            service_policy::apply(service, &policies);
         }
         self.builder.services = services;
         self.rules

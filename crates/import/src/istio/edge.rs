@@ -11,12 +11,12 @@ use super::matches::Scope;
 use super::virtual_service::{StreamRoute, VirtualService};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
-use crate::kubernetes::builder::Protocol;
 use crate::kubernetes::hosts::{Site, intersection};
 use crate::kubernetes::listeners::{self, Socket, Transport};
 use crate::kubernetes::object::Id;
 use crate::kubernetes::read::Labels;
 use crate::kubernetes::route::Route;
+use crate::kubernetes::service::Protocol;
 use crate::output::Output;
 use crate::value::unique;
 
@@ -31,7 +31,15 @@ pub(super) fn attach<'a>(
             attach_stream(service, stream, gateways, destinations);
         }
     }
-    http_sites(services, gateways)
+    let sites = http_sites(services, gateways);
+    for site in &sites {
+        for target in site.routes.iter().flat_map(Route::targets) {
+            destinations
+                .builder
+                .admit_edge(&site.owner.namespace, target);
+        }
+    }
+    sites
 }
 
 fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> Vec<Site<'a>> {
@@ -64,7 +72,7 @@ fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> V
                     routes: Vec::new(),
                 });
                 site.routes
-                    .extend(routes.iter().cloned().map(with_proxy_defaults));
+                    .extend(routes.iter().map(|it| on_server(it, server)));
                 // When Istio merges VirtualServices, it moves their catch-all routes to the end.
                 site.routes.sort_by_key(|route| route.matches.is_empty());
                 if server.redirects_to_https {
@@ -106,6 +114,14 @@ fn http_sites<'a>(services: &[VirtualService<'a>], gateways: &Gateways<'a>) -> V
         }
     }
     sites.into_values().collect()
+}
+
+fn on_server(route: &Route, server: &Server<'_>) -> Route {
+    let mut route = with_proxy_defaults(route.clone());
+    if server.translates_grpc_web() {
+        route.add_filter(json!({ "grpc_web": {} }));
+    }
+    route
 }
 
 fn https_redirect() -> Route {
@@ -156,6 +172,11 @@ fn attach_stream<'a>(
             Protocol::Tcp,
         );
         let targets = split.unwrap_or_default().targets;
+        for target in &targets {
+            destinations
+                .builder
+                .admit_edge(&listener.id.namespace, target);
+        }
         for name in names {
             listener.forward(stream.rule, name, &targets);
         }

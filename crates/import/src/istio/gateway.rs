@@ -17,6 +17,9 @@ use crate::kubernetes::read::{
     Labels, compact, flag, keyword, labels, port, required, text, texts,
 };
 
+const SHARED_PORT: &str = "the Host header selects among all servers of this port, whatever the \
+                           server name; set `sni_domains` to respond with 421 if the two differ";
+
 #[derive(Debug)]
 pub(super) struct Server<'a> {
     pub(super) origin: Field<'a>,
@@ -77,9 +80,7 @@ impl<'a> Gateways<'a> {
         let number = required(field, "port.number", port(field, "port.number"))?;
         let (transport, terminates) = transport(field)?;
         // These name the server in Istio's own statistics and config.
-        for path in ["name", "port.name", "port.target_port"] {
-            text(field, path);
-        }
+        field.known(&["name", "port.name", "port.target_port"]);
         field.drop_all(&[(
             "default_endpoint",
             Routing,
@@ -124,22 +125,31 @@ impl<'a> Gateways<'a> {
             tls,
         };
         let index = self.listeners.add(server, builder.output)?;
-        // Istio forwards `%2F` as it is.
-        let slashes = (transport == Transport::Http).then_some("keep");
-        let fields = compact(json!({ "bind": bind, "escaped_slashes": slashes }));
-        self.listeners.all[index].fields.extend(fields);
+        let hosts = texts(field, "hosts").into_iter();
+        let hosts: Vec<_> = hosts.map(|it| ServerHost::parse(it, gateway)).collect();
+        let listener = &mut self.listeners.all[index];
+        listener.fields.extend(compact(json!({ "bind": bind })));
+        if listener.tls.is_some()
+            && transport == Transport::Http
+            && self.servers.iter().any(|it| it.listener == Some(index))
+        {
+            field.differs(Behavior, SHARED_PORT);
+        }
         self.servers.push(Server {
             origin: field,
             gateway: gateway.clone(),
             selector: selector.clone(),
             listener: Some(index),
-            hosts: texts(field, "hosts")
-                .iter()
-                .map(|it| ServerHost::parse(it, gateway))
-                .collect(),
+            hosts,
             redirects_to_https,
         });
         Some(())
+    }
+}
+
+impl Server<'_> {
+    pub(super) fn translates_grpc_web(&self) -> bool {
+        keyword(self.origin, "port.protocol").as_deref() == Some("GRPC-WEB")
     }
 }
 

@@ -6,14 +6,15 @@ use serde_json::{Value, json};
 
 use super::destinations::Destinations;
 use super::matches::{Match, Text, literal};
+use super::protocols;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
-use crate::kubernetes::builder::Protocol;
 use crate::kubernetes::http::{HeaderEdits, Origins, Side, cors};
 use crate::kubernetes::read::{
     Map, compact, keyword, nonzero_time, number, port, text, texts, time,
 };
 use crate::kubernetes::route::{Mirror, REFUSES, Route, is_valid, partial_percent};
+use crate::kubernetes::service::Protocol;
 use crate::value::unique;
 
 /// Istio's default `retryOn`.
@@ -86,8 +87,11 @@ impl<'a> Rule<'a, '_> {
             self.get("fault").and_then(fault),
             self.get("cors_policy").and_then(cors_policy),
         ];
-        let filters: Vec<_> = filters.into_iter().flatten().collect();
-        route.set(json!({ "headers": headers.to_json(), "filters": filters }));
+        route.set(json!({ "headers": headers.to_json() }));
+        filters
+            .into_iter()
+            .flatten()
+            .for_each(|it| route.add_filter(it));
         if is_complete { route } else { route.refusing() }
     }
 
@@ -128,6 +132,12 @@ impl<'a> Rule<'a, '_> {
         let split = destinations.split(&targets, self.namespace, Protocol::Http);
         let is_complete = split.is_some();
         let split = split.unwrap_or_default();
+        if targets
+            .iter()
+            .any(|it| protocols::is_grpc_web(*it, self.namespace, destinations.builder.inventory))
+        {
+            route.add_filter(json!({ "grpc_web": {} }));
+        }
         route.to = split.targets;
         route.mirrors = self.mirrors(destinations);
 
@@ -181,13 +191,7 @@ impl<'a> Rule<'a, '_> {
             else {
                 continue;
             };
-            if !target.subset.is_empty() {
-                field.dropped(
-                    Routing,
-                    "a mirror cannot select a subset, so no copies are sent; run those instances \
-                     as a Service of their own",
-                );
-            } else if mirrors.len() == MIRRORS_MAX {
+            if mirrors.len() == MIRRORS_MAX {
                 field.dropped(
                     Routing,
                     &format!(

@@ -7,14 +7,16 @@ use serde_json::json;
 use super::destinations::Destinations;
 use super::host::resolve;
 use super::http_route::{retry, with_proxy_defaults};
+use super::protocols;
 use super::virtual_service::VirtualService;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
-use crate::kubernetes::builder::{Builder, Host, Protocol, Upstream};
+use crate::kubernetes::builder::{Builder, Host};
 use crate::kubernetes::hosts::Site;
 use crate::kubernetes::object::Id;
 use crate::kubernetes::read::{port, text};
 use crate::kubernetes::route::{REFUSES, Route, Target};
+use crate::kubernetes::service::Protocol;
 
 /// A host of a VirtualService that callers in the mesh can use.
 struct MeshHost<'a, 's> {
@@ -48,13 +50,13 @@ pub(super) fn attach<'a>(
             }
         }
     }
-    // The Services of all ports exist only now.
+    // All ports exist only now.
     let mut sites: Vec<_> = hosts.iter().flat_map(|host| host.sites(builder)).collect();
     sites.extend(hashing_sites(&routed, destinations));
     sites
 }
 
-/// Adds the Services for a host, if the VirtualService has HTTP routes for the mesh.
+/// Adds the Service for a host, if the VirtualService has HTTP routes for the mesh.
 fn mesh_host<'a, 's>(
     origin: Field<'a>,
     service: &'s VirtualService<'a>,
@@ -79,7 +81,9 @@ fn mesh_host<'a, 's>(
         Host::External(name) => (Id::new(&service.id.namespace, &name), Some(name)),
     };
     for port in ports {
-        let domain = builder.service(origin, &id, port).domain();
+        let own = builder.service(origin, &id);
+        let index = own.port(port);
+        let domain = own.domain(index);
         if let Some(name) = &external {
             let text = format!(
                 "calls to {name} itself bypass these routes, including any TLS that they add; \
@@ -98,31 +102,29 @@ fn mesh_host<'a, 's>(
 
 impl<'a> MeshHost<'a, '_> {
     fn sites(&self, builder: &Builder<'a>) -> Vec<Site<'a>> {
-        let services = builder
-            .services
-            .get(&self.id)
-            .map_or(&[][..], Vec::as_slice);
+        let service = &builder.services[&self.id];
         let mut sites = Vec::new();
-        for service in services {
-            let declared = builder.inventory.port(&self.id, service.port);
-            let port = service.port.or_else(|| declared.map(|it| it.number));
-            let protocol = service
-                .protocol
-                .or_else(|| declared.and_then(Protocol::of_port));
-            let routes = self.service.routes_on(None, port);
-            if routes.is_empty() || protocol == Some(Protocol::Tcp) {
+        for (index, port) in service.ports.iter().enumerate() {
+            let routes = self.service.routes_on(None, port.number);
+            if routes.is_empty() || protocols::known(port) == Some(Protocol::Tcp) {
                 let text = format!(
-                    "no HTTP rule applies to the Service `{}`, so its calls go to any instance",
+                    "no HTTP rule applies to port {} of `{}`, so its calls go to any instance",
+                    port.dialled(),
                     service.id.name
                 );
                 self.origin.differs(Behavior, &text);
                 continue;
             }
-            let adapt = |route| self.adapt(route, &services[0].id, &service.id);
+            let adapt = |mut route: Route| {
+                for target in route.targets_mut().filter(|it| it.follows_port) {
+                    follow_port(target, port.dialled(), builder);
+                }
+                self.adapt(builder.route_for_port(route, index), &service.id)
+            };
             sites.push(Site {
                 origin: self.service.spec,
                 owner: service.id.clone(),
-                domain: service.domain(),
+                domain: service.domain(index),
                 listener: None,
                 routes: routes.into_iter().map(adapt).collect(),
             });
@@ -130,15 +132,8 @@ impl<'a> MeshHost<'a, '_> {
         sites
     }
 
-    /// Fits a route to the host of `own`. `first` is the Service of the host's first port.
-    fn adapt(&self, mut route: Route, first: &Id, own: &Id) -> Route {
-        for target in route
-            .to
-            .iter_mut()
-            .filter(|it| it.follows_port && it.id == *first)
-        {
-            target.id = own.clone();
-        }
+    /// Fits a route to the host of `own`.
+    fn adapt(&self, mut route: Route, own: &Id) -> Route {
         let is_foreign = |it: &Target| it.is_service && it.id.namespace != own.namespace;
         let foreign = "calls cannot be routed to a Service in another namespace";
         if route.to.iter().any(is_foreign) {
@@ -168,6 +163,19 @@ impl<'a> MeshHost<'a, '_> {
             }
         }
         with_proxy_defaults(route)
+    }
+}
+
+/// Points a target at the port that was `called`, if its Service takes HTTP there.
+fn follow_port(target: &mut Target, called: u16, builder: &Builder<'_>) {
+    let Some(service) = builder.service_of(target) else {
+        return;
+    };
+    let mut ports = service.ports.iter();
+    if let Some(index) =
+        ports.position(|it| it.dialled() == called && protocols::known(it) != Some(Protocol::Tcp))
+    {
+        target.port = service.target(index).port;
     }
 }
 
@@ -206,8 +214,11 @@ fn report_streams<'a>(service: &VirtualService<'a>, builder: &mut Builder<'a>) {
         }
         for destination in destinations {
             if let Some(Host::Service(id)) = text(destination, "host").map(host) {
-                let target = builder.service(destination, &id, port(destination, "port.number"));
-                target.protocol.get_or_insert(Protocol::Tcp);
+                let number = port(destination, "port.number")
+                    .or_else(|| protocols::first_port_for(Protocol::Tcp, &id, inventory));
+                let target = builder.service(destination, &id);
+                let index = target.port(number);
+                target.ports[index].protocol.get_or_insert(Protocol::Tcp);
             }
         }
     }
@@ -217,38 +228,30 @@ fn report_streams<'a>(service: &VirtualService<'a>, builder: &mut Builder<'a>) {
 fn hashing_sites<'a>(routed: &BTreeSet<Id>, destinations: &Destinations<'a>) -> Vec<Site<'a>> {
     let mut sites = Vec::new();
     let builder = &destinations.builder;
-    for (id, services) in builder
+    for (id, service) in builder
         .services
         .iter()
         .filter(|(id, _)| !routed.contains(id))
     {
-        for service in services {
-            let declared = builder
-                .inventory
-                .port(id, service.port)
-                .and_then(Protocol::of_port);
-            let host = Host::Service(id.clone());
-            let policy = destinations.policy(&Upstream {
-                host,
-                port: service.port,
-                subset: None,
-                is_http2: false,
+        for (index, port) in service.ports.iter().enumerate() {
+            let policy = destinations.port_policy(id, port.number);
+            let hash = policy.hash().filter(|hash| match protocols::known(port) {
+                Some(protocol) => protocol != Protocol::Tcp,
+                // Any other key is part of a request, and so shows that this is HTTP.
+                None => hash[0].get("source_ip").is_none(),
             });
-            let hash = policy
-                .hash()
-                .filter(|_| service.protocol.or(declared) != Some(Protocol::Tcp));
             let Some((hash, origin)) = hash.zip(policy.sections().next()) else {
                 continue;
             };
             let mut route = Route {
-                to: vec![Target::service(service.id.clone())],
+                to: vec![service.target(index)],
                 ..Route::default()
             };
             route.set(json!({ "retry": retry(None), "hash": hash }));
             sites.push(Site {
                 origin,
                 owner: service.id.clone(),
-                domain: service.domain(),
+                domain: service.domain(index),
                 listener: None,
                 routes: vec![route],
             });

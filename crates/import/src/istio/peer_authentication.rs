@@ -26,6 +26,11 @@ pub(super) fn check(object: &Object<'_>, builder: &Builder<'_>) {
         match keyword(level, "mode").as_deref() {
             None | Some("UNSET") => {}
             Some("STRICT") => {
+                level.differs(
+                    Behavior,
+                    "STRICT holds only for instances under `skein run --isolate` or `skein \
+                     docker`; any other can be reached at its own port, past every policy",
+                );
                 let mut clustered = builder.clustered_services();
                 if let Some(id) =
                     clustered.find(|id| id.namespace == *namespace || namespace == ROOT_NAMESPACE)

@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use super::host::check_export;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
-use crate::kubernetes::builder::Protocol;
 use crate::kubernetes::object::Object;
 use crate::kubernetes::read::{
     Labels, compact, keyword, labels, number, port, required, selects, text, texts,
 };
+use crate::kubernetes::service::Protocol;
 
 #[derive(Debug)]
 pub(super) struct ServiceEntry<'a> {

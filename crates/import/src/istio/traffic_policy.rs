@@ -73,6 +73,10 @@ impl<'a> Policy<'a> {
         self.section("tls").is_some_and(originates_tls)
     }
 
+    pub(super) fn max_connections(&self) -> Option<Field<'a>> {
+        self.section("connection_pool")?.at("tcp.max_connections")
+    }
+
     pub(super) fn upgrades_to_http2(&self) -> bool {
         let pool = self.section("connection_pool");
         pool.and_then(|pool| keyword(pool, "http.h2_upgrade_policy"))

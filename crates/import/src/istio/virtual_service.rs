@@ -7,6 +7,7 @@ use super::gateway::{Gateways, Server};
 use super::host::{check_export, gateway};
 use super::http_route::Rule;
 use super::matches::{Match, Scope};
+use super::protocols;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
 use crate::kubernetes::hosts::intersection;
@@ -191,7 +192,7 @@ impl<'a> Reader<'a, '_> {
             streams: rules.flat_map(|rule| streams(rule, namespace)).collect(),
             id: id.clone(),
         };
-        for field in spec.list("http") {
+        for field in self.http_rules(&service) {
             let matches_all = |it: &HttpRoute<'_>| {
                 it.route.matches.is_empty()
                     && it.scope.port.is_none()
@@ -219,6 +220,20 @@ impl<'a> Reader<'a, '_> {
             service.http.extend(routes);
         }
         service
+    }
+
+    /// The `http` rules, unless they are only for calls to TCP ports.
+    fn http_rules(&self, service: &VirtualService<'a>) -> Vec<Field<'a>> {
+        let inventory = self.destinations.builder.inventory;
+        let is_tcp =
+            |host: &Field<'_>| protocols::is_tcp_only(*host, &service.id.namespace, inventory);
+        if service.gateways == [None] && service.hosts.iter().all(is_tcp) {
+            let text =
+                "these hosts have only TCP ports, to which Istio applies no HTTP rule either";
+            service.spec.drop_all(&[("http", Behavior, text)]);
+            return Vec::new();
+        }
+        service.spec.list("http")
     }
 
     fn routes(

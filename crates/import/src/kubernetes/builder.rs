@@ -2,43 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::json;
 
-use super::inventory::{Inventory, ServicePort};
+use super::inventory::Inventory;
 use super::object::Id;
 use super::read::{Map, compact};
-use super::route::REFUSES;
+use super::route::{REFUSES, Route, Target};
+use super::service::Service;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing};
 use crate::options::Options;
 use crate::output::Output;
 use crate::value::unique;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Protocol {
-    Http,
-    Http2,
-    Tcp,
-}
-
-impl Protocol {
-    /// By Istio's names for protocols, and the standard values of `appProtocol`.
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        let name = name.to_ascii_lowercase();
-        let name = name.trim_start_matches("kubernetes.io/");
-        match name.split('-').next()? {
-            "http" | "ws" => Some(Self::Http),
-            "http2" | "h2c" | "grpc" => Some(Self::Http2),
-            "tcp" | "tls" | "https" | "mongo" | "mysql" | "redis" => Some(Self::Tcp),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn of_port(port: &ServicePort<'_>) -> Option<Self> {
-        port.app_protocol.or(port.name).and_then(Self::named)
-    }
-}
 
 /// What a route sends traffic to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,46 +50,6 @@ pub(crate) struct Upstream {
     pub(crate) is_http2: bool,
 }
 
-/// A Skein Service. It stands for one port of a Kubernetes Service, because all ports of a Skein
-/// Service lead to the same instances.
-#[derive(Debug)]
-pub(crate) struct Service<'a> {
-    origin: Field<'a>,
-    pub(crate) id: Id,
-    pub(crate) port: Option<u16>,
-    /// Set by the first route that leads here.
-    pub(crate) protocol: Option<Protocol>,
-    pub(crate) settings: Map,
-    /// The names of the labels of each subset that a route selects.
-    pub(crate) subset_keys: BTreeSet<Vec<String>>,
-}
-
-impl Service<'_> {
-    /// The host that callers use.
-    pub(crate) fn domain(&self) -> String {
-        match &*self.id.namespace {
-            DEFAULT_NAMESPACE => format!("{}.skein", self.id.name),
-            namespace => format!("{}.{namespace}.skein", self.id.name),
-        }
-    }
-
-    /// Fixes the protocol, and reports `origin` if another route needs an incompatible one.
-    pub(crate) fn accepts(&mut self, origin: Field<'_>, wanted: Protocol) -> bool {
-        let current = *self.protocol.get_or_insert(wanted);
-        if (current == Protocol::Tcp) != (wanted == Protocol::Tcp) {
-            let text = format!(
-                "a Service takes either HTTP or TCP, and another route uses `{}` for the other, \
-                 so this one gets no traffic; use separate ports",
-                self.id.name
-            );
-            origin.dropped(Routing, &text);
-            return false;
-        }
-        self.protocol = Some(current.max(wanted));
-        true
-    }
-}
-
 #[derive(Debug)]
 struct Cluster<'a> {
     origin: Field<'a>,
@@ -127,8 +62,8 @@ pub(crate) struct Builder<'a> {
     pub(crate) inventory: &'a Inventory<'a>,
     pub(crate) output: &'a mut Output,
     options: &'a Options,
-    /// The Services of each Kubernetes Service. The first keeps its name.
-    pub(crate) services: BTreeMap<Id, Vec<Service<'a>>>,
+    /// By the id of the Kubernetes Service.
+    pub(crate) services: BTreeMap<Id, Service<'a>>,
     clusters: BTreeMap<Upstream, Cluster<'a>>,
     /// The name of the Secret that was written for a namespace and its content.
     pub(super) secrets: BTreeMap<(String, String), String>,
@@ -154,20 +89,12 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// The Service for a port of the Kubernetes Service `id`; without a port, its first.
-    pub(crate) fn service(
-        &mut self,
-        origin: Field<'a>,
-        id: &Id,
-        port: Option<u16>,
-    ) -> &mut Service<'a> {
-        let services = self.services.entry(id.clone()).or_default();
-        let fits = |it: &Service<'_>| port.is_none() || it.port.is_none() || it.port == port;
-        let index = services.iter().position(fits).unwrap_or(services.len());
-        if index == services.len() {
-            let suffix = port.filter(|_| index > 0).map(|port| format!("-{port}"));
-            let wanted = service_name(&id.name) + &suffix.unwrap_or_default();
-            let name = self.output.name("Service", &id.namespace, &wanted);
+    /// The Service for the Kubernetes Service `id`.
+    pub(crate) fn service(&mut self, origin: Field<'a>, id: &Id) -> &mut Service<'a> {
+        self.services.entry(id.clone()).or_insert_with(|| {
+            let name = self
+                .output
+                .name("Service", &id.namespace, &service_name(&id.name));
             if name != id.name {
                 let text = format!(
                     "this becomes the Service `{name}`, which callers and `skein run` must name \
@@ -175,18 +102,38 @@ impl<'a> Builder<'a> {
                 );
                 origin.differs(Behavior, &text);
             }
-            services.push(Service {
-                origin,
-                id: Id::new(&id.namespace, &name),
-                port,
-                protocol: None,
-                settings: Map::new(),
-                subset_keys: BTreeSet::new(),
-            });
+            Service::new(origin, Id::new(&id.namespace, &name), id, self.inventory)
+        })
+    }
+
+    /// The Service that a target leads to, unless that is a Cluster.
+    pub(crate) fn service_of(&self, target: &Target) -> Option<&Service<'a>> {
+        self.services
+            .values()
+            .find(|it| target.is_service && it.id == target.id)
+    }
+
+    /// Lets a listener or an edge route in `namespace` call the target.
+    pub(crate) fn admit_edge(&mut self, namespace: &str, target: &Target) {
+        if let Some(service) = self
+            .services
+            .values_mut()
+            .find(|it| target.is_service && it.id == target.id)
+        {
+            service.edge_namespaces.insert(namespace.to_owned());
         }
-        let service = &mut services[index];
-        service.port = service.port.or(port);
-        service
+    }
+
+    /// Fits a route to the host of the port at `index`. Except at the default port, a target
+    /// without a port would keep the number that was called.
+    pub(crate) fn route_for_port(&self, mut route: Route, index: usize) -> Route {
+        for target in route
+            .targets_mut()
+            .filter(|it| index > 0 && it.port.is_none())
+        {
+            target.port = self.service_of(target).map(|it| it.ports[0].dialled());
+        }
+        route
     }
 
     /// The endpoints that `--cluster-endpoint HOST[:PORT][/SUBSET]=…` gives.
@@ -207,17 +154,26 @@ impl<'a> Builder<'a> {
         unique(endpoints)
     }
 
-    /// The endpoint by which DNS finds an upstream, or `None` after reporting that there is none.
-    pub(crate) fn dns_endpoint(&self, origin: Field<'_>, upstream: &Upstream) -> Option<String> {
+    /// An upstream's addresses, or else its DNS name. `None` after reporting that it has neither.
+    pub(crate) fn endpoints(&self, origin: Field<'_>, upstream: &Upstream) -> Option<Vec<String>> {
         let (mut name, mut port) = (upstream.host.dns_name(), upstream.port);
         if let Host::Service(id) = &upstream.host {
             port = port.or_else(|| Some(self.inventory.port(id, None)?.number));
-            match self
-                .inventory
-                .services
-                .get(id)
-                .and_then(|it| it.external_name)
-            {
+            let fixed = self.inventory.fixed_addresses(id, port);
+            if !fixed.is_empty() {
+                return Some(fixed);
+            }
+            let service = self.inventory.services.get(id);
+            if service.is_some_and(|it| it.is_headless) {
+                let pod_port = self.inventory.pod_port(id, port);
+                if pod_port.is_none() {
+                    let text = "the headless Service names a port of its pods, whose number is \
+                                not in the input; import its workload too";
+                    origin.differs(Routing, text);
+                }
+                port = pod_port.or(port);
+            }
+            match service.and_then(|it| it.external_name) {
                 Some(external) => name = external.trim_end_matches('.').to_owned(),
                 None => origin.differs(
                     Behavior,
@@ -234,7 +190,7 @@ impl<'a> Builder<'a> {
             origin.dropped(Routing, &text);
             return None;
         }
-        Some(format!("{name}:{}", port.unwrap_or(80)))
+        Some(vec![format!("{name}:{}", port.unwrap_or(80))])
     }
 
     pub(crate) fn cluster(&self, upstream: &Upstream) -> Option<Id> {
@@ -297,12 +253,9 @@ impl<'a> Builder<'a> {
             cluster.extend(fields);
             self.output.add(origin, cluster.into());
         }
-        for (source, services) in &self.services {
-            for service in services {
-                let port = self.inventory.port(source, service.port);
-                self.output
-                    .add(service.origin, service_json(service, port).into());
-            }
+        for (source, service) in &self.services {
+            service.report(source, self.inventory);
+            self.output.add(service.origin, service.to_json().into());
         }
         self.output
     }
@@ -331,53 +284,18 @@ impl<'a> Builder<'a> {
         }
         for (id, service) in services {
             let is_cluster = self.has_cluster(&Host::Service(id.clone()));
-            let text = match self.services.get(id) {
-                None if !is_cluster => "is left out, because no route leads to it",
-                Some(converted) if converted.len() < service.ports.len() => {
-                    "keeps only the ports that routes name, or else its first; add a Service for \
-                     each other port"
-                }
-                _ => continue,
-            };
-            service
-                .field
-                .differs(Behavior, &format!("Service `{}` {text}", id.name));
+            if !is_cluster && !self.services.contains_key(id) {
+                let text = format!(
+                    "Service `{}` is left out, because no route leads to it",
+                    id.name
+                );
+                service.field.differs(Behavior, &text);
+            }
         }
     }
 }
 
-fn service_json(service: &Service<'_>, declared: Option<&ServicePort<'_>>) -> Map {
-    let protocol = service
-        .protocol
-        .or_else(|| declared.and_then(Protocol::of_port));
-    let port = service.port.or_else(|| declared.map(|port| port.number));
-    let ports = match protocol {
-        Some(Protocol::Tcp) => port.or(Some(80)),
-        _ => port.filter(|port| *port != 80),
-    };
-    // A Service has a subset for every single label without asking.
-    let keys: Vec<_> = service
-        .subset_keys
-        .iter()
-        .filter(|keys| keys.len() > 1)
-        .collect();
-    let mut fields = compact(json!({
-        "kind": "Service",
-        "namespace": service.id.namespace_field(),
-        "name": service.id.name,
-        "protocol": match protocol {
-            None | Some(Protocol::Http) => None,
-            Some(Protocol::Http2) => Some("http2"),
-            Some(Protocol::Tcp) => Some("tcp"),
-        },
-        "ports": ports.map(|port| [port]),
-        "subsets": compact(json!({ "keys": keys })),
-    }));
-    fields.extend(service.settings.clone());
-    fields
-}
-
-/// A DNS label that starts with a letter, is not reserved, and leaves space for a port.
+/// A DNS label that starts with a letter, is not reserved, and leaves space for a suffix.
 fn service_name(name: &str) -> String {
     const BYTES_MAX: usize = 50;
     let name = name.to_ascii_lowercase();

@@ -52,6 +52,8 @@ pub(crate) fn write_sites(sites: &[Site<'_>], output: &mut Output) {
         let key = (
             &site.owner,
             site.listener.is_some(),
+            // A virtual host routes one port of a Service.
+            site.domain.split_once(".skein:").map(|(_, port)| port),
             routes_json(site).to_string(),
         );
         let (_, domains) = groups.entry(key).or_insert_with(|| (site, BTreeMap::new()));

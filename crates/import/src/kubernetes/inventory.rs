@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 
 use super::annotations;
+use super::endpoints::Endpoints;
 use super::object::{Id, Object};
 use super::read::{Labels, labels, port, selects, text};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Security};
+use crate::value::unique;
 
 #[derive(Debug, Default)]
 pub(crate) struct Inventory<'a> {
@@ -16,6 +18,7 @@ pub(crate) struct Inventory<'a> {
     pub(crate) namespaces: BTreeMap<String, Labels>,
     pub(crate) secrets: BTreeMap<Id, Field<'a>>,
     pub(crate) config_maps: BTreeMap<Id, Field<'a>>,
+    endpoints: Vec<Endpoints<'a>>,
 }
 
 #[derive(Debug)]
@@ -24,6 +27,8 @@ pub(crate) struct KubeService<'a> {
     pub(crate) ports: Vec<ServicePort<'a>>,
     pub(crate) selector: Labels,
     pub(crate) external_name: Option<&'a str>,
+    /// Whether its name resolves to the pods, so that no port is translated.
+    pub(crate) is_headless: bool,
 }
 
 #[derive(Debug)]
@@ -32,6 +37,8 @@ pub(crate) struct ServicePort<'a> {
     pub(crate) name: Option<&'a str>,
     /// The port of the pods, unless it is given by name.
     pub(crate) target: Option<u16>,
+    target_name: Option<&'a str>,
+    pub(crate) is_tcp: bool,
     pub(crate) app_protocol: Option<&'a str>,
 }
 
@@ -41,6 +48,8 @@ pub(crate) struct Workload<'a> {
     pub(crate) namespace: String,
     pub(crate) labels: Labels,
     pub(crate) service_account: &'a str,
+    /// The ports of all containers.
+    ports: Vec<Field<'a>>,
 }
 
 impl<'a> Inventory<'a> {
@@ -67,6 +76,10 @@ impl<'a> Inventory<'a> {
                 self.namespaces
                     .insert(id.name, labels(field, "metadata.labels"));
             }
+            ("", "Endpoints") => self.endpoints.extend(Endpoints::of_subsets(object)),
+            ("discovery.k8s.io", "EndpointSlice") => {
+                self.endpoints.extend(Endpoints::of_slice(object))
+            }
             ("", "ServiceAccount") => {}
             ("", "Pod") => self.add_workload(object, Some(field)),
             ("apps", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet") => {
@@ -79,16 +92,20 @@ impl<'a> Inventory<'a> {
     }
 
     fn add_workload(&mut self, object: &Object<'a>, pod: Option<Field<'a>>) {
-        let consequence = format!(
-            "only the labels and service account of {} `{}` are used; Skein does not start \
-             workloads",
-            object.kind, object.id.name
-        );
-        object.field.dropped(Behavior, &consequence);
-        self.workloads.extend(pod.map(|pod| Workload {
-            namespace: object.id.namespace.clone(),
-            labels: labels(pod, "metadata.labels"),
-            service_account: text(pod, "spec.service_account_name").unwrap_or("default"),
+        let consequence =
+            "Skein starts no workloads, and reads only their labels, ports and service accounts";
+        object.field.dropped(Behavior, consequence);
+        self.workloads.extend(pod.map(|pod| {
+            Workload {
+                namespace: object.id.namespace.clone(),
+                labels: labels(pod, "metadata.labels"),
+                service_account: text(pod, "spec.service_account_name").unwrap_or("default"),
+                ports: pod
+                    .list("spec.containers")
+                    .iter()
+                    .flat_map(|it| it.list("ports"))
+                    .collect(),
+            }
         }));
     }
 
@@ -96,6 +113,57 @@ impl<'a> Inventory<'a> {
     pub(crate) fn port(&self, service: &Id, number: Option<u16>) -> Option<&ServicePort<'a>> {
         let mut ports = self.services.get(service)?.ports.iter();
         ports.find(|port| number.is_none_or(|number| number == port.number))
+    }
+
+    fn endpoints_of(&self, id: &Id, number: Option<u16>) -> Vec<&Endpoints<'a>> {
+        let name = self.port(id, number).map(|port| port.name);
+        let all = self.endpoints.iter();
+        all.filter(|it| it.service == *id && Some(it.port_name) == name)
+            .collect()
+    }
+
+    /// The addresses of a Service without a selector. Those of any other change with its pods.
+    pub(crate) fn fixed_addresses(&self, id: &Id, number: Option<u16>) -> Vec<String> {
+        let is_fixed = self
+            .services
+            .get(id)
+            .is_some_and(|it| it.selector.is_empty());
+        let endpoints = self
+            .endpoints_of(id, number)
+            .into_iter()
+            .filter(|_| is_fixed);
+        unique(endpoints.flat_map(Endpoints::addresses))
+    }
+
+    /// The port of the pods behind a Service's port, if the input has it.
+    pub(crate) fn pod_port(&self, id: &Id, number: Option<u16>) -> Option<u16> {
+        let Some(declared) = self.port(id, number) else {
+            return number;
+        };
+        let listed = self.endpoints_of(id, number).first().map(|it| it.port);
+        listed.or(declared.target).or_else(|| {
+            let mut ports = self.workloads_of(id).into_iter().flat_map(|it| &it.ports);
+            port(
+                *ports.find(|it| text(**it, "name") == declared.target_name)?,
+                "container_port",
+            )
+        })
+    }
+
+    /// Whether a Service or its port does not exist. The input is taken to have all Services of a
+    /// namespace only if it has some of them and the Namespace itself.
+    pub(crate) fn lacks(&self, id: &Id, number: Option<u16>) -> bool {
+        match self.services.get(id) {
+            Some(service) => {
+                service.external_name.is_none()
+                    && !service.ports.is_empty()
+                    && self.port(id, number).is_none()
+            }
+            None => {
+                self.namespaces.contains_key(&id.namespace)
+                    && self.services.keys().any(|it| it.namespace == id.namespace)
+            }
+        }
     }
 
     /// The workloads that a Service sends its traffic to.
@@ -116,49 +184,75 @@ impl<'a> KubeService<'a> {
         if let Some(metadata) = field.get("metadata") {
             annotations::report_blocking(metadata);
         }
-        field.drop_all(&[(
-            "spec.load_balancer_source_ranges",
-            Security,
-            "clients are not restricted to these addresses; add an `authorize` filter to the \
-             listener",
-        )]);
-        for (path, ordinary, consequence) in [
-            (
-                "spec.type",
-                &["ClusterIP", "ExternalName"][..],
-                "only Gateways become listeners, so this port is not exposed",
-            ),
-            (
-                "spec.session_affinity",
-                &["None"][..],
-                "clients are not pinned to an instance; set `balance: ip_hash`",
-            ),
-        ] {
-            let value = field.at(path);
-            if let Some(value) =
-                value.filter(|it| it.text().is_some_and(|it| !ordinary.contains(&it)))
-            {
-                value.dropped(Behavior, consequence);
-            }
-        }
+        report_unconverted(field);
         let read_port = |item: Field<'a>| {
             let number = port(item, "port")?;
             Some(ServicePort {
                 number,
                 name: text(item, "name"),
                 target: text(item, "target_port").map_or(Some(number), |it| it.parse().ok()),
+                target_name: text(item, "target_port"),
+                is_tcp: text(item, "protocol").is_none_or(|it| it.eq_ignore_ascii_case("TCP")),
                 app_protocol: text(item, "app_protocol"),
             })
         };
+        let mut ports: Vec<_> = field
+            .list("spec.ports")
+            .into_iter()
+            .filter_map(read_port)
+            .collect();
+        ports.sort_by_key(|port| !port.is_tcp);
         Self {
             field,
-            ports: field
-                .list("spec.ports")
-                .into_iter()
-                .filter_map(read_port)
-                .collect(),
+            ports,
+            is_headless: text(field, "spec.cluster_ip") == Some("None"),
             selector: labels(field, "spec.selector"),
             external_name: text(field, "spec.external_name"),
         }
     }
+}
+
+/// Reports the settings of a Service that affect traffic and are not carried over.
+fn report_unconverted(field: Field<'_>) {
+    field.drop_all(&[(
+        "spec.load_balancer_source_ranges",
+        Security,
+        "clients are not restricted to these addresses; add an `authorize` filter to the \
+             listener",
+    )]);
+    for (path, ordinary, consequence) in [
+        (
+            "spec.type",
+            &["ClusterIP", "ExternalName"][..],
+            "only Gateways become listeners, so this port is not exposed",
+        ),
+        (
+            "spec.internal_traffic_policy",
+            &["Cluster"][..],
+            "calls may go to instances on other nodes",
+        ),
+        (
+            "spec.session_affinity",
+            &["None"][..],
+            "clients are not pinned to an instance; set `balance: ip_hash`",
+        ),
+    ] {
+        let value = field.at(path);
+        if let Some(value) = value.filter(|it| it.text().is_some_and(|it| !ordinary.contains(&it)))
+        {
+            value.dropped(Behavior, consequence);
+        }
+    }
+    field.drop_all(&[
+        (
+            "spec.external_ips",
+            Behavior,
+            "only Gateways become listeners, so these addresses are not served",
+        ),
+        (
+            "spec.traffic_distribution",
+            Behavior,
+            "Skein chooses the endpoint; see `prefer_zone`",
+        ),
+    ]);
 }

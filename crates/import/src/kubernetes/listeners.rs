@@ -81,6 +81,11 @@ impl Listener<'_> {
         }
     }
 
+    /// Whether a route takes the connections that no other does.
+    pub(crate) fn has_default_route(&self) -> bool {
+        self.streams.iter().any(|(name, _)| name == "*")
+    }
+
     /// `to` and `routes`. A route without targets could not be converted, and its connections must
     /// not reach a broader route instead, so that one is left out too.
     fn stream_fields(&self) -> Map {
@@ -220,6 +225,9 @@ impl<'a> Listeners<'a> {
                 },
                 "tls": tls,
             }));
+            if *transport == Transport::Http {
+                fields.extend(http_fields());
+            }
             fields.extend(streams.into_iter().chain(listener.fields.clone()));
             output.add(listener.origin, fields.into());
         }
@@ -233,4 +241,9 @@ pub(crate) struct Server<'a> {
     pub(crate) gateway: Id,
     pub(crate) socket: Socket,
     pub(crate) tls: Option<Tls>,
+}
+
+/// Istio and most other gateways pass on `%2F` and the client's forwarded headers.
+fn http_fields() -> Map {
+    compact(json!({ "untrusted_forwarded_headers": "keep", "escaped_slashes": "keep" }))
 }

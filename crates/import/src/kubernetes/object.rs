@@ -9,6 +9,7 @@ use super::annotations;
 use super::read::{required, text};
 use crate::field::Field;
 use crate::finding::Impact::{self, Behavior, Routing, Security, Telemetry};
+use crate::options::Options;
 
 pub(crate) const GATEWAY_API_GROUP: &str = "gateway.networking.k8s.io";
 
@@ -60,10 +61,14 @@ pub(crate) struct Object<'a> {
 
 /// The objects of all documents and `List`s, oldest first and then by name. Istio and the Gateway
 /// API both resolve conflicts in this order.
-pub(crate) fn objects<'a>(documents: &[Field<'a>]) -> Vec<Object<'a>> {
+pub(crate) fn objects<'a>(documents: &[Field<'a>], options: &Options) -> Vec<Object<'a>> {
     let mut found = Vec::new();
     for document in documents {
-        collect(*document, &mut found);
+        collect(
+            *document,
+            options.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE),
+            &mut found,
+        );
     }
     let mut latest = BTreeMap::new();
     for object in found {
@@ -78,12 +83,12 @@ pub(crate) fn objects<'a>(documents: &[Field<'a>]) -> Vec<Object<'a>> {
     objects
 }
 
-fn collect<'a>(field: Field<'a>, found: &mut Vec<Object<'a>>) {
+fn collect<'a>(field: Field<'a>, namespace: &str, found: &mut Vec<Object<'a>>) {
     if field.is_list() {
         return field
             .items()
             .into_iter()
-            .for_each(|item| collect(item, found));
+            .for_each(|item| collect(item, namespace, found));
     }
     if !field.is_map() && field.peek_text().is_none() {
         return;
@@ -99,9 +104,9 @@ fn collect<'a>(field: Field<'a>, found: &mut Vec<Object<'a>>) {
         return field
             .list("items")
             .into_iter()
-            .for_each(|item| collect(item, found));
+            .for_each(|item| collect(item, namespace, found));
     }
-    let namespace = text(field, "metadata.namespace").unwrap_or(DEFAULT_NAMESPACE);
+    let namespace = text(field, "metadata.namespace").unwrap_or(namespace);
     let name = text(field, "metadata.name").or_else(|| text(field, "metadata.generate_name"));
     let created = text(field, "metadata.creation_timestamp");
     for name in ["metadata", "status"] {
@@ -162,17 +167,22 @@ impl<'a> Object<'a> {
                 Routing,
                 "it has no effect here; Gateways and their routes need `skein import gateway-api`",
             ),
-            _ if has("target_ref") || has("target_refs") => match self.is_access_policy() {
-                true => (
-                    Security,
-                    "Skein cannot enforce this policy; add the equivalent filters",
-                ),
-                false if kind.ends_with("Policy") => (
-                    Routing,
-                    "this policy does not apply; set the equivalent on the routes or clusters",
-                ),
-                false => (Behavior, "Skein has no counterpart"),
-            },
+            _ if ["target_ref", "target_refs", "target_selectors"]
+                .into_iter()
+                .any(has) =>
+            {
+                match self.is_access_policy() {
+                    true => (
+                        Security,
+                        "Skein cannot enforce this policy; add the equivalent filters",
+                    ),
+                    false if kind.ends_with("Policy") => (
+                        Routing,
+                        "this policy does not apply; set the equivalent on the routes or clusters",
+                    ),
+                    false => (Behavior, "Skein has no counterpart"),
+                }
+            }
             _ if kind.contains("Route") => (Routing, "its routes are not served"),
             _ => (Behavior, "Skein has no counterpart"),
         });
@@ -197,7 +207,7 @@ fn known_loss(kind: &str) -> Option<(Impact, &'static str)> {
             Security,
             "the plugin does not run; add it with `skein plugin add` and a `wasm` filter",
         ),
-        "NetworkPolicy" => (
+        _ if kind.ends_with("NetworkPolicy") => (
             Security,
             "its restrictions do not apply; write an Authorization or a Segment",
         ),
@@ -226,7 +236,10 @@ fn known_loss(kind: &str) -> Option<(Impact, &'static str)> {
             Behavior,
             "Istio's own settings do not apply; see Defaults for Skein's",
         ),
-        "WorkloadGroup" => (Behavior, "instances register themselves with `skein run`"),
+        "WorkloadGroup" => (
+            Behavior,
+            "instances register themselves with `skein run --isolate`",
+        ),
         _ => return None,
     })
 }

@@ -17,6 +17,8 @@ pub(crate) struct Target {
     pub(crate) id: Id,
     /// Whether `id` names a Service rather than a Cluster.
     pub(crate) is_service: bool,
+    /// The port of a Service; `None` for its default port.
+    pub(crate) port: Option<u16>,
     /// Whether the input left the port open, so that it follows the port that was called.
     pub(crate) follows_port: bool,
     pub(crate) subset: Labels,
@@ -28,6 +30,7 @@ impl Target {
         Self {
             id,
             is_service: false,
+            port: None,
             follows_port: false,
             subset: Labels::new(),
             weight: 1,
@@ -47,7 +50,10 @@ pub(crate) fn targets_json(targets: &[Target], namespace: &str) -> Value {
     let mut merged: Vec<Target> = Vec::new();
     for target in targets {
         let is_same = |it: &&mut Target| {
-            it.id == target.id && it.is_service == target.is_service && it.subset == target.subset
+            it.id == target.id
+                && it.is_service == target.is_service
+                && it.port == target.port
+                && it.subset == target.subset
         };
         match merged.iter_mut().find(is_same) {
             Some(same) => same.weight = same.weight.saturating_add(target.weight),
@@ -62,7 +68,12 @@ pub(crate) fn targets_json(targets: &[Target], namespace: &str) -> Value {
             "cluster"
         };
         let weight = (merged.len() > 1).then_some(target.weight);
-        compact(json!({ key: name(target), "subset": target.subset, "weight": weight }))
+        compact(json!({
+            key: name(target),
+            "port": target.port,
+            "subset": target.subset,
+            "weight": weight,
+        }))
     };
     match &merged[..] {
         [] => Value::Null,
@@ -110,9 +121,30 @@ impl Route {
         }
     }
 
+    /// The targets, including those of mirrors.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &Target> {
+        self.to
+            .iter()
+            .chain(self.mirrors.iter().map(|it| &it.target))
+    }
+
+    pub(crate) fn targets_mut(&mut self) -> impl Iterator<Item = &mut Target> {
+        self.to
+            .iter_mut()
+            .chain(self.mirrors.iter_mut().map(|it| &mut it.target))
+    }
+
     /// Sets the fields of a JSON object, except for empty ones.
     pub(crate) fn set(&mut self, fields: Value) {
         self.fields.extend(compact(fields));
+    }
+
+    /// Appends a filter, unless the route has it.
+    pub(crate) fn add_filter(&mut self, filter: Value) {
+        let filters = self.fields.entry("filters").or_insert_with(|| json!([]));
+        if let Some(filters) = filters.as_array_mut().filter(|it| !it.contains(&filter)) {
+            filters.push(filter);
+        }
     }
 
     /// Takes the name of a rule, if Skein accepts it.
@@ -141,6 +173,8 @@ impl Route {
             let key = if target.is_service { "service" } else { "to" };
             compact(json!({
                 key: target.id.reference_from(namespace),
+                "port": target.port,
+                "subset": target.subset,
                 "percent": percent.and_then(partial_percent),
                 "keep_host": keep_host,
             }))

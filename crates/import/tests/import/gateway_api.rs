@@ -35,6 +35,7 @@ name: shop
 domains: [shop.test]
 routes:
   - to: { v1: 9, v2: 1 }
+    upgrades: [websocket]
 ---
 kind: Cluster
 name: v1
@@ -165,7 +166,7 @@ fn grpc_methods_are_matched_and_their_backends_use_http2() {
 - { matches: [{ method: { service: shop.Cart } }], backendRefs: [{ name: cart, port: 90 }] }
 - { matches: [{ method: { service: shop.Cart, method: Pay } }], backendRefs: [{ name: pay, port: 90 }] }")
     .blocks(&[])
-    .has(&["http: h2"])
+    .has(&["http: h2", "timeout: 0s"])
     .routes("
         POST http://shop.test/shop.Cart/Pay content-type=application/grpc => forward to pay
         POST http://shop.test/shop.Cart/Ping content-type=application/grpc => forward to cart
@@ -198,8 +199,8 @@ targetRefs: [{ kind: HTTPRoute, name: private }]")
     .blocks(&["no such filter", "Bucket.a.test", "ReferenceGrant", "valeu", "refuses all", "SecurityPolicy"])
     .routes("
         http://shop.test/login => respond 503
-        http://shop.test/files => respond 503
-        http://shop.test/bank => respond 503
+        http://shop.test/files => respond 500
+        http://shop.test/bank => respond 500
         http://shop.test/team => forward to team/app
         http://shop.test/ => forward to web
         http://private.test/ => respond 503");
@@ -267,7 +268,7 @@ rules: [{ backendRefs: [{ name: vault, port: 8200 }] }]",
         tcp://any:53 => goes to zones
         udp://any:53 => goes to queries
         tls://a.vault.test => goes to vault
-        tls://other.test => closed",
+        tls://other.test => goes to no-backend",
     );
 }
 
@@ -373,4 +374,119 @@ spec: { ports: [{ port: 80 }] }",
         "/ip-allowlist",
     ])
     .blocks(&["security", "security", "security", "routing", "security"]);
+}
+
+#[test]
+fn a_grant_counts_only_for_its_own_api_groups() {
+    let ours = "gateway.networking.k8s.io";
+    for (from, to, outcome) in [
+        (ours, "", "forward to team/app"),
+        ("a.test", "", "respond 500"),
+        (ours, "a.test", "respond 500"),
+    ] {
+        on_gateway(
+            "HTTPRoute",
+            &format!(
+                "
+- backendRefs: [{{ name: app, namespace: team, port: 80 }}]
+---
+ReferenceGrant team/routes
+from: [{{ group: {from}, kind: HTTPRoute, namespace: default }}]
+to: [{{ group: '{to}', kind: Service }}]"
+            ),
+        )
+        .routes(&format!("http://shop.test/ => {outcome}"));
+    }
+}
+
+#[test]
+fn a_typo_in_a_restriction_blocks() {
+    imported(
+        "Gateway public
+tls: { frontend: { default: { validaton: { caCertificateRefs: [{ name: ca }] } } } }
+listeners: [{ name: a, port: 80, protocol: HTTP, allowedRoutes: { kind: [{ kind: GRPCRoute }] } }]
+---
+ReferenceGrant team/routes
+to: [{ group: '', kind: Service, nmae: app }]
+---
+SecurityPolicy login
+targetSelectors: [{ kind: HTTPRoute }]",
+    )
+    .blocks(&["validaton", "allowedRoutes.kind", "nmae", "cannot enforce"]);
+}
+
+#[test]
+fn only_the_share_of_an_invalid_backend_fails() {
+    let rules = " [{ backendRefs: [{ name: a, port: 80, weight: 3 }, { name: b, namespace: x }] }]";
+    on_gateway("HTTPRoute", rules)
+        .blocks(&["ReferenceGrant"])
+        .has(&["to: a", "abort: { status: 500, percent: 25 }"]);
+    on_gateway("GRPCRoute", rules)
+        .blocks(&["ReferenceGrant"])
+        .has(&["grpc_status: 14, percent: 25"]);
+    imported(&format!(
+        "Gateway public
+listeners: [{{ name: a, port: 53, protocol: TCP }}]
+---
+TCPRoute dns
+parentRefs: [{{ name: public }}]
+rules:{rules}"
+    ))
+    .has(&["to: { a: 3, no-backend: 1 }"]);
+}
+
+#[test]
+fn a_service_is_missing_only_if_the_input_has_its_namespace() {
+    let rules =
+        " [{ backendRefs: [{ name: a, port: 80 }] }]\n---\nService b\nports: [{ port: 80 }]";
+    on_gateway("HTTPRoute", rules)
+        .blocks(&[])
+        .routes("http://shop.test/ => forward to a");
+    let namespace = "{ apiVersion: v1, kind: Namespace, metadata: { name: default } }";
+    on_gateway("HTTPRoute", &format!("{rules}\n---\n{namespace}"))
+        .blocks(&["no Service `default/a`"])
+        .routes("http://shop.test/ => respond 500");
+}
+
+#[test]
+fn a_backend_without_a_cluster_ip_is_reached_on_the_port_of_its_pods() {
+    on_gateway(
+        "HTTPRoute",
+        "
+- backendRefs: [{ name: a, port: 80 }, { name: b, port: 80 }, { name: c, port: 80 }]
+---
+Service a
+{ clusterIP: None, selector: { app: a }, ports: [{ port: 80, targetPort: 3000 }] }
+---
+Service b
+{ clusterIP: None, selector: { app: b }, ports: [{ port: 80, targetPort: web }] }
+---
+Deployment b
+template:
+  metadata: { labels: { app: b } }
+  spec: { containers: [{ ports: [{ containerPort: 9 }, { name: web, containerPort: 3001 }] }] }
+---
+Service c
+ports: [{ port: 80 }]
+---
+apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: { name: c-1, labels: { kubernetes.io/service-name: c } }
+ports: [{ port: 3002 }]
+endpoints: [{ addresses: [10.0.0.1], conditions: { ready: false } }, { addresses: [10.0.0.2] }]",
+    )
+    .blocks(&[])
+    .has(&[
+        "a.default.svc.cluster.local:3000",
+        "b.default.svc.cluster.local:3001",
+        "endpoints: [10.0.0.2:3002]",
+    ]);
+}
+
+#[test]
+fn https_listeners_on_one_port_reject_misdirected_requests() {
+    imported("Gateway public
+listeners:
+- { name: a, port: 443, protocol: HTTPS, tls: { certificateRefs: [{ name: a }] } }
+- { name: b, port: 443, protocol: HTTPS, hostname: b.test, tls: { certificateRefs: [{ name: a }] } }").blocks(&[]).has(&["sni_domains: ['*', b.test]", "untrusted_forwarded_headers: keep"]);
 }

@@ -289,7 +289,8 @@ AuthorizationPolicy nothing
 VirtualService api
 hosts: [api]
 http: [{ route: [{ destination: { host: api } }] }]";
-    imported(text).blocks(&[]);
+    let report = crate::support::findings(&imported(text).blocks(&[]).conversion);
+    assert!(report.concat().contains("--isolate"), "{report:?}");
     Imported::new(Product::Istio, text, &[("api", "127.0.0.1:80")])
         .blocks(&["no mutual TLS", "no Authorization applies"]);
 }
@@ -326,4 +327,29 @@ spec:
         };
         assert!(yaml.contains(expected), "{action} {values}: {yaml}");
     }
+}
+
+#[test]
+fn rules_on_the_ports_of_pods_become_rules_on_those_of_the_service() {
+    let service = "Service api
+selector: { app: api }
+ports: [{ name: http, port: 80, targetPort: 8080 }, { port: 8080, targetPort: 7000 }]";
+    let policy = "AuthorizationPolicy api
+selector: { matchLabels: { app: api } }
+rules:
+- { from: [{ source: { namespaces: [web] } }], to: [{ operation: { ports: ['8080'], methods: [GET] } }] }
+- { from: [{ source: { namespaces: [ops] } }], to: [{ operation: { notPorts: ['8080'] } }] }
+- to: [{ operation: { ports: ['15020'] } }]";
+    together(&[service, policy])
+        .blocks(&[])
+        .has(&["port: 8080, target: 7000, protocol: tcp"])
+        .decides(
+            "
+            allow web/a api:80 GET /
+            deny web/a api:8080 GET /
+            deny ops/a api:80 GET /
+            allow ops/a api:8080 GET /
+            deny other api:80 GET /",
+        );
+    imported(policy).blocks(&["allows nothing"; 3]);
 }

@@ -1,8 +1,9 @@
 //! Istio's Gateways, VirtualServices, DestinationRules and ServiceEntries.
 
-use import::Product;
+use import::{Options, Product};
 
 use crate::kubernetes::Imported;
+use crate::support::{converted_with, findings};
 
 const GATEWAY: &str = "Gateway web
 selector: { istio: public }
@@ -53,7 +54,11 @@ name: api
 balance: round_robin
 ";
     assert_eq!(imported.conversion.yaml, expected);
-    assert_eq!(imported.conversion.findings, []);
+    let report = findings(&imported.conversion);
+    assert!(
+        matches!(&report[..], [only] if only.contains("taken to be HTTP/1.1")),
+        "{report:?}"
+    );
 }
 
 #[test]
@@ -246,7 +251,7 @@ tcp: [{ match: [{ port: 9000 }], route: [{ destination: { host: db, port: { numb
 }
 
 #[test]
-fn each_port_of_a_kubernetes_service_keeps_its_own_instances() {
+fn each_port_of_a_kubernetes_service_keeps_its_own_routes() {
     imported(
         "Service api
 ports: [{ name: http, port: 8080 }, { name: grpc, port: 9090 }]
@@ -265,14 +270,14 @@ http:
     )
     .blocks(&["another namespace"])
     .has(&[
-        "name: api-9090, protocol: http2, ports: [9090]",
+        "{ name: http, port: 8080 }, { name: grpc, port: 9090, protocol: http2 }",
         "name: cache, protocol: tcp, ports: [6379]",
     ])
     .routes(
         "
         http://api.skein/ => forward to api$
-        http://api-9090.skein/ => forward to api-9090
-        http://api-9090.skein/out => respond 503",
+        http://api.skein:9090/ => forward to api:grpc
+        http://api.skein:9090/out => respond 503",
     );
 }
 
@@ -291,7 +296,7 @@ trafficPolicy:
         "domains: [cart.skein]",
         "hash: [{ cookie: { name: session, ttl: 0s } }]",
         "balance: ring_hash, connect_timeout: 30ms",
-        "limits: { connections: 10, retries: 4, retry_budget: 0 }",
+        "limits: { retries: 4, retry_budget: 0, requests: 10 }",
         "outlier: { consecutive_5xx: 7, interval: 5s, success_rate: false }, panic_threshold: 20",
     ]);
 }
@@ -373,4 +378,152 @@ http:
     convert(false, "web", "", "https").blocks(&[lost]);
     convert(true, "web", "", "http").blocks(&[lost]);
     convert(true, "web, mesh", "", "https").blocks(&["bypass these routes", lost]);
+}
+
+#[test]
+fn a_port_without_a_protocol_is_tcp_unless_it_has_http_rules() {
+    let routes = "VirtualService a\nhosts: [a]\nhttp: [{ route: [{ destination: { host: a } }] }]";
+    let policy = "AuthorizationPolicy a\nselector: { matchLabels: { app: a } }\n\
+                  rules: [{ to: [{ operation: { methods: [GET] } }] }]";
+    let upgrade = "DestinationRule a\nhost: a\n\
+                   trafficPolicy: { connectionPool: { http: { h2UpgradePolicy: UPGRADE } } }";
+    for (port, rules, protocol, is_guess) in [
+        ("7000", "", "protocol: tcp", true),
+        ("7000, name: http-web", "", "", false),
+        ("7000", routes, "", true),
+        ("7000", policy, "", true),
+        ("50051", routes, "protocol: http2", true),
+        ("6379", routes, "protocol: tcp", true),
+        ("6379", policy, "protocol: tcp", true),
+        ("7000, name: tcp", routes, "protocol: tcp", false),
+        ("7000, name: tcp", upgrade, "protocol: tcp", false),
+    ] {
+        let imported = imported(&format!(
+            "Service a\nselector: {{ app: a }}\nports: [{{ port: {port} }}]\n---\n{rules}"
+        ));
+        imported
+            .blocks(&[])
+            .has(&[&format!("kind: Service, name: a, {protocol} ports:")]);
+        let report = findings(&imported.conversion).concat();
+        assert_eq!(
+            report.contains("is not declared"),
+            is_guess,
+            "{port} {rules}"
+        );
+    }
+}
+
+#[test]
+fn a_route_to_a_grpc_web_port_translates_its_calls() {
+    on_gateway(
+        "
+- route: [{ destination: { host: a } }]
+---
+Service a
+ports: [{ port: 9000, name: grpc-web }]",
+    )
+    .blocks(&[])
+    .has(&["filters: [{ grpc_web: {} }]", "protocol: http2"]);
+}
+
+#[test]
+fn manifests_for_another_namespace_need_the_option() {
+    let text = "{ apiVersion: v1, kind: Service, metadata: { name: web } }
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: all }
+spec: { rules: [{ from: [{ source: { principals: [cluster.local/ns/shop/sa/web] } }] }] }";
+    imported(text).blocks(&["pass --namespace shop"]);
+    let options = Options {
+        namespace: Some("shop".into()),
+        ..Options::default()
+    };
+    let placed = converted_with(Product::Istio, &[("a.yaml", text)], &options);
+    assert!(placed.findings.iter().all(|it| !it.impact.is_blocking()));
+    assert_eq!(
+        (
+            placed.resources,
+            placed.yaml.matches("namespace: shop").count()
+        ),
+        (2, 2)
+    );
+}
+
+#[test]
+fn a_namespaces_rule_on_paths_needs_the_protocol_of_each_port() {
+    imported(
+        "Service a
+ports: [{ port: 7687 }]
+---
+AuthorizationPolicy all
+rules: [{ to: [{ operation: { paths: [/metrics] } }] }]",
+    )
+    .blocks(&["appProtocol"])
+    .has(&["protocol: tcp"]);
+}
+
+#[test]
+fn every_port_is_kept_or_reported() {
+    let imported = imported(
+        "Service broker
+clusterIP: None
+ports: [{ port: 5672 }, { name: http-admin, port: 80, targetPort: 15672 }, { port: 53, protocol: UDP }]
+---
+VirtualService broker
+hosts: [broker]
+http: [{ route: [{ destination: { host: broker } }], mirror: { host: broker, subset: v2 } }]",
+    );
+    imported
+        .has(&[
+            "protocol: tcp, ports: [{ name: port-5672, port: 5672 }",
+            "{ name: http-admin, port: 80, target: 15672, protocol: http }",
+            "mirror: [{ service: broker, port: 80, subset: { version: v2 } }]",
+        ])
+        .routes("http://broker.skein:80/ => forward to broker:http-admin");
+    let report = findings(&imported.conversion).concat();
+    for part in [
+        "port 53 of `broker` gets no datagrams",
+        "dial the ports of its pods",
+        "`--name POD`",
+        "skein run broker --isolate --port 5672 --port 15672 --label version=VALUE",
+    ] {
+        assert!(report.contains(part), "{part}: {report}");
+    }
+}
+
+#[test]
+fn a_connection_limit_becomes_one_on_what_reaches_the_instances() {
+    for (protocol, limits) in [
+        ("http", "limits: { requests: 1 }"),
+        ("grpc", "limits: { requests: 50 }"),
+        ("tcp", "tunnels: 1"),
+    ] {
+        let imported = imported(&format!(
+            "Service a
+ports: [{{ name: {protocol}, port: 8000 }}]
+---
+DestinationRule a
+host: a
+trafficPolicy: {{ connectionPool: {{ tcp: {{ maxConnections: 1 }}, http: {{ http2MaxRequests: 50 }} }} }}"
+        ));
+        imported.blocks(&[]).has(&[limits]);
+        assert!(
+            findings(&imported.conversion)
+                .concat()
+                .contains("maxConnections")
+        );
+    }
+}
+
+#[test]
+fn a_service_admits_the_gateway_routes_of_other_namespaces() {
+    imported(&format!(
+        "{GATEWAY}VirtualService front/shop
+hosts: [shop.test]
+gateways: [default/web]
+http: [{{ route: [{{ destination: {{ host: api.back.svc.cluster.local }} }}] }}]"
+    ))
+    .blocks(&[])
+    .has(&["name: api, edge_namespaces: [front]"]);
 }

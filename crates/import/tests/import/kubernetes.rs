@@ -7,7 +7,7 @@ use std::sync::Arc;
 use import::{Conversion, Options, Product, convert};
 use model::ConfigRevision;
 use proptest::prelude::*;
-use proxy_config::authorization::{Call, CallRequest};
+use proxy_config::authorization::{Call, CallPort, CallRequest};
 use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{EndpointHealth, ExplainRequest, Reference, compile, explain, parse_documents};
 use serde_json::{Value, json};
@@ -54,7 +54,14 @@ impl Imported {
         let pairs = endpoints.iter();
         let cluster_endpoints = pairs.map(|(a, b)| (a.to_string(), b.to_string())).collect();
         let inputs = [("input.yaml", &*manifests(product, text))];
-        let conversion = converted_with(product, &inputs, &Options { cluster_endpoints });
+        let conversion = converted_with(
+            product,
+            &inputs,
+            &Options {
+                cluster_endpoints,
+                namespace: None,
+            },
+        );
         let resources = parse_documents("output", &conversion.yaml).unwrap();
         let node = TargetNode {
             node: "n1".parse().unwrap(),
@@ -97,15 +104,20 @@ impl Imported {
         self
     }
 
-    /// Checks lines of the form `allow|deny CALLER SERVICE METHOD PATH`.
+    /// Checks lines of the form `allow|deny CALLER SERVICE[:PORT] METHOD PATH`.
     #[track_caller]
     pub(crate) fn decides(&self, lines: &str) -> &Self {
         for line in lines.trim().lines() {
             let words: Vec<_> = line.split_whitespace().collect();
-            let service = words[2].parse::<Reference>().unwrap();
+            let (service, port) = words[2].split_once(':').unwrap_or((words[2], "80"));
+            let service = service.parse::<Reference>().unwrap();
             let decision = self.config.policy.decide(&Call {
                 caller: &words[1].parse().unwrap(),
                 service: &service.resolve(&"default".into()),
+                port: CallPort {
+                    name: None,
+                    numbers: &[port.parse().unwrap()],
+                },
                 caller_address: [127, 0, 0, 1].into(),
                 local_address: [127, 0, 0, 1].into(),
                 request: Some(CallRequest {
@@ -165,7 +177,8 @@ fn lists_and_the_fields_that_the_api_server_adds_are_harmless() {
         json!({ "apiVersion": "v1", "kind": "List", "metadata": {}, "items": [service, job] });
     let imported = Imported::new(Product::Istio, &list.to_string(), &[]);
     assert_eq!(imported.conversion.yaml, "kind: Service\nname: api\n");
-    assert_eq!(imported.blocks(&[]).conversion.findings.len(), 1);
+    // The Job, and the guess of the protocol.
+    assert_eq!(imported.blocks(&[]).conversion.findings.len(), 2);
 }
 
 #[test]

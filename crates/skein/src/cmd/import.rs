@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use import::Product;
 
-use self::config::ImportConfig;
+use self::config::{ImportConfig, ImportManifests};
 use self::etcd::Etcd;
 use crate::client::runner::Remote;
 
@@ -24,19 +24,19 @@ Examples:
     #[command(after_help = "\
 Example:
   skein import istio manifests/ > skein.yaml")]
-    Istio(ImportConfig),
+    Istio(ImportManifests),
     /// Convert Gateway API resources to Skein config
     #[command(after_help = "\
 Example:
   skein import gateway-api gateway.yaml routes.yaml > skein.yaml")]
-    GatewayApi(ImportConfig),
+    GatewayApi(ImportManifests),
     Etcd(Box<Remote<Etcd>>),
 }
 
 impl ImportCommand {
     pub(crate) fn run(self) -> ExitCode {
         match self {
-            Self::Envoy(command) => command.run(Product::Envoy),
+            Self::Envoy(command) => command.run(Product::Envoy, None),
             Self::Istio(command) => command.run(Product::Istio),
             Self::GatewayApi(command) => command.run(Product::GatewayApi),
             Self::Etcd(command) => command.run(),

@@ -1,9 +1,11 @@
 //! The rules of an Authorization, which decide the calls between Services.
 
+use std::collections::BTreeSet;
+
 use proxy_config::{Name, PathText};
 use serde_json::{Value, json};
 
-use super::rules::{Condition, Dialect, Effect, method, only, port};
+use super::rules::{Condition, Dialect, Effect, method, only};
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::istio::host::ROOT_NAMESPACE;
 use crate::kubernetes::builder::Builder;
@@ -17,8 +19,8 @@ pub(super) struct Calls<'a, 'b> {
     pub(super) builder: &'b mut Builder<'a>,
     /// The namespace of the Authorization.
     pub(super) namespace: &'b str,
-    /// The pod ports of the Service that is called, where they are known.
-    pub(super) ports: Vec<Option<u16>>,
+    /// The Kubernetes Service that is called, or `None` for all of the namespace.
+    pub(super) service: Option<Id>,
     /// The first trust domain other than `cluster.local`, which is taken to be the mesh's own.
     pub(super) trust_domain: &'b mut Option<&'a str>,
 }
@@ -33,7 +35,7 @@ impl<'a> Dialect<'a> for Calls<'a, '_> {
         let callers = match condition.attribute {
             "request.method" => return method(value),
             "request.path" => return path(condition, value, effect),
-            "destination.port" => return port(condition, &self.ports),
+            "destination.port" => return self.ports(condition, effect),
             // Every caller has an identity.
             "source.principal" | "source.namespace" | "source.trustDomain" if value == "*" => {
                 return Ok(Map::new());
@@ -46,16 +48,16 @@ impl<'a> Dialect<'a> for Calls<'a, '_> {
             }
             _ => {
                 return Err(
-                    "an Authorization matches only on the caller, the method and the path".into(),
+                    "an Authorization matches only on the caller, port, method and path".into(),
                 );
             }
         };
         Ok(only("from", json!(callers)))
     }
 
-    fn negation(&mut self, condition: &Condition<'a>, _: Effect) -> Result<Map, String> {
+    fn negation(&mut self, condition: &Condition<'a>, effect: Effect) -> Result<Map, String> {
         match condition.attribute {
-            "destination.port" => port(condition, &self.ports),
+            "destination.port" => self.ports(condition, effect),
             // This is how Istio's policies single out plaintext callers, of which there are none.
             "source.principal" | "source.namespace" if condition.values.contains(&"*") => {
                 Ok(only("from", json!([])))
@@ -84,7 +86,45 @@ impl<'a> Dialect<'a> for Calls<'a, '_> {
 }
 
 impl<'a> Calls<'a, '_> {
-    /// The callers or methods that are in both lists.
+    /// Istio names the ports of the pods, and Skein those that callers dial.
+    fn ports(&self, condition: &Condition<'a>, effect: Effect) -> Result<Map, String> {
+        const UNKNOWN: &str = "the input does not have the ports of each Service and its pods";
+        let listed: Result<Vec<u16>, _> = condition.values.iter().map(|it| it.parse()).collect();
+        let listed = listed.map_err(|_| "a port is not a number")?;
+        let services = self.builder.services.iter().filter(|(id, _)| {
+            id.namespace == self.namespace && self.service.as_ref().is_none_or(|it| it == *id)
+        });
+        let (mut matching, mut others) = (BTreeSet::new(), BTreeSet::new());
+        for port in services.flat_map(|(_, service)| &service.ports) {
+            match listed.contains(&port.target.ok_or(UNKNOWN)?) != condition.is_negated {
+                true => matching.insert(port.dialled()),
+                false => others.insert(port.dialled()),
+            };
+        }
+        if matching.is_empty() && others.is_empty() {
+            return Err(UNKNOWN.into());
+        }
+        if let Some(port) = matching.intersection(&others).next() {
+            return Err(format!(
+                "the Services of this namespace lead port {port} to different ports of their pods"
+            ));
+        }
+        if self.service.is_none() {
+            let impact = if effect == Effect::Deny {
+                Security
+            } else {
+                Behavior
+            };
+            let text = "this lists only the ports of the Services in the input; add those of any \
+                        other Service in the namespace";
+            condition.field.differs(impact, text);
+        } else if others.is_empty() {
+            return Ok(Map::new());
+        }
+        Ok(only("ports", json!(matching)))
+    }
+
+    /// The callers, ports or methods that are in both lists.
     fn common<'v>(&self, a: &'v [Value], b: &'v [Value]) -> Vec<&'v Value> {
         let is_within = |item: &Value, list: &[Value]| {
             let name = item.as_str().unwrap_or_default();
@@ -174,9 +214,8 @@ impl<'a> Calls<'a, '_> {
         }
         let mut callers = Vec::new();
         for id in ids {
-            self.builder.service(condition.field, &id, None);
-            let services = self.builder.services[&id].iter();
-            callers.extend(services.map(|service| service.id.reference_from(self.namespace)));
+            let service = self.builder.service(condition.field, &id);
+            callers.push(service.id.reference_from(self.namespace));
         }
         Ok(callers)
     }

@@ -203,7 +203,7 @@ impl<'a> Policy<'a> {
                 self.origin.differs(Security, &text);
             }
             if let Some(id) = coverage.id() {
-                builder.service(self.origin, &id, None);
+                builder.service(self.origin, &id);
             }
         }
         covered

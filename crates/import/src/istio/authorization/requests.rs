@@ -33,7 +33,7 @@ impl<'a> Dialect<'a> for Requests {
                 }
                 Ok(only("client_ips", json!([value])))
             }
-            ("destination.port", _) => port(condition, &[Some(self.port)]),
+            ("destination.port", _) => port(condition, self.port),
             _ if !self.is_http => Err("a TCP listener matches only on the client's address".into()),
             ("request.method", _) => method(value),
             ("request.path", _)
@@ -79,7 +79,7 @@ impl<'a> Dialect<'a> for Requests {
         };
         let mut options = Vec::new();
         match condition.attribute {
-            "destination.port" => return port(condition, &[Some(self.port)]),
+            "destination.port" => return port(condition, self.port),
             "request.path" if self.is_http => {
                 options.push(only("path_regex", json!(any_of(path_pattern))))
             }

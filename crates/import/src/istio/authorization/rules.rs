@@ -260,11 +260,9 @@ pub(super) fn method(value: &str) -> Result<Map, String> {
     }
 }
 
-/// A condition on the port holds for every request if it lists all `ports` that are in use.
-pub(super) fn port(condition: &Condition<'_>, ports: &[Option<u16>]) -> Result<Map, String> {
-    let is_listed = |port: u16| condition.values.contains(&&*port.to_string());
-    let holds = |port: &Option<u16>| port.is_some_and(|it| is_listed(it) != condition.is_negated);
-    match !ports.is_empty() && ports.iter().all(holds) {
+/// A condition on the port holds for every request if it lists that of the listener.
+pub(super) fn port(condition: &Condition<'_>, port: u16) -> Result<Map, String> {
+    match condition.values.contains(&&*port.to_string()) != condition.is_negated {
         true => Ok(Map::new()),
         false => Err("rules cannot match on the port".into()),
     }

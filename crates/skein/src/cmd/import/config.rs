@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use import::{Conversion, Finding, Options, Product};
-use proxy_config::{Address, Resource};
+use proxy_config::{Address, Name, Resource};
 use serde::Serialize;
 
 use crate::client::runner::run_local;
@@ -29,11 +29,21 @@ pub(crate) struct ImportConfig {
     #[arg(
         short,
         long,
-        value_name = "text|json",
+        value_name = "text|json|yaml",
         hide_possible_values = true,
         default_value = "text"
     )]
     output: Format,
+}
+
+/// The arguments of the commands that read Kubernetes manifests.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ImportManifests {
+    #[command(flatten)]
+    config: ImportConfig,
+    /// The namespace of the objects that have none, as with `kubectl apply --namespace`
+    #[arg(short, long, value_name = "NAME")]
+    namespace: Option<Name>,
 }
 
 /// The result. As text, it is only the config, so that it can be piped.
@@ -54,13 +64,20 @@ struct FindingLine<'a> {
     consequence: &'a str,
 }
 
-impl ImportConfig {
+impl ImportManifests {
     pub(super) fn run(self, product: Product) -> ExitCode {
-        run_local(self.output, |output| self.import(product, output))
+        self.config.run(product, self.namespace.as_ref())
+    }
+}
+
+impl ImportConfig {
+    pub(super) fn run(self, product: Product, namespace: Option<&Name>) -> ExitCode {
+        run_local(self.output, |output| {
+            self.report(&self.convert(product, namespace)?, output)
+        })
     }
 
-    fn import(&self, product: Product, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let conversion = self.convert(product)?;
+    fn report(&self, conversion: &Conversion, output: &mut Output<'_>) -> Result<(), CommandError> {
         let findings = &conversion.findings;
         let blocking = findings.iter().filter(|it| it.impact.is_blocking()).count();
         output.show(&ImportReport {
@@ -69,8 +86,8 @@ impl ImportConfig {
             complete: blocking == 0,
             findings: findings.iter().map(FindingLine::from).collect(),
         })?;
-        for finding in findings {
-            output.note(&finding.to_string());
+        for line in import::report_lines(findings) {
+            output.note(&line);
         }
         output.note(&format!(
             "resources: {}; differences: {}, of which {blocking} in routing or security",
@@ -87,7 +104,11 @@ impl ImportConfig {
         ))
     }
 
-    fn convert(&self, product: Product) -> Result<Conversion, CommandError> {
+    fn convert(
+        &self,
+        product: Product,
+        namespace: Option<&Name>,
+    ) -> Result<Conversion, CommandError> {
         let texts = Inputs::new(self.files.clone()).read_texts()?;
         let inputs: Vec<_> = texts
             .iter()
@@ -95,6 +116,7 @@ impl ImportConfig {
             .collect();
         let options = Options {
             cluster_endpoints: self.cluster_endpoint.clone(),
+            namespace: namespace.map(ToString::to_string),
         };
         let check = |it: &Resource| node::validate_secret(it).map_err(|error| error.to_string());
         let conversion = import::convert(product, &inputs, &options, &check);
@@ -133,5 +155,9 @@ impl<'a> From<&'a Finding> for FindingLine<'a> {
 impl Report for ImportReport<'_> {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(self.config.as_bytes())
+    }
+
+    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.text(out)
     }
 }

@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
 use store_api::importpb::Changes;
 use store_api::importpb::step::Action;
 use store_api::mvccpb::Event;
 use store_api::mvccpb::event::EventType;
-use store_client::{WatchBatch, WatchError, Watcher};
+use store_client::{WatchBatch, WatchError};
 use tokio::time::timeout;
 
 use super::error::ImportError;
@@ -17,15 +18,18 @@ use super::target::{Target, size_of_key_value, split_into_steps};
 
 /// How long the watch may be silent before both sides are checked.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The idle intervals after which a revision that exists is taken to have no event.
-const IDLE_INTERVALS_MAX: u32 = 15;
+/// The idle intervals after which a missing revision is reported, and after which the command gives
+/// up. Silence is no sign of compaction: etcd may need minutes for a large revision.
+const IDLE_INTERVALS_NOTED: u32 = 20;
+const IDLE_INTERVALS_MAX: u32 = 600;
 /// Responses that have already arrived are sent together, up to this size.
 const BATCH_BYTES: usize = 4 << 20;
 
 pub(super) struct Replay<'a> {
     source: &'a Source,
     target: &'a Target,
-    watcher: Watcher,
+    /// A stream, so that the end of an idle interval does not cancel a slow connect or login.
+    batches: BoxStream<'static, Result<WatchBatch, WatchError>>,
     /// The copy has all changes up to this revision.
     revision: i64,
     has_received: bool,
@@ -39,10 +43,14 @@ impl<'a> Replay<'a> {
         revision: i64,
         prev_kv: bool,
     ) -> Self {
+        let watcher = source.watch_after(revision, prev_kv);
+        let batches = stream::unfold(watcher, |mut watcher| async move {
+            Some((watcher.next().await, watcher))
+        });
         Self {
             source,
             target,
-            watcher: source.watch_after(revision, prev_kv),
+            batches: batches.boxed(),
             revision,
             has_received: false,
         }
@@ -66,9 +74,16 @@ impl<'a> Replay<'a> {
                     inspect(&batch);
                 }
                 None if idle_intervals == IDLE_INTERVALS_MAX => {
-                    return Err(ImportError::HistoryLost);
+                    return Err(ImportError::failed(format!(
+                        "timed out waiting for etcd to send revision {}; run the command again to \
+                         resume, or with --restart to copy without the history",
+                        self.revision + 1
+                    )));
                 }
                 None => idle_intervals += 1,
+            }
+            if idle_intervals == IDLE_INTERVALS_NOTED {
+                self.source.note_slow_watch(self.revision + 1);
             }
         }
         Ok(())
@@ -102,8 +117,8 @@ impl<'a> Replay<'a> {
     async fn receive(&mut self) -> Result<Option<WatchBatch>, ImportError> {
         let mut received: Option<WatchBatch> = None;
         let mut bytes = 0;
-        let mut next = timeout(IDLE_INTERVAL, self.watcher.next()).await.ok();
-        while let Some(result) = next {
+        let mut next = timeout(IDLE_INTERVAL, self.batches.next()).await.ok();
+        while let Some(Some(result)) = next {
             let batch = match result {
                 Ok(batch) => batch,
                 Err(WatchError::Unavailable(_)) => break,
@@ -124,7 +139,7 @@ impl<'a> Replay<'a> {
             if bytes >= BATCH_BYTES {
                 break;
             }
-            next = self.watcher.next().now_or_never();
+            next = self.batches.next().now_or_never();
         }
         Ok(received)
     }

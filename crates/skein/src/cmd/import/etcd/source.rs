@@ -91,10 +91,16 @@ impl Source {
             key: UNBOUNDED,
             range_end: UNBOUNDED,
             start_revision: revision + 1,
-            fragment: true,
             prev_kv,
             ..Default::default()
         })
+    }
+
+    /// Reports that the watch has yet to deliver `revision`.
+    pub(super) fn note_slow_watch(&self, revision: i64) {
+        self.progress.note(format!(
+            "still waiting for etcd to send revision {revision}"
+        ));
     }
 
     /// Returns the lease, unless it has expired or was revoked.
