@@ -8,6 +8,7 @@
 //! | `profile` | What decides a client's config |
 //! | `credentials` | Private keys, for authenticated clients |
 //! | `endpoints` | The endpoints of each cluster, with their health |
+//! | `history` | The clusters of earlier versions, for clients that fail over |
 //! | `view` | The resources that one class of clients gets |
 //! | `publisher` | The task that keeps the views current, and assigns clients to them |
 //! | `access` | TLS, authentication and revocation |
@@ -17,6 +18,7 @@
 pub(crate) mod access;
 pub(crate) mod credentials;
 pub(crate) mod endpoints;
+pub(crate) mod history;
 mod profile;
 pub(crate) mod publisher;
 pub(crate) mod report;

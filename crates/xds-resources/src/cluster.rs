@@ -11,12 +11,9 @@ use serde_json::{Value, json};
 
 use crate::context::{Context, Place, Refusal};
 use crate::json::{
-    ads, duration, extension, fingerprint, flag, keepalive, label_map, merged, typed,
+    ads, duration, extension, fingerprint, flag, http2_options, label_map, merged, typed,
 };
 use crate::tls;
-
-/// As in Skein.
-const STREAMS_PER_CONNECTION: u32 = 100;
 
 /// Whether clients get the cluster. Those of Services need the nodes' mutual TLS.
 pub(crate) fn is_served(cluster: &Cluster) -> bool {
@@ -24,10 +21,10 @@ pub(crate) fn is_served(cluster: &Cluster) -> bool {
 }
 
 /// The `type` and source of a cluster whose endpoints come from the xDS server.
-pub(crate) fn eds(cluster: &Cluster) -> Value {
+pub(crate) fn eds(key: &str) -> Value {
     json!({
         "type": "EDS",
-        "eds_cluster_config": {"eds_config": ads(), "service_name": &*cluster.key},
+        "eds_cluster_config": {"eds_config": ads(), "service_name": key},
     })
 }
 
@@ -49,6 +46,7 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
     let Cluster {
         name,
         key: _,
+        port: _,
         service: _,
         // These belong to the endpoints.
         endpoints: _,
@@ -63,6 +61,7 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
         // See `protocol_options` and `balancer`.
         http: _,
         http_options: _,
+        http2: _,
         idle_timeout: _,
         balance: _,
         minimum_ring_size: _,
@@ -245,11 +244,7 @@ fn protocol_options(cluster: &Cluster) -> Value {
         keepalive: pings,
     } = &cluster.connections;
     let h1 = json!({"http_protocol_options": {"enable_trailers": true}});
-    let h2 = json!({"http2_protocol_options": {
-        "max_concurrent_streams": STREAMS_PER_CONNECTION,
-        "allow_connect": true,
-        "connection_keepalive": pings.map(keepalive),
-    }});
+    let h2 = json!({"http2_protocol_options": http2_options(cluster.http2, *pings)});
     let version = match cluster.http {
         UpstreamHttp::H1 => json!({"explicit_http_config": h1}),
         UpstreamHttp::H2 => json!({"explicit_http_config": h2}),

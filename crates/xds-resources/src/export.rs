@@ -5,7 +5,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use proxy_config::compiled::{
-    Cluster, CompiledConfig, DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource,
+    Cluster, CompiledConfig, DiscoveryTarget, DnsFamily, Endpoint, EndpointLookup, EndpointSource,
     HealthCheck, HealthCheckKind, Listener, Protocol, UpstreamHttp,
 };
 use proxy_config::{DnsName, Kind};
@@ -88,7 +88,7 @@ fn static_listener(
         let fields = json!({"name": listener::key(&listener.name), "virtual_hosts": hosts});
         routes = json!({"route_config": merged(fields, shared.fields)});
     }
-    listener::translate(listener, &config.defaults, routes, cx)
+    listener::translate(listener, config, routes, cx)
 }
 
 /// The type, endpoints and health checks of a cluster.
@@ -117,9 +117,21 @@ fn static_endpoints(cluster: &Cluster, zone: Option<&str>, cx: &mut Context<'_>)
     let members: Vec<_> = listed.chain(named).collect();
     json!({
         "type": if hosts.is_empty() { "STATIC" } else { "STRICT_DNS" },
-        "dns_lookup_family": (!hosts.is_empty()).then_some("ALL"),
+        "dns_lookup_family": lookup_family(cluster).filter(|_| !hosts.is_empty()),
         "load_assignment": assignment(Flavor::Envoy, cluster, zone, &members),
         "health_checks": cluster.probe.as_ref().map(|probe| [health_check(probe, &members)]),
+    })
+}
+
+/// All names of a cluster have the same.
+fn lookup_family(cluster: &Cluster) -> Option<&'static str> {
+    let is_name = |it: &&EndpointLookup| matches!(it.origin, DiscoveryTarget::Name(_));
+    Some(match cluster.lookups.iter().find(is_name)?.family {
+        DnsFamily::All => "ALL",
+        DnsFamily::V4Only => "V4_ONLY",
+        DnsFamily::V6Only => "V6_ONLY",
+        DnsFamily::V4Preferred => "V4_PREFERRED",
+        DnsFamily::V6Preferred => "AUTO",
     })
 }
 
@@ -131,6 +143,8 @@ fn unresolved(lookup: &EndpointLookup, port: u16) -> Endpoint {
         priority,
         zone,
         labels,
+        // See `lookup_family`.
+        family: _,
     } = lookup;
     let hostname = match origin {
         DiscoveryTarget::Name(name) => Some(name.hostname().into()),

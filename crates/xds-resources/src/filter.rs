@@ -9,6 +9,7 @@ mod compress;
 mod cors;
 mod ext_authz;
 mod fault;
+mod grpc_web;
 mod identity;
 mod rate_limit;
 mod step;
@@ -64,7 +65,11 @@ impl Filters {
         let mut removals = Vec::new();
         for (index, filter) in list.iter().enumerate() {
             let at = place(&filter.id);
-            let position = format!("{}.{index:02}", level as u8);
+            let position = match filter.kind.is_grpc_web() {
+                // First, as in Skein. A second one finds nothing to translate.
+                true => format!("0.{}.{index:02}", level as u8),
+                false => format!("{}.{index:02}", level as u8),
+            };
             let refusal = |it: &Refusal| at.refusal(it, "Envoy responds 503 where it applies");
             let support = match identity::trusted_header_removals(&filter.kind) {
                 Ok(own) => {
@@ -171,6 +176,7 @@ fn steps(kind: &FilterKind, at: &Place, cx: &mut Context<'_>) -> Result<Vec<Step
         FilterKind::Cors(settings) => Ok(vec![cors::step(settings)?]),
         FilterKind::ExtAuthz(settings) => ext_authz::steps(settings, at, cx),
         FilterKind::Fault(settings) => Ok(fault::steps(settings, at, cx)),
+        FilterKind::GrpcWeb(_) => Ok(grpc_web::steps()),
         FilterKind::Jwt(settings) => {
             let mut steps = token_guard::steps(&settings.policy.sources)?;
             steps.push(identity::jwt(settings, at, cx));

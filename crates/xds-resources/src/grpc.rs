@@ -18,6 +18,8 @@ use crate::resource::{Resource, ResourceType};
 use crate::{cluster, filter, listener, matching, route, wire};
 
 const FAILS: &str = "gRPC clients fail the calls there";
+/// The target of refused routes. No Cluster has this key, because a key contains a slash.
+const REFUSING_CLUSTER: &str = "skein-refused";
 
 /// The listener for a client of `xds:///NAME`, where `name` is a host with an optional port.
 ///
@@ -67,7 +69,7 @@ pub(crate) fn cluster(cluster: &Cluster, cx: &mut Context<'_>) -> Option<Value> 
         "circuit_breakers": cluster::circuit_breakers(&cluster.limits),
         "outlier_detection": cluster.outlier.as_ref().map(cluster::outlier_detection),
     });
-    Some(merged(fields, cluster::eds(cluster)))
+    Some(merged(fields, cluster::eds(&cluster.key)))
 }
 
 fn check_cluster(cluster: &Cluster) -> Result<(), Refusal> {
@@ -93,14 +95,31 @@ pub(crate) fn route_config(listener: &Listener, host: &VirtualHost, cx: &mut Con
         }
     }
     // Clients reject a virtual host without routes.
-    routes.push(merged(json!({"match": {"prefix": "/"}}), refusing()));
+    if routes.is_empty() {
+        routes.push(merged(json!({"match": {"prefix": "/"}}), refusing()));
+    }
     let host_json = json!({"name": host.name().to_string(), "domains": ["*"], "routes": routes});
     json!({"name": route_name(listener, host), "virtual_hosts": [host_json]})
 }
 
-/// A client fails a call whose route does not forward with UNAVAILABLE (gRFC A36).
+/// Fails calls with UNAVAILABLE. So would `non_forwarding_action`, but that crashes grpc-js.
 fn refusing() -> Value {
-    json!({"non_forwarding_action": {}})
+    json!({"route": {"cluster": REFUSING_CLUSTER}})
+}
+
+/// The cluster of refused routes, and its empty list of endpoints.
+pub(crate) fn refusing_cluster() -> [Arc<Resource>; 2] {
+    // With round robin, grpc-go 1.61 would wait for an endpoint.
+    let cluster = merged(
+        json!({"name": REFUSING_CLUSTER, "lb_policy": "RING_HASH"}),
+        cluster::eds(REFUSING_CLUSTER),
+    );
+    let endpoints = json!({"cluster_name": REFUSING_CLUSTER});
+    [
+        (ResourceType::Cluster, cluster),
+        (ResourceType::Endpoints, endpoints),
+    ]
+    .map(|(kind, json)| Arc::new(wire::encode(kind, &json).expect("the fields are constant")))
 }
 
 fn translate_route(
@@ -130,8 +149,18 @@ fn translate_route(
 fn path_match(path: &PathCondition) -> Result<Value, Refusal> {
     match path {
         PathCondition::Exact(path) => Ok(json!({"path": path})),
-        _ => matching::path_matcher(path),
+        _ => matching::path_matcher(path).map(with_grouped_regex),
     }
+}
+
+/// grpc-js puts `^` and `$` around an expression, which anchors only the ends of `a|b`.
+fn with_grouped_regex(mut matcher: Value) -> Value {
+    for pointer in ["/safe_regex/regex", "/string_match/safe_regex/regex"] {
+        if let Some(Value::String(regex)) = matcher.pointer_mut(pointer) {
+            *regex = format!("(?:{regex})");
+        }
+    }
+    matcher
 }
 
 fn header_match(conditions: &Conditions) -> Result<Vec<Value>, Refusal> {
@@ -141,7 +170,7 @@ fn header_match(conditions: &Conditions) -> Result<Vec<Value>, Refusal> {
             let reason = format!("gRPC cannot match the header `{name}`");
             return Err(Refusal::new("match.headers", reason));
         }
-        matching::header_matcher(condition)
+        matching::header_matcher(condition).map(with_grouped_regex)
     });
     matchers.collect()
 }
@@ -168,6 +197,8 @@ fn is_unprotected(listener: &Listener, route: &Route, cx: &mut Context<'_>) -> b
     for config in route.filters.chain(listener.filters()) {
         let at = filter::place(&config.id);
         let protects = match &config.kind {
+            // It leaves gRPC calls alone.
+            FilterKind::GrpcWeb(_) => continue,
             FilterKind::Compress(_) | FilterKind::Cors(_) | FilterKind::Fault(_) => false,
             FilterKind::Authorize(settings) => !settings.dry_run,
             FilterKind::RateLimit(settings) => !settings.dry_run,

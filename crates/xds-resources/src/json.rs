@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use proxy_config::Network;
-use proxy_config::compiled::{ConnectionKeepalive, Labels, Percent};
+use proxy_config::compiled::{ConnectionKeepalive, Http2Options, Labels, Percent};
 use serde_json::{Map, Value, json};
 
 use crate::resource::content_hash;
@@ -80,7 +80,7 @@ pub(crate) fn label_map(labels: &Labels) -> Value {
     Value::Object(labels.names().map(|name| entry(name)).collect())
 }
 
-pub(crate) fn keepalive(settings: ConnectionKeepalive) -> Value {
+fn keepalive(settings: ConnectionKeepalive) -> Value {
     let ConnectionKeepalive { interval, timeout } = settings;
     json!({"interval": duration(interval), "timeout": duration(timeout)})
 }
@@ -108,4 +108,20 @@ pub(crate) fn prune(value: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// `Http2ProtocolOptions`.
+pub(crate) fn http2_options(options: Http2Options, pings: Option<ConnectionKeepalive>) -> Value {
+    let Http2Options {
+        max_concurrent_streams,
+        // Envoy's windows do not grow, so they start at the limit.
+        initial_stream_window: _,
+        max_stream_window,
+    } = options;
+    json!({
+        "max_concurrent_streams": max_concurrent_streams,
+        "initial_stream_window_size": max_stream_window,
+        "allow_connect": true,
+        "connection_keepalive": pings.map(keepalive),
+    })
 }

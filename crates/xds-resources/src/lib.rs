@@ -21,6 +21,7 @@ mod context;
 mod endpoints;
 mod export;
 mod filter;
+mod forwarded;
 mod grpc;
 mod headers;
 mod json;

@@ -5,7 +5,7 @@ mod tcp;
 
 use proxy_config::Kind;
 use proxy_config::compiled::{
-    Defaults, Listener, Protocol, ProxyProtocol, ProxyProtocolPolicy, ResourceName,
+    CompiledConfig, Listener, Protocol, ProxyProtocol, ProxyProtocolPolicy, ResourceName,
 };
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ pub(crate) fn refusal(listener: &Listener, refusal: &Refusal) -> Unsupported {
 /// has the filters that those routes use.
 pub(crate) fn translate(
     listener: &Listener,
-    defaults: &Defaults,
+    config: &CompiledConfig,
     routes: Value,
     cx: &mut Context<'_>,
 ) -> Result<Value, Refusal> {
@@ -42,15 +42,13 @@ pub(crate) fn translate(
         tls,
         proxy_protocol,
     } = listener;
+    let defaults = &config.defaults;
     let mut fields = json!({"name": key(name), "address": socket_address(*bind)});
     if bind.is_ipv6() && bind.ip().is_unspecified() {
         fields["address"]["socket_address"]["ipv4_compat"] = json!(true);
     }
     let mut chains = match protocol {
-        Protocol::Http(settings) => {
-            let manager = http::filter(listener, settings, defaults, routes, cx);
-            vec![json!({"filters": [manager]})]
-        }
+        Protocol::Http(settings) => http::chains(listener, settings, config, routes, cx),
         Protocol::Tcp(settings) => vec![tcp::chain(listener, settings, defaults, cx)?],
         Protocol::TlsPassthrough(settings) => tcp::passthrough(listener, settings, defaults, cx)?,
         Protocol::Udp(settings) => {

@@ -105,6 +105,16 @@ pub(crate) fn grpc_matcher() -> Value {
     json!({"name": "content-type", "string_match": regex::matcher("application/grpc([+;].*)?")})
 }
 
+/// Makes a `RouteMatch` for gRPC calls match gRPC-Web calls too.
+pub(crate) fn include_grpc_web(matches: &mut Value) {
+    let native = grpc_matcher();
+    let mut headers = matches["headers"].as_array_mut().into_iter().flatten();
+    if let Some(header) = headers.find(|it| **it == native) {
+        let either = "application/grpc([+;].*)?|(?i:application/grpc-web).*";
+        header["string_match"] = regex::matcher(either);
+    }
+}
+
 /// Envoy's name for a request header.
 pub(crate) fn header_name(name: &str) -> &str {
     if name == "host" { ":authority" } else { name }

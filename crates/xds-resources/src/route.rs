@@ -151,6 +151,10 @@ fn forward(
         "request_mirror_policies": mirrors.collect::<Value>(),
         "upgrade_configs": upgrades.map(|name| json!({"upgrade_type": name})).collect::<Value>(),
     });
+    if route.rewrite.response.is_some() {
+        let consequence = "Envoy does not rewrite the upstream's redirects and cookies";
+        cx.differs(at.field("rewrite.response"), consequence);
+    }
     traversal::check(&route.rewrite.path)?;
     let action = rewrite::rewrite(&route.rewrite, &conditions.path)?;
     let action = merged(action, retry::fields(&route.limits, &route.retry)?);
@@ -203,9 +207,14 @@ pub(crate) fn hash_policy(policy: &HashPolicy) -> Value {
 fn mirror(mirror: &Mirror, split: &Split, at: &Place, cx: &mut Context<'_>) -> Option<Value> {
     let Mirror {
         cluster,
+        subset,
         percent,
         keep_host,
     } = mirror;
+    if subset.is_some() {
+        cx.differs(at.field("mirror"), "Envoy sends no copies to a subset");
+        return None;
+    }
     // Envoy copies the request as the route's cluster gets it, and edits may involve credentials.
     let mut targets = split.targets.iter();
     let has_same_edits = targets.all(|it| it.cluster.headers.request == cluster.headers.request);

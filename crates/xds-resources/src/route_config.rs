@@ -104,11 +104,13 @@ impl<'a> RouteConfig<'a> {
         let mutations = first.transpose()?.unwrap_or_default();
         let filters = Filters::new(host.own_filters(), Level::Host, cx);
         let mut routes = self.host_guards(host);
+        let mut preflights = Vec::new();
         // Envoy matches CONNECT separately, so no earlier route could keep it from a later one.
         let mut is_connect_shadowed = false;
         for (conditions, route) in host.routes() {
             let at = at.field(format_args!("routes[{}]", route.index));
             let translated = self.route(conditions, route, &filters, &at, cx);
+            let start = routes.len();
             routes.extend(query_guard(conditions, route));
             routes.extend(traversal_guard(&translated, route, &at, cx));
             let matches_root = conditions.path.matches("/");
@@ -125,8 +127,14 @@ impl<'a> RouteConfig<'a> {
                 }
             }
             is_connect_shadowed |= matches_root;
+            let serves_grpc_web = conditions.grpc && host.serves_grpc_web(&self.http.filters);
+            preflights.extend(serves_grpc_web.then(|| preflight_route(&translated)));
             routes.push(translated);
+            for route in routes[start..].iter_mut().filter(|_| serves_grpc_web) {
+                matching::include_grpc_web(&mut route["match"]);
+            }
         }
+        routes.extend(preflights);
         let fields = json!({
             "routes": routes,
             "typed_per_filter_config": unless_empty(filters.config),
@@ -213,6 +221,17 @@ fn traversal_guard(
     matches["headers"].as_array_mut()?.push(risky);
     let action = route::refusing(400, "the rewritten path could have a dot segment");
     Some(merged(json!({"match": matches}), action))
+}
+
+/// Takes a CORS preflight request, which has no content type, to the filters of a gRPC route.
+fn preflight_route(route: &Value) -> Value {
+    let mut matches = route["match"].clone();
+    matches["headers"] = json!([matching::method_matcher(&["OPTIONS"])]);
+    let filters = &route["typed_per_filter_config"];
+    // Envoy's `cors` ignores routes with a direct response. No cluster is named `OPTIONS`.
+    let action =
+        json!({"cluster_header": ":method", "cluster_not_found_response_code": "NOT_FOUND"});
+    json!({"match": matches, "route": action, "typed_per_filter_config": filters})
 }
 
 /// A copy of a forwarding route that tunnels CONNECT requests.

@@ -20,7 +20,7 @@ use crate::{cluster, grpc, listener, tls};
 /// A config as one kind of client gets it.
 #[derive(Debug, Clone, Default)]
 pub struct Translation {
-    /// Everything but the endpoints.
+    /// Everything but the endpoints of the config's clusters.
     pub resources: Resources,
     /// What the client cannot express, in order.
     pub unsupported: Vec<Unsupported>,
@@ -111,7 +111,7 @@ impl Translator {
             }
         }
         if self.flavor == Flavor::Grpc {
-            served.extend(grpc_listeners(config));
+            served.extend(grpc_listeners(config).chain(grpc::refusing_cluster()));
         }
         served.extend(self.served_clusters(&served, &mut collected));
         served.extend(dependencies(&mut collected, credentials));
@@ -148,7 +148,11 @@ impl Translator {
 
     fn add_cluster(&mut self, cluster: &Cluster, mut cx: Context<'_>) {
         let json = match self.flavor {
-            Flavor::Envoy => Some(cluster::translate(cluster, cluster::eds(cluster), &mut cx)),
+            Flavor::Envoy => Some(cluster::translate(
+                cluster,
+                cluster::eds(&cluster.key),
+                &mut cx,
+            )),
             Flavor::Grpc => grpc::cluster(cluster, &mut cx),
         };
         let encoded = json.map(|json| wire::encode(ResourceType::Cluster, &json));
@@ -198,7 +202,7 @@ impl Translator {
         let mut resources = Vec::new();
         if let Protocol::Http(http) = &listener.protocol {
             let guarantees = match self.flavor {
-                Flavor::Envoy => listener::guarantees(listener, http, &config.defaults),
+                Flavor::Envoy => listener::guarantees(listener, http, config),
                 Flavor::Grpc => Value::Null,
             };
             let routes = match previous {
@@ -215,7 +219,7 @@ impl Translator {
         if self.flavor == Flavor::Envoy {
             let name = resources.first().map(|routes| &*routes.name);
             let rds = json!({"rds": {"config_source": ads(), "route_config_name": name}});
-            let json = listener::translate(listener, &config.defaults, rds, cx)?;
+            let json = listener::translate(listener, config, rds, cx)?;
             resources.push(wire::encode(ResourceType::Listener, &json)?.into());
         }
         Ok(resources)

@@ -13,6 +13,7 @@ use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use envoy_types::pb::envoy::config::listener::v3::Listener;
 use envoy_types::pb::envoy::config::route::v3::RouteConfiguration;
 use envoy_types::pb::envoy::config::route::v3::route::Action;
+use envoy_types::pb::envoy::config::route::v3::route_action::ClusterSpecifier;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::Secret;
 use model::ConfigRevision;
 use proptest::prelude::*;
@@ -91,7 +92,8 @@ fn routes(translation: &Translation) -> &Arc<Resource> {
 fn forwarding(translation: &Translation) -> Vec<bool> {
     let config = RouteConfiguration::decode(routes(translation).bytes.clone()).unwrap();
     let routes = config.virtual_hosts[0].routes.iter();
-    let actions = routes.map(|route| matches!(route.action, Some(Action::Route(_))));
+    let refusing = Some(ClusterSpecifier::Cluster("skein-refused".into()));
+    let actions = routes.map(|route| matches!(&route.action, Some(Action::Route(it)) if it.cluster_specifier != refusing));
     actions.collect()
 }
 
@@ -188,8 +190,21 @@ fn a_missing_protection_refuses_only_the_routes_that_need_it() {
         assert_eq!(forwarding(&envoy), [true, false], "{filter}");
         assert!(refused(&envoy)[0].starts_with("VirtualHost/shop filters[guard]"));
         let grpc = translate(Flavor::Grpc, &documents);
-        assert_eq!(forwarding(&grpc), [true, false, false], "{filter}");
+        assert_eq!(forwarding(&grpc), [true, false], "{filter}");
         assert_eq!(refused(&grpc), ["VirtualHost/shop filters[guard]"]);
+    }
+}
+
+#[test]
+fn checks_that_envoy_would_send_differently_refuse_their_route() {
+    for settings in [
+        "protocol: forward_auth, path: /auth",
+        "path_prefix: '/auth?rd='",
+    ] {
+        let fields =
+            format!("filters: [ext_authz: {{ cluster: web, {settings} }}], routes: [to: web]");
+        let translation = translate(Flavor::Envoy, &[EDGE, WEB, &host("shop", &fields)]);
+        assert_eq!(forwarding(&translation), [false], "{settings}");
     }
 }
 

@@ -30,6 +30,8 @@ pub struct ClientStatus {
     pub is_synced: bool,
     /// The rejections that still apply, at most one per type.
     pub nacks: Vec<Nack>,
+    /// The names of the listeners that it has accepted.
+    pub listeners: Arc<[Arc<str>]>,
 }
 
 /// Each client has its own lock, so that streams do not contend when they all report an update.
@@ -81,6 +83,10 @@ impl Registration {
         status.revision = progress.revision;
         status.is_synced = progress.is_synced;
         status.nacks = progress.nacks;
+    }
+
+    pub(crate) fn report_listeners(&self, names: Arc<[Arc<str>]>) {
+        lock(&self.status).listeners = names;
     }
 }
 

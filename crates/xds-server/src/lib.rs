@@ -20,4 +20,4 @@ pub use clients::ClientStatus;
 pub use message::{Nack, Protocol};
 pub use server::Server;
 pub use snapshot::{ListenerFallback, Snapshot};
-pub use source::{Admission, ClientInfo, ClientKind, Source};
+pub use source::{Admission, ClientInfo, ClientKind, EarlierClusters, Source};

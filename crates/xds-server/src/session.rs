@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use xds_resources::ResourceType::{Cluster, Endpoints, Listener, Route, Secret};
-use xds_resources::{Reference, ResourceType};
+use xds_resources::{Reference, ResourceType, Resources};
 
 use self::dependencies::{NameSet, Subscriptions, needs_any};
 use self::subscription::{ACK_TIMEOUT, Changes, Subscription};
@@ -48,6 +48,8 @@ pub(crate) struct Session {
     resume_until: Option<Instant>,
     /// The latest revision that the client has from an earlier stream.
     resumed_revision: i64,
+    /// The revisions whose clusters it may have, and that have not been looked up.
+    earlier_revisions: BTreeSet<i64>,
     /// When to look for resources to remove.
     sweep_at: Option<Instant>,
     accepted_revision: Option<i64>,
@@ -68,6 +70,7 @@ impl Session {
             view: View {
                 target: snapshot.clone(),
                 latest: snapshot,
+                restored: Resources::default(),
             },
             subscriptions: Subscriptions::default(),
             last_nonce: 0,
@@ -76,6 +79,7 @@ impl Session {
             subscribe_until: now,
             resume_until: None,
             resumed_revision: 0,
+            earlier_revisions: BTreeSet::new(),
             sweep_at: None,
             accepted_revision: None,
         }
@@ -101,6 +105,9 @@ impl Session {
             }
             self.resume_until.get_or_insert(now + SUBSCRIBE_TIMEOUT);
             self.resumed_revision = self.resumed_revision.max(resume.revision);
+            // The response that follows a cluster's removal still contains it.
+            let before = resume.revision.saturating_sub(i64::from(kind == Cluster));
+            self.earlier_revisions.extend([before, resume.revision]);
         }
         if is_first {
             for reference in self.awaited.iter().filter(|it| it.kind == kind) {
@@ -134,6 +141,26 @@ impl Session {
     /// Serves the snapshot even to a client that is ahead of it.
     pub(crate) fn allow_older_revision(&mut self) {
         self.resumed_revision = 0;
+    }
+
+    /// A revision whose clusters [`Self::restore_clusters`] needs before the next poll.
+    pub(crate) fn take_revision_to_restore(&mut self) -> Option<i64> {
+        if self.is_client_ahead() || self.unknown_clusters().next().is_none() {
+            return None;
+        }
+        self.earlier_revisions.pop_last().filter(|it| *it > 0)
+    }
+
+    /// Lets the client keep those of its unknown clusters that are among `earlier`.
+    pub(crate) fn restore_clusters(&mut self, earlier: &Resources, now: Instant) {
+        // Its other subscriptions were not read during the lookup.
+        self.resume_until = Some(now + SUBSCRIBE_TIMEOUT);
+        let found = self
+            .unknown_clusters()
+            .filter_map(|it| earlier.get(Cluster, it));
+        for cluster in Vec::from_iter(found.cloned()) {
+            self.view.restored.insert(cluster);
+        }
     }
 
     /// The next response. Call it until it returns `None`: after each request and snapshot, and at
@@ -201,6 +228,13 @@ impl Session {
         subscription.flat_map(|it| it.interest.names())
     }
 
+    /// The names of the listeners that the client has.
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = &Arc<str>> {
+        let subscription = self.subscriptions.get(Listener).into_iter();
+        let entries = subscription.flat_map(|it| &it.entries);
+        entries.filter_map(|(name, entry)| entry.accepted.as_ref().map(|_| name))
+    }
+
     fn respond(
         &mut self,
         kind: ResourceType,
@@ -253,11 +287,7 @@ impl Session {
 
     fn waits_for_earlier_step(&self, kind: ResourceType, own: &Subscription, now: Instant) -> bool {
         let earlier: &[_] = match kind {
-            Cluster => {
-                return own.is_full_state()
-                    && self.view.latest.has_retired_clusters()
-                    && self.expects(Endpoints, now);
-            }
+            Cluster => return own.is_full_state() && self.expects(Endpoints, now),
             Endpoints | Secret => return false,
             Listener => &[Cluster, Secret],
             Route => &[Cluster, Secret, Listener],
@@ -294,22 +324,27 @@ impl Session {
 
     /// A state-of-the-world client that reconnects does not list its clusters. Its subscriptions
     /// to endpoints reveal them.
+    fn inherited_clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        let clusters = (self.subscriptions.get(Cluster))
+            .filter(|it| it.is_full_state() && !it.has_responded && self.resume_until.is_some());
+        clusters.into_iter().flat_map(|clusters| {
+            (self.subscribed(Endpoints)).filter(|name| clusters.interest.covers(name))
+        })
+    }
+
+    /// Those of them that the first response could not repeat, and would therefore delete.
+    fn unknown_clusters(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.inherited_clusters().filter(|name| {
+            self.view.latest.get(Cluster, name).is_none()
+                && self.view.retired(Cluster, name).is_none()
+        })
+    }
+
     fn inherit_clusters(&mut self) {
-        let clusters = self.subscriptions.get(Cluster);
-        let is_first = clusters.is_some_and(|it| it.is_full_state() && !it.has_responded);
-        if !is_first || self.resume_until.is_none() {
-            return;
-        }
-        let endpoints = self.subscriptions.get(Endpoints).into_iter();
-        let names: Vec<_> = endpoints
-            .flat_map(|it| it.interest.names())
-            .cloned()
-            .collect();
+        let names = Vec::from_iter(self.inherited_clusters().cloned());
         if let Some(clusters) = self.subscriptions.slot(Cluster) {
             for name in names {
-                if clusters.interest.covers(&name) {
-                    clusters.inherit(name);
-                }
+                clusters.inherit(name);
             }
         }
     }

@@ -85,10 +85,6 @@ impl Snapshot {
         self.retired.resources.get(kind, name).cloned()
     }
 
-    pub(crate) fn has_retired_clusters(&self) -> bool {
-        !self.retired.by_age.is_empty()
-    }
-
     pub(crate) fn changed_since<'a>(
         &'a self,
         older: &'a Self,

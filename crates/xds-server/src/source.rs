@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::codegen::http::Extensions;
+use xds_resources::Resources;
 
 use crate::snapshot::Snapshot;
 
@@ -34,7 +35,12 @@ pub struct Admission {
     /// If set, receives the names of the route configurations that the client subscribes to. It is
     /// dropped when the stream ends.
     pub route_names: Option<watch::Sender<Vec<Arc<str>>>>,
+    /// Supplies the clusters that the client still has, and that the snapshots do not remember.
+    pub earlier_clusters: EarlierClusters,
 }
+
+/// The clusters that a client had at an earlier config revision; none if that is unknown.
+pub type EarlierClusters = Box<dyn Fn(i64) -> BoxFuture<'static, Resources> + Send + Sync>;
 
 /// What a client says about itself in its `Node`. The texts are bounded, and have no control
 /// characters.

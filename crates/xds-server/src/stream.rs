@@ -17,7 +17,7 @@ use crate::message::SessionError;
 use crate::metrics::Metrics;
 use crate::session::Session;
 use crate::snapshot::Snapshot;
-use crate::source::Source;
+use crate::source::{EarlierClusters, Source};
 use crate::wire::{WireRequest, client_info};
 
 /// How long a new stream may take to send its first request.
@@ -38,6 +38,7 @@ pub(crate) struct ClientStream<R> {
     requests: Streaming<R>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     route_names: Option<watch::Sender<Vec<Arc<str>>>>,
+    earlier_clusters: EarlierClusters,
     session: Session,
     /// Set while the client is ahead of this node.
     catch_up_deadline: Option<Instant>,
@@ -74,6 +75,7 @@ impl<R: WireRequest> ClientStream<R> {
             revision: None,
             is_synced: false,
             nacks: Vec::new(),
+            listeners: Arc::default(),
         });
         let mut stream = Self {
             shared,
@@ -81,6 +83,7 @@ impl<R: WireRequest> ClientStream<R> {
             requests,
             snapshots: admission.snapshots,
             route_names: admission.route_names,
+            earlier_clusters: admission.earlier_clusters,
             session: Session::new(R::PROTOCOL, snapshot, Instant::now().into_std()),
             catch_up_deadline: None,
             registration,
@@ -98,6 +101,11 @@ impl<R: WireRequest> ClientStream<R> {
             }
             let now = Instant::now();
             self.check_catch_up(now)?;
+            if let Some(revision) = self.session.take_revision_to_restore() {
+                let clusters = (self.earlier_clusters)(revision).await;
+                (self.session).restore_clusters(&clusters, Instant::now().into_std());
+                continue;
+            }
             let response = self.session.poll(now.into_std());
             let response = response.map_err(|error| self.disconnect(&error))?;
             self.registration.report(self.session.progress());
@@ -141,6 +149,10 @@ impl<R: WireRequest> ClientStream<R> {
         }
         let result = self.session.receive(request, Instant::now().into_std());
         result.map_err(|error| self.disconnect(&error))?;
+        if kind == ResourceType::Listener {
+            let names = self.session.listeners().cloned().collect();
+            self.registration.report_listeners(names);
+        }
         if kind == ResourceType::Route
             && let Some(names) = &self.route_names
             && !self.session.subscribed(kind).eq(names.borrow().iter())

@@ -42,6 +42,17 @@ fn the_mesh_and_its_files_give_the_same_export() {
 }
 
 #[test]
+fn forwarded_headers_are_removed_only_with_a_named_edition() {
+    let unnamed = export(SHOP, &[]).ok();
+    assert!(
+        !unnamed.stdout.contains("early_header_mutation")
+            && unnamed.stderr.contains("edition: v0.3")
+    );
+    let named = export(&format!("{SHOP}---\nkind: Defaults\nedition: v0.3\n"), &[]).ok();
+    assert!(named.stdout.contains("early_header_mutation") && !named.stderr.contains("edition"));
+}
+
+#[test]
 fn refused_traffic_is_reported_and_needs_allow_partial() {
     let users = "users: { ann: '{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=' }";
     let config = format!("{SHOP}filters: [{{ basic_auth: {{ {users} }} }}]\n");

@@ -43,6 +43,7 @@ pub(super) struct XdsClient {
 #[derive(Default)]
 struct State {
     accepted: BTreeMap<ResourceType, Vec<Vec<u8>>>,
+    first_clusters: Option<Vec<Vec<u8>>>,
     /// The last request of each type.
     requests: BTreeMap<ResourceType, DiscoveryRequest>,
     end: Option<Status>,
@@ -71,6 +72,25 @@ impl XdsClient {
             ..node(host, labels)
         };
         Self::start(address, Dialer::plain(), node, state)
+    }
+
+    /// Connects again, with the versions and subscriptions of this stream but nothing accepted.
+    pub(super) fn resume(&self, address: SocketAddr, id: &str, labels: &[(&str, &str)]) -> Self {
+        let mut state = State::default();
+        state
+            .requests
+            .clone_from(&self.state.lock().unwrap().requests);
+        Self::start(address, Dialer::plain(), node(id, labels), state)
+    }
+
+    /// Whether the first response with clusters contained `text`.
+    pub(super) fn first_clusters_had(&self, text: &str) -> bool {
+        let state = self.state.lock().unwrap();
+        state
+            .first_clusters
+            .iter()
+            .flatten()
+            .any(|it| contains(it, text))
     }
 
     fn start(address: SocketAddr, dialer: Dialer, node: core::Node, state: State) -> Self {
@@ -160,6 +180,9 @@ impl State {
     fn receive(&mut self, response: DiscoveryResponse) -> Vec<DiscoveryRequest> {
         let kind = ResourceType::from_type_url(&response.type_url).unwrap();
         let resources = Vec::from_iter(response.resources.into_iter().map(|it| it.value));
+        if kind == ResourceType::Cluster {
+            self.first_clusters.get_or_insert_with(|| resources.clone());
+        }
         self.request(kind).response_nonce = response.nonce;
         if resources.iter().any(|it| contains(it, POISON)) {
             let mut nack = self.request(kind).clone();

@@ -146,6 +146,51 @@ fn clients_follow_selectors_discovery_and_health_also_without_a_quorum() {
 }
 
 #[test]
+fn a_restarted_server_repeats_a_removed_cluster_that_a_client_still_routes_to() {
+    let mut mesh = start(1, &[]);
+    let route_to = |mesh: &Mesh, name: &str| {
+        let config = format!(
+            "{LISTENER}\n---\n{{kind: Cluster, name: {name}, endpoints: ['127.0.0.1:1']}}\n---\n\
+             {{kind: VirtualHost, name: shop, domains: [shop.test], routes: [{{to: {name}}}]}}"
+        );
+        mesh.try_apply(&config, &["--owner", "test", "--prune"])
+            .ok();
+    };
+    let restart = |mesh: &mut Mesh| {
+        mesh.nodes[0].stop();
+        mesh.nodes[0].start();
+        mesh.wait_formed();
+    };
+    route_to(&mesh, "blue");
+    let edge = connect(&mesh.nodes[0], "edge", ENVOY);
+    edge.wait_for(Route, "default/blue");
+    restart(&mut mesh);
+    route_to(&mesh, "green");
+    connect(&mesh.nodes[0], "other", ENVOY).wait_for(Route, "default/green");
+    restart(&mut mesh);
+
+    let edge = edge.resume(mesh.nodes[0].address(PORT), "edge", ENVOY);
+    edge.wait_for(Route, "default/green");
+    assert!(edge.first_clusters_had("default/blue") && edge.first_clusters_had("default/green"));
+}
+
+#[test]
+fn a_client_without_a_listener_or_on_a_port_of_skein_gets_a_warning() {
+    let mesh = start(1, &[]);
+    let _edge = connect(&mesh.nodes[0], "edge", &[]);
+    let shared = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
+    for (listener, warning) in [
+        (LISTENER, "edge has no listener"),
+        (shared, "edge and Skein both open listener web (port 8080)"),
+    ] {
+        mesh.apply(&[listener, &responding("ok")].join("\n---\n"));
+        for command in [&["xds", "clients"][..], &["doctor"]] {
+            until(warning, || mesh.skein(command).stdout.contains(warning));
+        }
+    }
+}
+
+#[test]
 fn a_nack_reverts_its_rollout_and_an_old_one_blocks_no_other() {
     let mesh = start(1, &[]);
     let policy = "{kind: RolloutPolicy, bake: 2s, min_requests: 0}";

@@ -30,7 +30,9 @@ from harness.paths import ROOT
 from harness.sandbox import Sandbox, sandbox
 from harness.upstreams import Handler, Upstream
 
-LISTENERS = ["edge", "mutual", "ports", "tcp", "denied", "passthrough", "proxied", "untrusted"]
+# Whether each of these listeners trusts the client as a proxy.
+FORWARDING = {"trusting": True, "counting": True, "distrusting": False, "keeping": False}
+LISTENERS = ["edge", "mutual", "ports", "tcp", "denied", "passthrough", "proxied", "untrusted", *FORWARDING]
 CLOSED = 0
 CERTIFICATES = {
     "server": "DNS:server.test,IP:127.0.0.1",
@@ -172,6 +174,18 @@ def filter_cases(sign: Callable[[dict[str, object]], str]) -> Iterator[Case]:
         yield Case(status, line.replace(" ", " filters.test"), headers)
     yield Case(200, "GET filters.test/key", {"x-api-key": "key"}, refusal=503)
     yield Case(200, "GET filters.test/shared-url", {"x-pass": "1"}, refusal=503)
+
+
+def forwarding_cases() -> Iterator[Case]:
+    names = "x-forwarded-host x-forwarded-user x-forwarded-client x-forwarded-uri x-real-ip x_real-ip x-forwarded.host"
+    names += " true-client-ip x-original-url x-real-ips"
+    sent = dict.fromkeys(names.split(), "sent") | {"x-forwarded-proto": "https"}
+    sent["x-forwarded-for"] = "198.51.100.1, 192.0.2.1, 10.0.0.1"
+    for listener, is_trusted in FORWARDING.items():
+        yield Case(200, "GET any/", {}, listener)
+        yield Case(200, "GET any/", sent, listener)
+        yield Case(200 if is_trusted else 403, "GET any/office", sent, listener)
+        yield Case(403, "GET any/office", {"x-forwarded-for": "192.0.2.1, 198.51.100.1, 10.0.0.1"}, listener)
 
 
 def connection_cases() -> Iterator[Case]:
@@ -344,7 +358,7 @@ def check_requests(box: Sandbox, keys: Keys) -> Iterator[str]:
         node.apply(documents, "--wait")
 
     apply(config)
-    cases = [*routing_cases(), *bypass_cases(), *filter_cases(keys.sign), *connection_cases()]
+    cases = [*routing_cases(), *bypass_cases(), *filter_cases(keys.sign), *forwarding_cases(), *connection_cases()]
 
     def send_all(proxy: str, ip: str) -> list[tuple[int, str]]:
         return [send(case, (ip, ports[case.listener]), f"{proxy}-{index}", keys) for index, case in enumerate(cases)]

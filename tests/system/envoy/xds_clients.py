@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-# tier: ci
+# tier: long
 # summary: Envoy and gRPC lose no request while the config changes and their xDS server is killed
 # needs: ip unshare curl envoy openssl python:grpc
 """Drives real Envoys and a proxyless gRPC client by xDS: tests/system/run xds-clients [guide] [plaintext] [secure]
 
 `guide` runs the commands of docs/migrate/xds.md as printed. `plaintext` and `secure` each start three servers, an Envoy
 for each protocol variant and a gRPC client. No request may fail while the config changes and each client's server is
-killed. `plaintext` adds NACKs, and `secure` adds secrets.
+killed. `plaintext` adds NACKs and a restart of all servers, and `secure` adds secrets.
 """
 
 import functools
@@ -138,12 +138,6 @@ class Fleet:
     def wait_for_nodes(self) -> None:
         self.mesh.wait_until_ready().wait_for_voters()
 
-        def serve_one_revision() -> bool:
-            revisions = [server["config_revision"] for server in self.report()["servers"]]
-            return len(revisions) == len(NODES) and len(set(revisions)) == 1
-
-        until("all servers serve the same config by xDS", serve_one_revision)
-
     def start_clients(self) -> None:
         for name, ip in ENVOYS.items():
             flags = ["--name", name, "--label", f"proxy={name}", "--admin", f"{ip}:9000"]
@@ -152,7 +146,7 @@ class Fleet:
             start_envoy(self.host, name, config, "--drain-time-s", "3", admin=f"{ip}:9000")
             connection = http.client.HTTPConnection(ip, 8080, timeout=TIMEOUT_SECONDS)
             self.traffic[name] = Traffic(f"requests through {name}", functools.partial(send, connection), PAUSE_SECONDS)
-        flags = ["--name", "grpc", "--label", "proxy=grpc", *(["--credentials-dir", "grpc"] if self.is_secure else [])]
+        flags = ["--name=grpc", "--label=proxy=grpc", "--credentials-dir=grpc" if self.is_secure else "--ipv4-target"]
         self.host.write("grpc.json", self.skein("xds", "bootstrap", "--grpc", *flags))
         self.grpc = start_grpc_client(self.host, "export GRPC_XDS_BOOTSTRAP=grpc.json", "xds:///rpc.test")
 
@@ -255,6 +249,25 @@ def check_failover(fleet: Fleet) -> None:
         remaining -= orphans
 
 
+def check_missed_version(fleet: Fleet) -> None:
+    """The clients reconnect to a server that has never run their config, and whose own lacks their clusters."""
+    fleet.wait_for_acks()
+    for node in fleet.nodes.values():
+        node.kill()
+    # Clients do not know the first port, so they miss the change.
+    for port in [18001, 18000]:
+        for node in fleet.nodes.values():
+            node.ports["xds"] = port
+            node.start()
+        fleet.wait_for_nodes()
+        if port == 18001:
+            fleet.switch(is_new_cluster=True)
+            fleet.apply("--wait")
+            for node in fleet.nodes.values():
+                node.stop()
+    fleet.follow("a change that preceded a restart of all servers")
+
+
 def check_removal(fleet: Fleet) -> None:
     def generations(ip: str) -> set[str]:
         return set(re.findall(r"web-(\d+)::", request(f"http://{ip}:9000/clusters").text))
@@ -315,6 +328,7 @@ def check_mesh(host: Host, is_secure: bool) -> None:
     (check_secrets if is_secure else check_nacks)(fleet)
     check_failover(fleet)
     if not is_secure:
+        check_missed_version(fleet)
         check_removal(fleet)
     for traffic in fleet.traffic.values():
         traffic.finish()

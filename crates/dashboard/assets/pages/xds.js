@@ -31,6 +31,7 @@ function clientTable({ clients, origin }) {
     { title: "State", class: "narrow", cell: (row) => badge(row.state, TONES[row.state]) },
     { title: "Client", cell: (row) => [row.id, row.nacks.map(describeNack)] },
     { title: "Version", class: "short", cell: (row) => version(row.config_revision) },
+    { title: "Listeners", class: "narrow", cell: (row) => String(row.listeners ?? format.NONE) },
     { title: "Kind", class: "short", cell: (row) => `${row.kind}, ${row.protocol}` },
     { title: "Server", class: "short", cell: (row) => row.node },
     { title: "Identity", class: "short", cell: (row) => [row.identity ?? format.NONE, detail(row.address)] },

@@ -26,6 +26,9 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             expiring.extend(&row.client.identity);
         }
     }
+    for (problem, remedy) in xds.warnings() {
+        check.add(Outcome::Warning, None, problem, remedy);
+    }
     for identity in expiring {
         let message = format!("the certificate of xDS identity {identity} expires within 30 days");
         let remedy = "restart its clients with a new file from `skein xds bootstrap`";

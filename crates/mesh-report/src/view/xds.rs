@@ -1,5 +1,7 @@
 //! The `xds` view. Parameter: `limit`, the maximum number of clients.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 
 use crate::view::common::Origin;
@@ -95,6 +97,10 @@ pub struct XdsClient {
     pub connected_ms: u64,
     /// The newest config revision that it has acknowledged completely.
     pub config_revision: Option<u64>,
+    /// How many listeners it has accepted. Version 0.2 omits it.
+    pub listeners: Option<usize>,
+    /// One of them that its server opens too.
+    pub shared_listener: Option<String>,
     /// The updates that it has rejected, and that no later one has replaced.
     pub nacks: Vec<XdsNack>,
 }
@@ -133,6 +139,36 @@ impl Xds {
         let nacks = self.clients.iter().flat_map(|row| row.client.problems());
         let refusing = self.unsupported.iter().filter(|it| it.refuses);
         nacks.chain(refusing.map(XdsUnsupported::problem))
+    }
+
+    /// A problem and its remedy, for each client that is synced but does not serve as intended.
+    pub fn warnings(&self) -> impl Iterator<Item = (String, &'static str)> {
+        let synced = self
+            .clients
+            .iter()
+            .filter(|it| it.state == XdsClientState::Synced);
+        synced.filter_map(|row| self.warning(&row.client))
+    }
+
+    fn warning(&self, client: &XdsClient) -> Option<(String, &'static str)> {
+        let id = &client.id;
+        if client.listeners == Some(0) {
+            let remedy = match client.kind.as_str() {
+                "grpc" => "dial a VirtualHost's domain, with a --label that its Listener selects",
+                _ => "give `skein xds bootstrap` the --label or --name in a Listener's `nodes`",
+            };
+            return Some((format!("xDS client {id} has no listener"), remedy));
+        }
+        let listener = client.shared_listener.as_ref()?;
+        let ip_of = |address: &str| Some(address.parse::<SocketAddr>().ok()?.ip().to_canonical());
+        let ip = ip_of(&client.address)?;
+        let is_on_server =
+            ip.is_loopback() || self.servers.iter().any(|it| ip_of(&it.address) == Some(ip));
+        let problem = format!(
+            "xDS client {id} and Skein both open listener {listener} on one machine, so either \
+             may get a connection"
+        );
+        is_on_server.then_some((problem, "select one of them with the Listener's `nodes`"))
     }
 }
 

@@ -19,6 +19,7 @@ use crate::runtime::node::{Node, Startup, TaskOutputs};
 use crate::xds::access::{self, Authentication, XdsGuard};
 use crate::xds::credentials::NodeCredentials;
 use crate::xds::endpoints::Endpoints;
+use crate::xds::history::ClusterHistory;
 use crate::xds::publisher::{Publisher, PublisherHandle};
 use crate::xds::report::XdsPart;
 use crate::xds::source::NodeSource;
@@ -49,6 +50,7 @@ pub(super) fn start(
         active: node.data_plane.active.subscribe(),
         authentication: authentication.clone(),
         publisher: publisher.enter(|| start_publisher(node, &startup.outputs)),
+        history: Arc::new(ClusterHistory::new(node.store_handle(), credentials(node))),
         expiries: Default::default(),
     });
     let server = Server::new(source.clone());
@@ -100,6 +102,13 @@ fn authentication(node: &Node) -> Result<(Authentication, Option<Acceptor>), Run
     })
 }
 
+fn credentials(node: &Node) -> NodeCredentials {
+    NodeCredentials {
+        keys: node.data_plane.data_keys.clone(),
+        certificates: node.data_plane.certificates.clone(),
+    }
+}
+
 fn start_publisher(node: &Node, outputs: &TaskOutputs) -> PublisherHandle {
     let data_plane = &node.data_plane;
     let endpoints = Endpoints::new(
@@ -109,10 +118,7 @@ fn start_publisher(node: &Node, outputs: &TaskOutputs) -> PublisherHandle {
         Resolver::new(node.info.options.dns_servers.clone()),
     );
     node.tasks.spawn("xDS DNS discovery", endpoints.lookups());
-    let credentials = NodeCredentials {
-        keys: data_plane.data_keys.clone(),
-        certificates: data_plane.certificates.clone(),
-    };
+    let credentials = credentials(node);
     let (publisher, handle) = Publisher::new(data_plane.active.subscribe(), endpoints, credentials);
     let mut phase = node.phase.subscribe();
     let identity = node.identity.as_ref().map(|it| it.local.clone());

@@ -1,5 +1,6 @@
 //! The xDS port's part of this node's report, and the metrics derived from it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -26,7 +27,8 @@ pub(crate) struct XdsPart {
 }
 
 impl XdsPart {
-    fn client(&self, status: ClientStatus) -> XdsClient {
+    /// `own` maps the xDS name of each of this node's listeners to its description.
+    fn client(&self, status: ClientStatus, own: &BTreeMap<String, String>) -> XdsClient {
         let identity = status.identity.as_ref();
         let expires = identity.and_then(|it| self.source.expiries().get(it).copied());
         let nack = |nack: Nack| XdsNack {
@@ -43,6 +45,12 @@ impl XdsPart {
             protocol: status.protocol.as_str().to_owned(),
             connected_ms: unix_ms(status.connected_at),
             config_revision: status.revision.map(i64::cast_unsigned),
+            listeners: Some(status.listeners.len()),
+            shared_listener: status
+                .listeners
+                .iter()
+                .find_map(|it| own.get(&**it))
+                .cloned(),
             nacks: status.nacks.into_iter().map(nack).collect(),
         }
     }
@@ -56,13 +64,18 @@ impl ReportPart for XdsPart {
         let mut clients = self.server.clients();
         clients.sort_by_key(|it| (it.nacks.is_empty(), it.is_synced));
         let connected = clients.len();
+        let config = Arc::clone(&self.source.active.borrow().compiled.config);
+        let own = BTreeMap::from_iter(config.listeners.iter().map(|(name, listener)| {
+            let key = format!("{}/{}", name.namespace, name.name);
+            (key, format!("{name} (port {})", listener.bind.port()))
+        }));
         let listed = clients.into_iter().take(CLIENTS_MAX);
         let published = self.source.publisher.published.borrow();
         report.xds = Some(XdsReport {
             address: self.address.clone(),
             authentication: self.source.authentication.kind(),
             connected,
-            clients: listed.map(|status| self.client(status)).collect(),
+            clients: listed.map(|status| self.client(status, &own)).collect(),
             config_revision: Some(published.revision.0),
             unsupported: published.unsupported.clone(),
         });

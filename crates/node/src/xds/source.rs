@@ -5,16 +5,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use model::ConfigRevision;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::codegen::http::Extensions;
-use xds_server::{Admission, ClientInfo, ClientKind, Source};
+use xds_server::{Admission, ClientInfo, ClientKind, EarlierClusters, Source};
 
 use crate::base::state::active_config::ActiveConfig;
 use crate::base::state::info::NodeInfo;
 use crate::base::state::store::StoreHandle;
 use crate::config::staging::record;
 use crate::xds::access::Authentication;
+use crate::xds::history::ClusterHistory;
 use crate::xds::profile::Profile;
 use crate::xds::publisher::PublisherHandle;
 
@@ -25,6 +27,7 @@ pub(crate) struct NodeSource {
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) authentication: Authentication,
     pub(crate) publisher: PublisherHandle,
+    pub(crate) history: Arc<ClusterHistory>,
     /// When the certificate of each identity from the built-in CA expires, in Unix seconds.
     pub(crate) expiries: Mutex<HashMap<String, u64>>,
 }
@@ -32,6 +35,15 @@ pub(crate) struct NodeSource {
 impl NodeSource {
     pub(super) fn expiries(&self) -> MutexGuard<'_, HashMap<String, u64>> {
         self.expiries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn earlier_clusters(&self, profile: Profile) -> EarlierClusters {
+        let history = Arc::clone(&self.history);
+        Box::new(move |revision| {
+            let revision = ConfigRevision(revision.cast_unsigned());
+            let clusters = Arc::clone(&history).clusters(profile.clone(), revision);
+            clusters.map(Option::unwrap_or_default).boxed()
+        })
     }
 }
 
@@ -55,6 +67,7 @@ impl Source for NodeSource {
             let (sender, receiver) = is_grpc.then(|| watch::channel(Vec::new())).unzip();
             Ok(Admission {
                 identity,
+                earlier_clusters: self.earlier_clusters(profile.clone()),
                 snapshots: self.publisher.subscribe(profile, receiver).await?,
                 route_names: sender,
             })

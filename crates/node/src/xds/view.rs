@@ -25,7 +25,7 @@ pub(super) struct View {
     stale: BTreeSet<Arc<str>>,
     needs_translation: bool,
     translator: Translator,
-    /// The translator's last result, which has no endpoints.
+    /// The translator's last result, without the endpoints of the config's clusters.
     translated: Resources,
     unsupported: Vec<Unsupported>,
     resources: Resources,
@@ -68,6 +68,7 @@ impl View {
             Some(checked) => checked.compile(&target, previous.as_ref(), revision),
             None => compile(own.applied(), &target, previous.as_ref(), revision),
         };
+        let compiled = compiled.with_first_edition(own.config.first_edition);
         let previous = previous.map(|it| it.config).unwrap_or_default();
         let clusters = &compiled.config.clusters;
         let changes = clusters.changed_since(&previous.clusters);
@@ -136,7 +137,8 @@ impl View {
                     Some(resource) => self.resources.insert(Arc::clone(resource)),
                     None => self.resources.remove(kind, name),
                 };
-                if kind == ResourceType::Cluster {
+                let has_endpoints = self.translated.get(ResourceType::Endpoints, name).is_some();
+                if kind == ResourceType::Cluster && !has_endpoints {
                     self.stale.insert(name.clone());
                 }
             }

@@ -133,6 +133,12 @@ impl ExportEnvoy {
             proxy_ip: self.proxy_ip,
         };
         let config = validated.compile(&target, None, ConfigRevision(0)).config;
+        if config.defaults.edition.is_none() {
+            output.note(
+                "Defaults has no `edition`, so listeners without `trusted_proxies` keep their \
+                 clients' forwarded headers; set `edition: v0.3` to remove them, as a new mesh does",
+            );
+        }
         let credentials = self
             .include_secrets
             .then_some::<&dyn Credentials>(&PlaintextKeys);
@@ -193,5 +199,9 @@ impl<'a> From<&'a Unsupported> for FindingLine<'a> {
 impl Report for ExportReport<'_> {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(xds_resources::to_yaml(self.config).as_bytes())
+    }
+
+    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.text(out)
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn trusted_header_removals(kind: &FilterKind) -> Result<Vec<Value>, R
         | FilterKind::Compress(_)
         | FilterKind::Cors(_)
         | FilterKind::Fault(_)
+        | FilterKind::GrpcWeb(_)
         | FilterKind::RateLimit(_)
         | FilterKind::Wasm(_) => return Ok(Vec::new()),
     };
@@ -70,8 +71,8 @@ pub(super) fn basic_auth(settings: &BasicAuth, cx: &Context<'_>) -> Result<Vec<S
     } = settings;
     let mut lines = String::new();
     for (name, hash) in &users.0 {
-        if matches!(hash, PasswordHash::Bcrypt(_)) {
-            let reason = "Envoy reads only `{SHA}` password hashes, not bcrypt";
+        if !matches!(hash, PasswordHash::Sha1(_)) {
+            let reason = "Envoy reads only `{SHA}` password hashes";
             return Err(Refusal::new("users", reason));
         }
         lines.push_str(&format!("{name}:{hash}\n"));

@@ -1,14 +1,15 @@
 //! The HTTP connection manager, set up to treat requests as Skein does.
 
+use proxy_config::Kind;
 use proxy_config::compiled::{
-    ClientTimeouts, Defaults, EscapedSlashes, ForwardedClientCert, HttpListener, Listener,
-    ProxyProtocol,
+    ClientTimeouts, CompiledConfig, Defaults, EscapedSlashes, ForwardedClientCert, HttpListener,
+    Listener, ProxyProtocol,
 };
 use serde_json::{Value, json};
 
-use crate::context::Context;
-use crate::json::{cidr, duration, extension, keepalive, merged, typed};
-use crate::{access_log, tls, tracing};
+use crate::context::{Context, Place};
+use crate::json::{cidr, duration, extension, http2_options, merged, typed};
+use crate::{access_log, forwarded, tls, tracing};
 
 /// A connection manager in an `Any`.
 pub(crate) fn connection_manager(fields: Value) -> Value {
@@ -27,7 +28,13 @@ pub(crate) fn router_filter() -> Value {
 }
 
 /// The settings that routes rely on for their protection, and that an open connection keeps.
-pub(crate) fn guarantees(listener: &Listener, http: &HttpListener, defaults: &Defaults) -> Value {
+pub(crate) fn guarantees(
+    listener: &Listener,
+    http: &HttpListener,
+    config: &CompiledConfig,
+) -> Value {
+    let defaults = &config.defaults;
+    let forwarding = http.clients.forwarding(defaults, config.edition());
     let proxy_protocol = listener.proxy_protocol.as_ref().map(|policy| {
         let trusted = policy.trusted.as_ref();
         json!({
@@ -35,17 +42,49 @@ pub(crate) fn guarantees(listener: &Listener, http: &HttpListener, defaults: &De
             "trusted": trusted.map(|ranges| ranges.iter().map(cidr).collect::<Value>()),
         })
     });
-    json!({
+    let mut guarantees = json!({
         "address": listener.bind.to_string(),
         "tls": listener.tls.as_ref().map(tls::requirements),
         "client_certificate": client_certificate(listener),
         "proxy_protocol": proxy_protocol,
-        "trusted_hops": http.clients.trusted_hops(defaults),
+        "trusted_hops": forwarding.hops,
         "escaped_slashes": http.clients.escaped_slashes(defaults),
-    })
+    });
+    // Otherwise the routes keep the name that a 0.2 server gives them.
+    if forwarding.removes_untrusted || forwarding.proxies.is_some() {
+        let proxies =
+            (forwarding.proxies).map(|it| Value::from_iter(it.networks().iter().map(cidr)));
+        guarantees["forwarding"] = json!([forwarding.removes_untrusted, proxies]);
+    }
+    guarantees
 }
 
-pub(super) fn filter(
+/// One `FilterChain` for each group of peers.
+pub(super) fn chains(
+    listener: &Listener,
+    http: &HttpListener,
+    config: &CompiledConfig,
+    routes: Value,
+    cx: &mut Context<'_>,
+) -> Vec<Value> {
+    if http.clients.sni_domains.is_some() {
+        // It protects nothing, because a client chooses its server name.
+        let at = Place::new(Kind::Listener, &listener.name).field("sni_domains");
+        cx.differs(at, "Envoy serves every host on every connection");
+    }
+    let shared = shared_settings(listener, http, &config.defaults, routes, cx);
+    let chain = |peers: forwarded::Peers| {
+        let filter = json!({
+            "name": "envoy.filters.network.http_connection_manager",
+            "typed_config": connection_manager(merged(peers.settings, shared.clone())),
+        });
+        json!({"filter_chain_match": peers.matches, "filters": [filter]})
+    };
+    let policy = http.clients.forwarding(&config.defaults, config.edition());
+    forwarded::peers(policy).into_iter().map(chain).collect()
+}
+
+fn shared_settings(
     listener: &Listener,
     http: &HttpListener,
     defaults: &Defaults,
@@ -62,8 +101,6 @@ pub(super) fn filter(
     let filters: Value = slots.chain([router_filter()]).collect();
     let fields = json!({
         "stat_prefix": listener.name.to_string(),
-        "use_remote_address": true,
-        "xff_num_trusted_hops": http.clients.trusted_hops(defaults),
         "preserve_external_request_id": true,
         "server_header_transformation": "PASS_THROUGH",
         "normalize_path": true,
@@ -80,19 +117,12 @@ pub(super) fn filter(
         "stream_idle_timeout": duration(stream_idle),
         "common_http_protocol_options": {"idle_timeout": duration(idle)},
         "http_protocol_options": {"accept_http_10": true, "enable_trailers": true},
-        "http2_protocol_options": {
-            "allow_connect": true,
-            "connection_keepalive": http.clients.keepalive.map(keepalive),
-        },
+        "http2_protocol_options": http2_options(http.http2, http.clients.keepalive),
         "access_log": access_log::translate(listener, &defaults.access_logs, cx),
         "tracing": defaults.tracing.as_ref().and_then(|it| tracing::translate(it, cx)),
         "http_filters": filters,
     });
-    let fields = merged(merged(fields, client_certificate(listener)), routes);
-    json!({
-        "name": "envoy.filters.network.http_connection_manager",
-        "typed_config": connection_manager(fields),
-    })
+    merged(merged(fields, client_certificate(listener)), routes)
 }
 
 fn client_certificate(listener: &Listener) -> Value {

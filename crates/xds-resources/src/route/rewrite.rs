@@ -11,7 +11,12 @@ use crate::regex;
 
 /// The rewrite fields of a `RouteAction`, for a route that matches `matched`.
 pub(super) fn rewrite(rewrite: &Rewrite, matched: &PathCondition) -> Result<Value, Refusal> {
-    let Rewrite { path, host } = rewrite;
+    let Rewrite {
+        path,
+        host,
+        // The caller reports it.
+        response: _,
+    } = rewrite;
     let host = match host {
         HostChange::Keep => json!({}),
         HostChange::Fixed(host) => json!({"host_rewrite_literal": host}),

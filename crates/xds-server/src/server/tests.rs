@@ -40,6 +40,7 @@ impl Source for TestSource {
                     identity: Some("edge".into()),
                     snapshots: self.snapshots.clone(),
                     route_names: None,
+                    earlier_clusters: Box::new(|_| Box::pin(async { Resources::default() })),
                 }),
             }
         })

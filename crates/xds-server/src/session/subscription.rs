@@ -353,7 +353,7 @@ impl Subscription {
         let rejected = self.rejected.contains(name);
         let known = (entry.accepted.as_ref().filter(|_| rejected)).or_else(|| entry.sent());
         match (known, self.protocol) {
-            (None, Protocol::StateOfTheWorld) => view.latest.retired(self.kind, name),
+            (None, Protocol::StateOfTheWorld) => view.retired(self.kind, name),
             _ => known.cloned(),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use xds_resources::{Resource, ResourceType};
+use xds_resources::{Resource, ResourceType, Resources};
 
 use crate::snapshot::Snapshot;
 
@@ -11,6 +11,8 @@ use crate::snapshot::Snapshot;
 pub(super) struct View {
     pub(super) target: Arc<Snapshot>,
     pub(super) latest: Arc<Snapshot>,
+    /// The client's clusters that were removed before this node had translated them.
+    pub(super) restored: Resources,
 }
 
 impl View {
@@ -19,6 +21,12 @@ impl View {
             ResourceType::Endpoints => self.latest.get(kind, name),
             _ => self.target.get(kind, name),
         }
+    }
+
+    /// The last version of a removed cluster, or of its endpoints.
+    pub(super) fn retired(&self, kind: ResourceType, name: &str) -> Option<Arc<Resource>> {
+        let restored = self.restored.get(kind, name).cloned();
+        restored.or_else(|| self.latest.retired(kind, name))
     }
 
     pub(super) fn is_latest(&self) -> bool {

@@ -79,7 +79,16 @@ pub(super) fn write_summary(view: &Xds, out: &mut dyn Write) -> io::Result<()> {
 
 fn write_clients(view: &Xds, out: &mut dyn Write) -> io::Result<()> {
     let mut table = Table::new(&[
-        "CLIENT", "STATE", "CONFIG", "KIND", "PROTOCOL", "SERVER", "SINCE", "ADDRESS", "IDENTITY",
+        "CLIENT",
+        "STATE",
+        "CONFIG",
+        "KIND",
+        "PROTOCOL",
+        "SERVER",
+        "SINCE",
+        "ADDRESS",
+        "IDENTITY",
+        "LISTENERS",
     ]);
     for row in &view.clients {
         let client = &row.client;
@@ -99,8 +108,15 @@ fn write_clients(view: &Xds, out: &mut dyn Write) -> io::Result<()> {
             age::since(Some(client.connected_ms / 1000), view.origin.time_ms / 1000),
             client.address.clone(),
             client.identity.clone().unwrap_or_default(),
+            client
+                .listeners
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
         ]);
     }
     table.write(out)?;
-    view.problems().try_for_each(|line| writeln!(out, "{line}"))
+    view.problems()
+        .try_for_each(|line| writeln!(out, "{line}"))?;
+    (view.warnings())
+        .try_for_each(|(problem, remedy)| writeln!(out, "warning: {problem}; {remedy}"))
 }

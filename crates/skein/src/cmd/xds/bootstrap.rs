@@ -45,6 +45,10 @@ pub(crate) struct Bootstrap {
     /// Print the JSON that gRPC reads from $GRPC_XDS_BOOTSTRAP
     #[arg(long, conflicts_with_all = ["delta", "admin"])]
     grpc: bool,
+    /// Put all servers into one `ipv4:` target, between whose addresses the client fails over. For
+    /// plaintext, and the gRPC of Python, C++, Ruby and Node
+    #[arg(long, requires = "grpc")]
+    ipv4_target: bool,
     /// Use incremental xDS instead of state-of-the-world
     #[arg(long)]
     delta: bool,
@@ -77,14 +81,17 @@ impl MeshCommand for Bootstrap {
             labels: self.labels.iter().cloned().collect(),
             servers: self.servers(&view)?,
         };
+        if self.grpc {
+            self.check_failover(&client.servers, authentication, output)?;
+        }
         let tls = match authentication {
             XdsAuthentication::None => None,
             XdsAuthentication::CertificateFiles => Some(self.own_files(output)?),
             XdsAuthentication::BuiltInCa => Some(self.issue(session, &client, output).await?),
         };
         let document = match (self.grpc, tls) {
-            (true, Some(ClientTls::Files(files))) => documents::grpc(&client, Some(&files)),
-            (true, _) => documents::grpc(&client, None),
+            (true, Some(ClientTls::Files(files))) => documents::grpc(&client, Some(&files), false),
+            (true, _) => documents::grpc(&client, None, self.ipv4_target),
             (false, tls) => {
                 let (delta, admin) = (self.delta, self.admin);
                 documents::envoy(&client, &EnvoyOptions { delta, admin, tls })
@@ -110,6 +117,35 @@ impl Bootstrap {
             }
         }
         Ok(servers)
+    }
+
+    /// gRPC stays with the first of several targets once it has its config.
+    fn check_failover(
+        &self,
+        servers: &[HostPort],
+        authentication: XdsAuthentication,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        let is_ipv4 = |server: &HostPort| server.socket_addr().is_some_and(|it| it.is_ipv4());
+        // No certificate would match such a target.
+        let allows_ipv4 = authentication == XdsAuthentication::None && servers.iter().all(is_ipv4);
+        let remedy = "pass --server with a name that resolves to all servers";
+        if self.ipv4_target && !allows_ipv4 {
+            return Err(CommandError::usage(format!(
+                "--ipv4-target needs plaintext xDS ports at IPv4 addresses; {remedy}"
+            )));
+        }
+        if let ([first, _, ..], false) = (servers, self.ipv4_target) {
+            let other = if allows_ipv4 {
+                ", or --ipv4-target"
+            } else {
+                ""
+            };
+            output.note(&format!(
+                "gRPC gets no updates while {first} is down; to fail over, {remedy}{other}"
+            ));
+        }
+        Ok(())
     }
 
     fn credentials_dir(&self) -> &Path {

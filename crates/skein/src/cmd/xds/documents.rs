@@ -79,7 +79,7 @@ pub(super) fn envoy(client: &Client, options: &EnvoyOptions) -> Value {
     bootstrap
 }
 
-pub(super) fn grpc(client: &Client, tls: Option<&TlsParts<PathBuf>>) -> Value {
+pub(super) fn grpc(client: &Client, tls: Option<&TlsParts<PathBuf>>, ipv4_target: bool) -> Value {
     let credentials = match tls {
         Some(files) => json!({
             "type": "tls",
@@ -93,9 +93,8 @@ pub(super) fn grpc(client: &Client, tls: Option<&TlsParts<PathBuf>>) -> Value {
     };
     let mut targets = Vec::from_iter(client.servers.iter().map(HostPort::to_string));
     // gRPC moves to a later entry only while it lacks a resource, but between the addresses of one
-    // target at any time. With TLS, no certificate would match such a target.
-    let is_ipv4 = |server: &HostPort| server.socket_addr().is_some_and(|it| it.is_ipv4());
-    if targets.len() > 1 && tls.is_none() && client.servers.iter().all(is_ipv4) {
+    // target at any time. Only the C core and grpc-js have this scheme.
+    if ipv4_target {
         targets.insert(0, format!("ipv4:{}", targets.join(",")));
     }
     let server = |target: String| {
@@ -112,7 +111,8 @@ pub(super) fn grpc(client: &Client, tls: Option<&TlsParts<PathBuf>>) -> Value {
 }
 
 fn node(client: &Client) -> Value {
-    let mut node = json!({ "id": client.name, "cluster": client.name });
+    // grpc-js requires a locality, even an empty one.
+    let mut node = json!({ "id": client.name, "cluster": client.name, "locality": {} });
     if !client.labels.is_empty() {
         node["metadata"] = json!({ "labels": client.labels });
     }
@@ -233,11 +233,10 @@ mod tests {
     }
 
     #[test]
-    fn grpc_gets_one_target_for_all_servers_only_in_plaintext() {
+    fn grpc_gets_one_target_for_all_servers_only_on_request() {
         let client = client(&["127.0.0.1:1", "127.0.0.2:1"]);
-        let first = |tls| grpc(&client, tls)["xds_servers"][0]["server_uri"].clone();
-        let files = files();
-        assert_eq!(first(None), "ipv4:127.0.0.1:1,127.0.0.2:1");
-        assert_eq!(first(Some(&files)), "127.0.0.1:1");
+        let first = |is_one| grpc(&client, None, is_one)["xds_servers"][0]["server_uri"].clone();
+        assert_eq!(first(true), "ipv4:127.0.0.1:1,127.0.0.2:1");
+        assert_eq!(first(false), "127.0.0.1:1");
     }
 }
