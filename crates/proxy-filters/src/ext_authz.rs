@@ -9,6 +9,7 @@ mod grpc_protocol;
 mod http_protocol;
 mod outcome;
 mod query;
+mod sign_in;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, StatusCode, Uri};
+use http::{HeaderName, HeaderValue, Method, StatusCode, Uri};
 use proxy_client::{Client, ClientOptions, Error, Limits};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::ext_authz::{ExtAuthz, Protocol, Service};
@@ -42,6 +43,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Marks a request that was allowed without a decision, under Envoy's name.
 const FAILED_OPEN: HeaderName = HeaderName::from_static("x-envoy-auth-failure-mode-allowed");
+const SUCCESS_AS_DENIAL: &str = "the service responded with 202 or 204, but only 200 allows a \
+    request; if it is made for nginx, Traefik or Caddy, set `protocol: forward_auth`";
 const RESULTS: [&str; 5] = ["allowed", "denied", "error", "failed_open", "too_large"];
 
 pub(crate) fn start(
@@ -53,10 +56,11 @@ pub(crate) fn start(
         http2: matches!(settings.protocol, Protocol::Grpc(_)),
         ..ClientOptions::default()
     });
+    let client = client.map_err(|error| StartError(error.to_string()))?;
     Ok(Arc::new(Factory {
         id: id.clone(),
         settings: settings.clone(),
-        client: client.map_err(|error| StartError(error.to_string()))?,
+        client: client.restricted(node.permits_of(&id.resource.name.namespace)),
         results: Results::new(RESULTS, node.workers),
         last_warning: Mutex::default(),
     }))
@@ -116,7 +120,7 @@ impl Checker {
     }
 
     async fn check(&self, attributes: Attributes<'_>) -> Result<Outcome, Failure> {
-        let settings = self.settings();
+        let (settings, request) = (self.settings(), attributes.request);
         let mut call = match &settings.protocol {
             Protocol::Http(http) => http_protocol::encode(attributes, settings, http)?,
             Protocol::Grpc(grpc) => grpc_protocol::encode(attributes, settings, grpc),
@@ -126,7 +130,7 @@ impl Checker {
         }
         let response = self.send(call).await?;
         match &settings.protocol {
-            Protocol::Http(http) => http_protocol::decode(response, settings, http),
+            Protocol::Http(http) => http_protocol::decode(response, request, settings, http),
             Protocol::Grpc(_) => grpc_protocol::decode(&response, settings.status_on_error),
         }
     }
@@ -184,6 +188,13 @@ impl ExtAuthzFilter {
             Ok(Outcome::Allowed(approval)) => self.allow(request, approval),
             Ok(Outcome::Denied(reply)) => {
                 checker.count("denied");
+                // A service may respond to CORS preflights itself.
+                if matches!(reply.status.as_u16(), 202 | 204)
+                    && matches!(checker.settings().protocol, Protocol::Http(_))
+                    && request.method() != Method::OPTIONS
+                {
+                    checker.factory.warn(SUCCESS_AS_DENIAL);
+                }
                 return Err(reply);
             }
             Err(failure) => Err(failure),

@@ -2,25 +2,15 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use proxy_config::filter::ext_authz::{BodySettings, ExtAuthz, is_connection_header};
+use proxy_config::compiled::{ORIGIN_HEADERS, resembles};
+use proxy_config::filter::ext_authz::{BodySettings, ExtAuthz, Protocol, is_connection_header};
 
 use crate::api::request::Request;
 
-const FORWARDED_FOR: &str = "x-forwarded-for";
-const FORWARDED_HOST: &str = "x-forwarded-host";
-const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const REQUEST_ID: &str = "x-request-id";
 /// Whether the check has only the start of the body, under Envoy's name.
 const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
 const CLIENT_CERT: &str = "x-forwarded-client-cert";
-/// The headers that a service may trust, because a client can never supply them.
-const TRUSTED: [&str; 5] = [
-    FORWARDED_FOR,
-    FORWARDED_HOST,
-    FORWARDED_PROTO,
-    REQUEST_ID,
-    PARTIAL_BODY,
-];
 
 /// The contents of a check.
 pub(super) struct Attributes<'a> {
@@ -40,7 +30,8 @@ pub(super) struct BodyTooLarge;
 impl<'a> Attributes<'a> {
     pub(super) fn of(request: &'a dyn Request, settings: &ExtAuthz) -> Result<Self, BodyTooLarge> {
         let mut headers = selected_headers(request, settings);
-        add_trusted_headers(&mut headers, request);
+        let target = [request.path(), request.query()].concat();
+        describe_request(&mut headers, request, &target, settings);
         if settings.request_headers.matches(CLIENT_CERT)
             && let Some(identity) = request.peer_identity()
             && let Ok(element) = HeaderValue::try_from(identity.xfcc_element())
@@ -59,7 +50,7 @@ impl<'a> Attributes<'a> {
         }
         Ok(Self {
             request,
-            target: [request.path(), request.query()].concat(),
+            target,
             headers,
             body,
         })
@@ -72,7 +63,7 @@ fn selected_headers(request: &dyn Request, settings: &ExtAuthz) -> HeaderMap {
     for (name, value) in received {
         if settings.request_headers.matches(name.as_str())
             && name != header::HOST
-            && !imitates_trusted(name.as_str())
+            && !could_mislead(name.as_str(), request, settings)
             && !is_named_by_connection(received, name)
         {
             headers.append(name, value.clone());
@@ -81,13 +72,14 @@ fn selected_headers(request: &dyn Request, settings: &ExtAuthz) -> HeaderMap {
     headers
 }
 
-/// Some servers treat `_` in a name as `-`.
-fn imitates_trusted(name: &str) -> bool {
-    let plain = || {
-        name.bytes()
-            .map(|byte| if byte == b'_' { b'-' } else { byte })
+/// Whether a service could take this header of the client for the proxy's. The listener may have
+/// kept it, so a wildcard selects one that describes the request only behind a trusted proxy.
+fn could_mislead(name: &str, request: &dyn Request, settings: &ExtAuthz) -> bool {
+    let Some(own) = ORIGIN_HEADERS.iter().find(|own| resembles(name, own)) else {
+        return resembles(name, REQUEST_ID) || resembles(name, PARTIAL_BODY);
     };
-    TRUSTED.iter().any(|trusted| plain().eq(trusted.bytes()))
+    let is_proxied = request.client_ip() != request.peer_address().ip().to_canonical();
+    name != *own || !(is_proxied || settings.request_headers.names(name))
 }
 
 /// The upstream never receives such a header, so it must not influence the decision.
@@ -98,17 +90,47 @@ fn is_named_by_connection(headers: &HeaderMap, name: &HeaderName) -> bool {
         && !is_connection_header(name.as_str())
 }
 
-fn add_trusted_headers(headers: &mut HeaderMap, request: &dyn Request) {
+/// Sets the headers that a service decides by. Even a trusted proxy may pass on a client's values.
+fn describe_request(
+    headers: &mut HeaderMap,
+    request: &dyn Request,
+    target: &str,
+    settings: &ExtAuthz,
+) {
+    let (client, method) = (request.client_ip().to_string(), request.method().as_str());
+    let (scheme, host) = (request.scheme(), request.host());
     for (name, value) in [
-        (FORWARDED_FOR, &*request.client_ip().to_string()),
-        (FORWARDED_HOST, request.host()),
-        (FORWARDED_PROTO, request.scheme()),
+        ("x-forwarded-for", &*client),
+        ("x-forwarded-host", host),
+        ("x-forwarded-method", method),
+        ("x-forwarded-proto", scheme),
+        ("x-forwarded-uri", target),
         (REQUEST_ID, request.id()),
     ] {
-        if let Ok(value) = HeaderValue::from_str(value) {
-            headers.insert(name, value);
+        set(headers, name, value);
+    }
+    // The same facts under the names that nginx configurations use.
+    let is_forward_auth = matches!(&settings.protocol, Protocol::Http(it) if it.is_forward_auth);
+    for (name, parts) in [
+        ("x-original-method", &[method][..]),
+        ("x-original-uri", &[target]),
+        ("x-original-url", &[scheme, "://", host, target]),
+        ("x-real-ip", &[client.as_str()]),
+    ] {
+        // The operator may rely on a proxy that the listener does not know. That proxy's own address
+        // could pass for an internal client's.
+        let is_requested = name == "x-real-ip" && settings.request_headers.names(name);
+        if is_forward_auth || (headers.contains_key(name) && !is_requested) {
+            set(headers, name, &parts.concat());
         }
     }
+}
+
+fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    match HeaderValue::from_str(value) {
+        Ok(value) => headers.insert(name, value),
+        Err(_) => headers.remove(name),
+    };
 }
 
 /// The start of the body, and whether there is more.

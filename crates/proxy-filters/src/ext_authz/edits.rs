@@ -55,7 +55,12 @@ impl HeaderEdit {
 
 /// Whether a request is still complete without this header.
 pub(super) fn is_removable(name: &HeaderName) -> bool {
-    name != header::HOST && !is_connection_header(name.as_str())
+    name != header::HOST && !is_connection_header(name.as_str()) && !is_set_by_proxy(name)
+}
+
+/// Whether every request has this header, so that a service can only replace it.
+pub(super) fn is_set_by_proxy(name: &HeaderName) -> bool {
+    matches!(name.as_str(), "x-forwarded-for" | "x-forwarded-proto")
 }
 
 pub(super) fn edit_request(

@@ -1,5 +1,5 @@
-//! Envoy's HTTP protocol: the service receives the request's method and path, and its own response
-//! is the decision.
+//! Checks over HTTP, where the service's own response is the decision. In Envoy's protocol a check
+//! has the request's method and path, and in forward auth it is a GET of a fixed URL.
 
 use bytes::Bytes;
 use http::uri::Authority;
@@ -9,8 +9,11 @@ use proxy_client::Response;
 use proxy_config::filter::ext_authz::{ExtAuthz, HttpProtocol, Service, is_connection_header};
 
 use super::attributes::Attributes;
-use super::edits::{Action, HeaderEdit};
+use super::edits::{Action, HeaderEdit, is_set_by_proxy};
 use super::outcome::{Approval, Failure, Outcome, denial};
+use super::query::escape_value;
+use super::sign_in;
+use crate::api::request::Request;
 
 /// In an approval, the comma-separated names of the request headers to remove.
 const HEADERS_TO_REMOVE: &str = "x-envoy-auth-headers-to-remove";
@@ -24,19 +27,13 @@ pub(super) fn encode(
 ) -> Result<http::Request<Bytes>, Failure> {
     let request = attributes.request;
     // A CONNECT would ask the service for a tunnel.
-    let method = match request.method() {
-        &Method::CONNECT => Method::GET,
-        other => other.clone(),
+    let method = match protocol.is_forward_auth || request.method() == Method::CONNECT {
+        true => Method::GET,
+        false => request.method().clone(),
     };
-    let slash = if attributes.target.starts_with('/') {
-        ""
-    } else {
-        "/"
-    };
-    let target = utf8_percent_encode(&attributes.target, NOT_IN_URI);
     let mut call = http::Request::builder()
         .method(method)
-        .uri(format!("{}{slash}{target}", protocol.path_prefix))
+        .uri(check_target(protocol, &attributes.target))
         .header(header::CONTENT_LENGTH, attributes.body.len());
     // A URL may lead to a shared server, where the client's host could select another site, and
     // with it a 200.
@@ -47,7 +44,8 @@ pub(super) fn encode(
         call = call.header(header::HOST, request.host());
     }
     for (name, value) in &attributes.headers {
-        if !is_connection_header(name.as_str()) {
+        let is_misplaced = protocol.is_forward_auth && is_about_resource(name.as_str());
+        if !is_connection_header(name.as_str()) && !is_misplaced {
             call = call.header(name, value);
         }
     }
@@ -56,6 +54,25 @@ pub(super) fn encode(
         .map_err(|error| Failure::invalid(format!("cannot build the check: {error}")))?;
     join_cookies(call.headers_mut());
     Ok(call)
+}
+
+fn check_target(protocol: &HttpProtocol, target: &str) -> String {
+    let prefix = &*protocol.path_prefix;
+    if protocol.is_forward_auth {
+        return prefix.to_owned();
+    }
+    // Unescaped, an `&` would let the client add parameters, such as a group that is allowed.
+    if prefix.contains('?') {
+        return format!("{prefix}{}", escape_value(target));
+    }
+    let slash = if target.starts_with('/') { "" } else { "/" };
+    format!("{prefix}{slash}{}", utf8_percent_encode(target, NOT_IN_URI))
+}
+
+/// Whether a header describes the request's body or a condition on its resource. A service would
+/// apply it to the check, and respond with a 304, 400, 412 or 416.
+fn is_about_resource(name: &str) -> bool {
+    name.starts_with("if-") || name.starts_with("content-") || name == "range"
 }
 
 /// An HTTP/2 client may split its cookies, but HTTP/1.1 has one header for them (RFC 9113, 8.2.3).
@@ -71,11 +88,12 @@ fn join_cookies(headers: &mut HeaderMap) {
 
 pub(super) fn decode(
     response: Response,
+    request: &dyn Request,
     settings: &ExtAuthz,
     protocol: &HttpProtocol,
 ) -> Result<Outcome, Failure> {
     let status = response.status;
-    if status == StatusCode::OK {
+    if status == StatusCode::OK || (protocol.is_forward_auth && status.is_success()) {
         return approval(&response.headers, settings, protocol).map(Outcome::Allowed);
     }
     if status.is_server_error() {
@@ -88,7 +106,10 @@ pub(super) fn decode(
             headers.append(name, value.clone());
         }
     }
-    Ok(Outcome::Denied(denial(status, &headers, response.body)))
+    let page = (protocol.sign_in.as_ref()).filter(|_| status == StatusCode::UNAUTHORIZED);
+    let redirect = page.and_then(|page| sign_in::redirect(page, request, &headers));
+    let reply = redirect.unwrap_or_else(|| denial(status, &headers, response.body));
+    Ok(Outcome::Denied(reply))
 }
 
 fn approval(
@@ -109,7 +130,10 @@ fn approval(
         let edit = || HeaderEdit {
             name: name.clone(),
             value: value.clone(),
-            action: Action::Append,
+            action: match is_set_by_proxy(name) {
+                true => Action::Set,
+                false => Action::Append,
+            },
         };
         if settings.upstream_headers.matches(name.as_str()) {
             if name == header::HOST {
@@ -122,6 +146,10 @@ fn approval(
         if protocol.client_headers_on_success.matches(name.as_str()) {
             approval.response.push(edit());
         }
+    }
+    if protocol.is_forward_auth {
+        // LemonLDAP::NG sends each header twice, which an upstream would read as the user `a, a`.
+        (approval.request.headers).dedup_by(|a, b| a.name == b.name && a.value == b.value);
     }
     Ok(approval)
 }

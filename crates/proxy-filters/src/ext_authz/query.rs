@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, CONTROLS, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode,
+};
 
 /// What a parameter cannot contain. `%` stays, because services that are written for Envoy escape
 /// their values themselves.
@@ -44,6 +46,16 @@ impl QueryEdits {
             false => format!("?{}", pairs.join("&")),
         }
     }
+}
+
+/// Escapes text so that decoding the parameter that it is the value of yields it exactly.
+pub(super) fn escape_value(text: &str) -> PercentEncode<'_> {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'/')
+        .remove(b'_');
+    utf8_percent_encode(text, RESERVED)
 }
 
 /// Compares decoded names, so that a client cannot keep a parameter by escaping its name.

@@ -172,6 +172,11 @@ async fn an_http_check_has_the_selected_headers_and_trustworthy_ones() {
         ("accept", "unlisted"),
         ("x-forwarded-for", "forged"),
         ("x_forwarded_host", "forged"),
+        ("x-forwarded-uri", "/public"),
+        ("x.forwarded.method", "OPTIONS"),
+        ("x-forwarded-prefix", "/public"),
+        ("x-original-url", "/public"),
+        ("x-real-ip", "10.0.0.1"),
         ("x-envoy-auth-partial-body", "forged"),
         ("x-tenant", "never forwarded"),
         ("connection", "X-Tenant"),
@@ -189,10 +194,107 @@ async fn an_http_check_has_the_selected_headers_and_trustworthy_ones() {
         ("x-forwarded-for", "192.0.2.1"),
         ("x-forwarded-host", "example.com"),
         ("x-forwarded-proto", "http"),
+        ("x-forwarded-method", "GET"),
+        ("x-forwarded-uri", "/a?b=<é>"),
         ("x-request-id", "request-1"),
         ("a", "b"),
     ]);
     assert_eq!(*call.headers(), expected);
+}
+
+#[tokio::test]
+async fn forward_auth_gets_a_fixed_url_and_any_2xx_allows() {
+    let settings = "protocol: forward_auth, path: '/auth/?g=1', upstream_headers: [x-forwarded-*]";
+    let sent = [
+        ("cookie", "a=1"),
+        ("if-match", "*"),
+        ("x-forwarded-proto", "http"),
+        ("x-forwarded-groups", "forged"),
+        ("x-original-url", "forged"),
+    ];
+    let approval = [
+        ("x-forwarded-user", "ann"),
+        ("set-cookie", "a=2"),
+        ("set-cookie", "b=2"),
+    ];
+    for status in [200, 202, 204] {
+        let request = TestRequest::new(Method::PUT, "/a?b=1", &sent);
+        let checked = check(settings, request, http_response(status, &approval)).await;
+        assert_eq!((checked.status(), checked.result), (None, "allowed"));
+        let call = checked.call.unwrap();
+        assert_eq!(
+            format!("{} {}", call.method(), call.uri()),
+            "GET /auth/?g=1"
+        );
+        for (name, value) in [
+            ("cookie", "a=1"),
+            ("x-forwarded-method", "PUT"),
+            ("x-original-url", "http://example.com/a?b=1"),
+            ("x-real-ip", "192.0.2.1"),
+        ] {
+            assert_eq!(call.headers()[name], value);
+        }
+        assert!(!call.headers().contains_key("if-match"));
+        let forwarded = [&sent[..3], &sent[4..], &approval[..1]].concat();
+        assert_eq!(checked.request.headers, header_map(&forwarded));
+        assert_eq!(checked.response.get_all("set-cookie").iter().count(), 2);
+    }
+}
+
+#[tokio::test]
+async fn a_listed_address_header_passes_but_a_listed_url_header_is_replaced() {
+    let request = get(&[("x-real-ip", "192.0.2.9"), ("x-original-uri", "/public")]);
+    let settings = "request_headers: [x-real-ip, x-original-uri]";
+    let checked = check(settings, request, http_response(200, &[])).await;
+    let call = checked.call.unwrap();
+    assert_eq!(call.headers()["x-real-ip"], "192.0.2.9");
+    assert_eq!(call.headers()["x-original-uri"], "/a?b=1");
+}
+
+#[tokio::test]
+async fn a_target_after_a_query_prefix_cannot_add_parameters() {
+    let request = TestRequest::new(Method::GET, "/a?b&group=mine", &[]);
+    let checked = check("path_prefix: '/auth?rd='", request, http_response(200, &[])).await;
+    assert_eq!(
+        checked.call.unwrap().uri(),
+        "/auth?rd=/a%3Fb%26group%3Dmine"
+    );
+}
+
+#[tokio::test]
+async fn a_401_redirects_a_browser_to_the_sign_in_page() {
+    let (here, there) = (
+        "url: /in",
+        "url: 'https://id.test/?a=1', return_parameter: to",
+    );
+    let get = |target| TestRequest::new(Method::GET, target, &[]);
+    let post = |mode| TestRequest::new(Method::POST, "/a", &[("sec-fetch-mode", mode)]);
+    for (page, request, status, location) in [
+        (
+            here,
+            get("/a?b=%26&c=+"),
+            401,
+            Some("/in?rd=/a%3Fb%3D%2526%26c%3D%2B"),
+        ),
+        (here, get("//other.test"), 401, Some("/in?rd=/other.test")),
+        (
+            there,
+            get("/a"),
+            401,
+            Some("https://id.test/?a=1&to=http%3A//example.com/a"),
+        ),
+        (here, post("navigate"), 401, Some("/in?rd=/a")),
+        (here, post("cors"), 401, None),
+        (here, get("/a"), 403, None),
+    ] {
+        let settings = format!("protocol: forward_auth, path: /auth, sign_in: {{ {page} }}");
+        let denial = http_response(status, &[("set-cookie", "a=")]);
+        let reply = check(&settings, request, denial).await.reply.unwrap();
+        assert_eq!(reply.status, location.map_or(status, |_| 302));
+        let found = reply.headers.get("location");
+        assert_eq!(found.map(|it| it.to_str().unwrap()), location);
+        assert_eq!(reply.headers["set-cookie"], "a=");
+    }
 }
 
 #[tokio::test]

@@ -1,19 +1,25 @@
 //! The settings of the `ext_authz` filter.
 
+mod compiled;
 mod headers;
+mod sign_in;
+mod target;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::uri::PathAndQuery;
 use http::{HeaderMap, StatusCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::compiled::{BodySettings, ExtAuthz, GrpcProtocol, HttpProtocol, Protocol, Service};
 pub use self::headers::{HeaderPatterns, is_connection_header};
+pub use self::sign_in::{SignIn, SignInSpec, SignInUrl};
+pub use self::target::CheckTarget;
 use super::FilterSettings;
 use crate::kind::Spec;
 use crate::kind::cluster::ClusterSpec;
@@ -23,21 +29,24 @@ use crate::kind::resource::Resource;
 use crate::kind::split::cluster_dependency;
 use crate::policy::upstream_http::UpstreamHttp;
 use crate::validation::{Validator, exactly_one};
-use crate::value::http::{HeaderName, HeaderText, PathText};
+use crate::value::http::{HeaderName, HeaderText};
 use crate::value::is_default;
-use crate::value::name::{Reference, ResourceName};
+use crate::value::name::Reference;
 use crate::value::units::{Size, Time};
 use crate::value::url::HttpUrl;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A sign-in service may refresh a session at its identity provider during a check.
+const FORWARD_AUTH_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_BODY_SIZE: Size = Size(8 << 10);
 /// Each request in flight may buffer this much.
 const BODY_SIZE_MAX: Size = Size(16 << 20);
 /// Maximum number of entries in each list or map.
 const ENTRIES_MAX: usize = 64;
 
-/// Asks an external service to authorize each request, with Envoy's HTTP or gRPC protocol. In the
-/// lists of headers, a name that ends with `*` stands for all names with that prefix.
+/// Asks an external service to authorize each request, with Envoy's HTTP or gRPC protocol or by
+/// forward auth. In the lists of headers, a name that ends with `*` stands for all names with that
+/// prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExtAuthzSpec {
@@ -46,11 +55,12 @@ pub struct ExtAuthzSpec {
     /// Default: none.
     #[serde(default, alias = "to", skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Reference>,
-    /// The URL of the service. With the HTTP protocol, its path is the path prefix. `https` is
-    /// verified with the system's CAs; use a cluster for other TLS settings.
+    /// The URL of the service. With `protocol: http`, its path and query are the path prefix. `https`
+    /// is verified with the system's CAs; use a cluster for other TLS settings.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-query-since" = "0.3"))]
     pub url: Option<HttpUrl>,
     /// The protocol that the service implements.
     ///
@@ -59,7 +69,7 @@ pub struct ExtAuthzSpec {
     pub protocol: AuthzProtocol,
     /// The time limit of one check, including connecting.
     ///
-    /// Default: `1s`.
+    /// Default: `1s`; `10s` for forward auth.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Time>,
     /// Allows a request if the service is unreachable, times out or reports an error.
@@ -76,15 +86,29 @@ pub struct ExtAuthzSpec {
     /// Default: `403`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status_on_error: Option<u16>,
-    /// Precedes the request's path in a check. Only for the HTTP protocol with `cluster`.
+    /// Precedes the request's path in a check. After a query such as `/auth?rd=`, the path is
+    /// escaped as a value. Only for `protocol: http` with `cluster`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path_prefix: Option<PathText>,
-    /// The request headers that the service receives. The HTTP protocol always includes
-    /// `authorization`.
+    #[schemars(extend("x-query-since" = "0.3"))]
+    pub path_prefix: Option<CheckTarget>,
+    /// The path and query of every check. Required for forward auth with `cluster`.
     ///
-    /// Default: no others with the HTTP protocol, and all with gRPC.
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub path: Option<CheckTarget>,
+    /// Turns the service's 401 into a redirect, for a GET, a HEAD or a browser's form. Not for gRPC.
+    ///
+    /// Default: the client receives the 401.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub sign_in: Option<SignInSpec>,
+    /// The request headers that the service receives. `protocol: http` always includes
+    /// `authorization`, and forward auth also `cookie`.
+    ///
+    /// Default: no others with `protocol: http`, and otherwise all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_headers: Option<Vec<HeaderName>>,
     /// Fixed headers for each check, such as a key for the service. With gRPC they are the call's
@@ -100,13 +124,13 @@ pub struct ExtAuthzSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upstream_headers: Vec<HeaderName>,
     /// The headers of a denial that the client receives, besides `location`, `www-authenticate`,
-    /// `content-type` and `content-encoding`. Only for the HTTP protocol.
+    /// `content-type` and `content-encoding`. Not for gRPC.
     ///
     /// Default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_headers_on_denial: Option<Vec<HeaderName>>,
-    /// The headers of an approval that are added to the client's response. Only for the HTTP
-    /// protocol.
+    /// The headers of an approval that are added to the client's response. Forward auth always
+    /// includes `set-cookie`. Not for gRPC.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -116,7 +140,7 @@ pub struct ExtAuthzSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub context_extensions: BTreeMap<String, String>,
-    /// Buffers the request body and includes it in the check.
+    /// Buffers the request body and includes it in the check. Not for forward auth.
     ///
     /// Default: the service receives no body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,6 +156,10 @@ pub enum AuthzProtocol {
     Http,
     /// The service implements `envoy.service.auth.v3.Authorization`.
     Grpc,
+    /// The service receives a GET of one fixed URL, and allows the request with any 2xx, as with
+    /// nginx's `auth_request` and the forward auth of Traefik and Caddy.
+    #[schemars(extend("x-since" = "0.3"))]
+    ForwardAuth,
 }
 
 /// How much of a request body the authorization service receives.
@@ -161,60 +189,110 @@ impl ExtAuthzSpec {
             !exactly_one(&[self.cluster.is_some(), self.url.is_some()]),
             "the filter needs one authorization service; set either `cluster` or `url`",
         );
-        let Some(url) = &self.url else { return };
-        at.field("url").reject_if(
-            url.uri().query().is_some(),
-            "the URL has a query, but each check has that of its request; remove it",
-        );
-        at.field("url").reject_if(
-            self.protocol == AuthzProtocol::Grpc && url.uri().path() != "/",
-            "the URL has a path, but gRPC determines the path; remove it",
-        );
+        let target = self.target();
+        let at_target = at.field(if self.url.is_some() {
+            "url"
+        } else {
+            "path_prefix"
+        });
+        match self.protocol {
+            AuthzProtocol::Http => at_target.reject_if(
+                target.contains('?') && !target.ends_with(['=', '?']),
+                "it has a query, to which the request's path would be appended; end it with a \
+                 parameter such as `rd=`, or set `protocol: forward_auth` for a fixed URL",
+            ),
+            AuthzProtocol::Grpc => at_target.reject_if(
+                self.url.is_some() && target != "/",
+                "the URL has a path or query, but gRPC determines the path; remove it",
+            ),
+            AuthzProtocol::ForwardAuth => at.reject_if(
+                self.cluster.is_some() && self.path.is_none(),
+                "forward auth with `cluster` needs the path to check; add one such as \
+                 `path: /oauth2/auth`",
+            ),
+        }
+        for (field, path) in [("path_prefix", &self.path_prefix), ("path", &self.path)] {
+            at.field(field).reject_if(
+                self.url.is_some() && path.is_some(),
+                "`url` includes the path; write it there",
+            );
+        }
+    }
+
+    /// Rejects the fields that only other protocols have.
+    fn validate_protocol(&self, at: Validator<'_>) {
+        use AuthzProtocol::{ForwardAuth, Grpc, Http};
+        let reject = |fields: &[(&str, bool)], error: &str| {
+            for &(field, is_set) in fields {
+                at.field(field).reject_if(is_set, error);
+            }
+        };
+        if self.protocol == Grpc {
+            let fields = [
+                ("sign_in", self.sign_in.is_some()),
+                (
+                    "client_headers_on_denial",
+                    self.client_headers_on_denial.is_some(),
+                ),
+                (
+                    "client_headers_on_success",
+                    !self.client_headers_on_success.is_empty(),
+                ),
+            ];
+            reject(
+                &fields,
+                "only the HTTP protocol and forward auth have this; remove it",
+            );
+        } else {
+            let is_packed = self.body.as_ref().is_some_and(|body| body.pack_as_bytes);
+            let fields = [
+                ("context_extensions", !self.context_extensions.is_empty()),
+                ("body.pack_as_bytes", is_packed),
+            ];
+            reject(
+                &fields,
+                "only the gRPC protocol has this; set `protocol: grpc`, or remove it",
+            );
+        }
         at.field("path_prefix").reject_if(
-            self.protocol == AuthzProtocol::Http && self.path_prefix.is_some(),
-            "the path of `url` is the prefix; write it there",
+            self.protocol != Http && self.path_prefix.is_some(),
+            "only the HTTP protocol has this; remove it",
+        );
+        at.field("path").reject_if(
+            self.protocol != ForwardAuth && self.path.is_some(),
+            "only forward auth has a fixed path; set `protocol: forward_auth`, or remove it",
+        );
+        at.field("body").reject_if(
+            self.protocol == ForwardAuth && self.body.is_some(),
+            "forward auth sends a GET without a body; remove it, or set `protocol: http`",
         );
     }
 
-    /// Rejects the fields that only the other protocol has.
-    fn validate_protocol(&self, at: Validator<'_>) {
-        if self.protocol == AuthzProtocol::Http {
-            let error = "only the gRPC protocol has this; set `protocol: grpc`, or remove it";
-            let has_extensions = !self.context_extensions.is_empty();
-            at.field("context_extensions")
-                .reject_if(has_extensions, error);
-            let is_packed = self.body.as_ref().is_some_and(|body| body.pack_as_bytes);
-            at.field("body.pack_as_bytes").reject_if(is_packed, error);
-            return;
-        }
-        for (field, is_set) in [
-            ("path_prefix", self.path_prefix.is_some()),
-            (
-                "client_headers_on_denial",
-                self.client_headers_on_denial.is_some(),
-            ),
-            (
-                "client_headers_on_success",
-                !self.client_headers_on_success.is_empty(),
-            ),
-        ] {
-            let error = "only the HTTP protocol has this; remove it";
-            at.field(field).reject_if(is_set, error);
-        }
+    /// The path and query that are configured for checks; empty if there are none.
+    fn target(&self) -> String {
+        let Some(url) = &self.url else {
+            let path = self.path.as_ref().or(self.path_prefix.as_ref());
+            return path.map_or("", CheckTarget::as_str).to_owned();
+        };
+        let target = url.uri().path_and_query();
+        target.map_or_else(|| "/".to_owned(), PathAndQuery::to_string)
     }
 
     fn compile_protocol(&self) -> Protocol {
-        if self.protocol == AuthzProtocol::Grpc {
-            let context_extensions = self.context_extensions.clone();
-            return Protocol::Grpc(GrpcProtocol { context_extensions });
-        }
-        let prefix = match &self.url {
-            Some(url) => url.uri().path(),
-            None => self.path_prefix.as_ref().map_or("", PathText::as_str),
+        let target = self.target();
+        let (prefix, on_success): (&str, &[&str]) = match self.protocol {
+            AuthzProtocol::Http => (target.trim_end_matches('/'), &[]),
+            AuthzProtocol::ForwardAuth => (&target, &["set-cookie"]),
+            AuthzProtocol::Grpc => {
+                let context_extensions = self.context_extensions.clone();
+                return Protocol::Grpc(GrpcProtocol { context_extensions });
+            }
         };
         let on_denial = self.client_headers_on_denial.as_deref();
         Protocol::Http(HttpProtocol {
-            path_prefix: prefix.trim_end_matches('/').into(),
+            is_forward_auth: self.protocol == AuthzProtocol::ForwardAuth,
+            path_prefix: prefix.into(),
+            sign_in: self.sign_in.as_ref().map(SignInSpec::compile),
             client_headers_on_denial: on_denial.map_or_else(HeaderPatterns::all, |names| {
                 let always = [
                     "location",
@@ -224,7 +302,10 @@ impl ExtAuthzSpec {
                 ];
                 HeaderPatterns::new(names, &always)
             }),
-            client_headers_on_success: HeaderPatterns::new(&self.client_headers_on_success, &[]),
+            client_headers_on_success: HeaderPatterns::new(
+                &self.client_headers_on_success,
+                on_success,
+            ),
         })
     }
 }
@@ -241,6 +322,8 @@ impl FilterSettings for ExtAuthzSpec {
             fail_open: _,
             status_on_error,
             path_prefix: _,
+            path: _,
+            sign_in,
             request_headers,
             service_headers,
             upstream_headers,
@@ -251,6 +334,9 @@ impl FilterSettings for ExtAuthzSpec {
         } = self;
         self.validate_service(at);
         self.validate_protocol(at);
+        if let Some(sign_in) = sign_in {
+            sign_in.validate(at.field("sign_in"));
+        }
         at.field("timeout").nonzero_time(*timeout);
         at.field("status_on_error")
             .response_status(*status_on_error);
@@ -293,7 +379,7 @@ impl FilterSettings for ExtAuthzSpec {
         };
         let dependency = cluster_dependency(cluster, namespace, format!("{path}.cluster"));
         vec![match self.protocol {
-            AuthzProtocol::Http => dependency,
+            AuthzProtocol::Http | AuthzProtocol::ForwardAuth => dependency,
             AuthzProtocol::Grpc => dependency.require(|_, cluster| check_http2(cluster)),
         }]
     }
@@ -308,7 +394,14 @@ impl FilterSettings for ExtAuthzSpec {
                 HeaderPatterns::new(names.unwrap_or_default(), &["authorization"])
             }
             (AuthzProtocol::Grpc, Some(names)) => HeaderPatterns::new(names, &[]),
-            (AuthzProtocol::Grpc, None) => HeaderPatterns::all(),
+            (AuthzProtocol::ForwardAuth, Some(names)) => {
+                HeaderPatterns::new(names, &["authorization", "cookie"])
+            }
+            (_, None) => HeaderPatterns::all(),
+        };
+        let default_timeout = match self.protocol {
+            AuthzProtocol::ForwardAuth => FORWARD_AUTH_TIMEOUT,
+            AuthzProtocol::Http | AuthzProtocol::Grpc => DEFAULT_TIMEOUT,
         };
         let mut service_headers = HeaderMap::new();
         for (name, value) in &self.service_headers {
@@ -319,7 +412,7 @@ impl FilterSettings for ExtAuthzSpec {
         Some(ExtAuthz {
             service,
             protocol: self.compile_protocol(),
-            timeout: self.timeout.map_or(DEFAULT_TIMEOUT, |time| time.0),
+            timeout: self.timeout.map_or(default_timeout, |time| time.0),
             fail_open: self.fail_open,
             status_on_error: StatusCode::from_u16(self.status_on_error.unwrap_or(403)).ok()?,
             request_headers,
@@ -340,106 +433,4 @@ fn check_http2(cluster: &Resource) -> Option<String> {
         let id = cluster.id();
         format!("{id} uses HTTP/1.1, but gRPC needs HTTP/2; set `http: h2` on it")
     })
-}
-
-/// The compiled form of [`ExtAuthzSpec`].
-#[derive(Debug, PartialEq, Eq)]
-pub struct ExtAuthz {
-    /// Where checks are sent.
-    pub service: Service,
-    /// The protocol, with the settings that only it has.
-    pub protocol: Protocol,
-    /// The time limit of one check.
-    pub timeout: Duration,
-    /// Whether a request is allowed if the service fails.
-    pub fail_open: bool,
-    /// The status for a request whose check failed.
-    pub status_on_error: StatusCode,
-    /// The request headers that the service receives.
-    pub request_headers: HeaderPatterns,
-    /// Fixed headers for each check. They may be credentials.
-    pub service_headers: HeaderMap,
-    /// The request headers that only the service may set.
-    pub upstream_headers: HeaderPatterns,
-    /// `None` if the service receives no body.
-    pub body: Option<BodySettings>,
-}
-
-/// The location of an authorization service.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Service {
-    /// A cluster on this node.
-    Cluster(ResourceName),
-    /// A URL.
-    Url(HttpUrl),
-}
-
-/// The protocol of an authorization service, with its settings.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Protocol {
-    /// Envoy's HTTP protocol.
-    Http(HttpProtocol),
-    /// `envoy.service.auth.v3`.
-    Grpc(GrpcProtocol),
-}
-
-/// The settings of the HTTP protocol.
-#[derive(Debug, PartialEq, Eq)]
-pub struct HttpProtocol {
-    /// Empty, or a path without a trailing `/`.
-    pub path_prefix: Box<str>,
-    /// The headers of a denial that the client receives.
-    pub client_headers_on_denial: HeaderPatterns,
-    /// The headers of an approval that the client receives.
-    pub client_headers_on_success: HeaderPatterns,
-}
-
-/// The settings of the gRPC protocol.
-#[derive(Debug, PartialEq, Eq)]
-pub struct GrpcProtocol {
-    /// Sent with each check.
-    pub context_extensions: BTreeMap<String, String>,
-}
-
-/// The compiled form of [`AuthzBodySpec`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BodySettings {
-    /// The most that is sent.
-    pub bytes_max: usize,
-    /// Whether a larger body is truncated, rather than rejected.
-    pub allow_partial: bool,
-    /// Whether a gRPC check has the body as bytes, rather than as text.
-    pub pack_as_bytes: bool,
-}
-
-impl ExtAuthz {
-    /// The clusters that the filter calls.
-    pub fn clusters(&self) -> impl Iterator<Item = &ResourceName> {
-        match &self.service {
-            Service::Cluster(name) => Some(name),
-            Service::Url(_) => None,
-        }
-        .into_iter()
-    }
-}
-
-impl fmt::Display for ExtAuthz {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.protocol {
-            Protocol::Http(_) => "HTTP check at ",
-            Protocol::Grpc(_) => "gRPC check at ",
-        })?;
-        match &self.service {
-            Service::Cluster(name) => write!(f, "cluster {name}")?,
-            Service::Url(url) => write!(f, "{url}")?,
-        }
-        if let Some(body) = self.body {
-            write!(f, " with up to {} of the body", Size(body.bytes_max as u64))?;
-        }
-        write!(f, ", timeout {}, ", Time(self.timeout))?;
-        match self.fail_open {
-            true => f.write_str("fails open"),
-            false => write!(f, "fails closed with {}", self.status_on_error.as_u16()),
-        }
-    }
 }

@@ -40,9 +40,15 @@ impl HeaderPatterns {
         self.matches_with(name, |byte| byte)
     }
 
-    /// Whether the list includes `name` for a server that treats `_` as `-`.
+    /// Whether the list includes `name` for a server that treats all punctuation alike.
     pub fn matches_lookalike(&self, name: &str) -> bool {
-        self.matches_with(name, |byte| if byte == b'_' { b'-' } else { byte })
+        self.matches_with(name, |byte| {
+            if byte.is_ascii_alphanumeric() {
+                byte
+            } else {
+                b'-'
+            }
+        })
     }
 
     /// Whether `name` is listed itself, rather than through a prefix.

@@ -23,6 +23,9 @@ fn errors(settings: &str) -> String {
 fn accepts_a_cluster_or_a_url_with_either_protocol() {
     for settings in [
         "cluster: old",
+        "cluster: old, path_prefix: '/auth?rd='",
+        "cluster: old, protocol: forward_auth, path: '/auth?group=a', sign_in: { url: /start }",
+        "url: 'http://a/b?c', protocol: forward_auth, sign_in: { url: 'https://a/?b=c' }",
         "to: new, failure_mode_allow: true",
         "cluster: new, protocol: grpc, body: {}",
         "url: 'http://127.0.0.1:1/check', request_headers: ['*']",
@@ -41,6 +44,22 @@ fn rejects_settings_that_cannot_work() {
             "set either `cluster` or `url`",
         ),
         ("cluster: gone", "gone"),
+        ("to: old, protocol: forward_auth", "needs the path"),
+        ("to: old, path: /a", "set `protocol: forward_auth`"),
+        ("to: old, path_prefix: '/a?b c='", "percent-encode"),
+        (
+            "url: 'http://a', protocol: forward_auth, body: {}",
+            "without a body",
+        ),
+        ("to: old, sign_in: { url: '//a/b' }", "not an HTTP URL"),
+        (
+            "to: old, sign_in: { url: '/a?rd=$uri' }",
+            "adds the parameter",
+        ),
+        (
+            "to: old, sign_in: { url: /a, return_parameter: 'a&b' }",
+            "not a parameter name",
+        ),
         ("cluster: old, protocol: grpc", "set `http: h2`"),
         ("url: 'http://a/?b'", "has a query"),
         ("url: 'http://a/b', protocol: grpc", "has a path"),
@@ -81,6 +100,7 @@ fn patterns_match_names_prefixes_and_lookalikes() {
         ("x-user", true, true),
         ("x-auth-role", true, true),
         ("x_user", false, true),
+        ("x.user", false, true),
         ("x_auth_role", false, true),
         ("x-users", false, false),
         ("x-use", false, false),

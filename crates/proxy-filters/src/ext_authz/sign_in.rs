@@ -1,0 +1,40 @@
+//! Redirects a browser to the sign-in page, with the page to return to.
+
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use proxy_config::filter::ext_authz::SignIn;
+
+use super::query::escape_value;
+use crate::api::reply::{Flag, Reply};
+use crate::api::request::Request;
+
+/// The reply in place of a 401 with the headers `denial`. `None` for a write that is no browser's
+/// navigation: its client would follow the redirect, and take the page's 200 for success.
+pub(super) fn redirect(
+    page: &SignIn,
+    request: &dyn Request,
+    denial: &HeaderMap,
+) -> Option<Box<Reply>> {
+    let mode = request.headers().get("sec-fetch-mode");
+    let is_navigation = mode.is_some_and(|mode| mode == "navigate");
+    if !is_navigation && !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return None;
+    }
+    let (path, query) = (request.forwarded_path(), request.query());
+    let back = match page.location_prefix.starts_with('/') {
+        // To a browser, `//other.test` and `/\other.test` are other sites.
+        true => format!("/{}{query}", path.trim_start_matches(['/', '\\'])),
+        false => format!("{}://{}{path}{query}", request.scheme(), request.host()),
+    };
+    let location = format!("{}{}", page.location_prefix, escape_value(&back));
+    let mut reply = Reply::new(StatusCode::FOUND);
+    let headers = &mut reply.headers;
+    headers.insert(header::LOCATION, location.try_into().ok()?);
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // The service may be clearing an expired session.
+    for cookie in denial.get_all(header::SET_COOKIE) {
+        headers.append(header::SET_COOKIE, cookie.clone());
+    }
+    reply.flag = Some(Flag::DeniedExternally);
+    reply.rule = "denied with status 401, and redirected to sign_in".into();
+    Some(reply)
+}
