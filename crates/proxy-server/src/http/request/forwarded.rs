@@ -1,8 +1,4 @@
-//! The `X-Forwarded-*` and `X-Request-Id` headers, and how far they are trusted.
-//!
-//! `X-Forwarded-For` is read like Envoy's `xff_num_trusted_hops` with `use_remote_address`.
-
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+//! The names of the headers that the proxy sets, request ids, and `X-Forwarded-Client-Cert`.
 
 use http::{HeaderMap, HeaderName};
 use proxy_config::compiled::{ForwardedClientCert, Listener};
@@ -14,36 +10,6 @@ pub(crate) const X_FORWARDED_CLIENT_CERT: &str = "x-forwarded-client-cert";
 
 /// A longer incoming request id is replaced.
 const REQUEST_ID_BYTES_MAX: usize = 128;
-
-/// The client's address: the peer's, or the one that the outermost of `trusted_hops` proxies saw.
-/// Falls back to the peer's if the list is too short or that entry is not an address.
-pub(crate) fn client_address(headers: &HeaderMap, peer: IpAddr, trusted_hops: u32) -> IpAddr {
-    if trusted_hops == 0 {
-        return peer;
-    }
-    // Read from the end, where the nearest hop appended its entry. The client controls everything
-    // before the trusted entries, so that must have no effect, even if it is not UTF-8.
-    let lists = headers.get_all(X_FORWARDED_FOR).iter().rev();
-    let is_separator = |byte: &u8| matches!(byte, b',' | b' ' | b'\t');
-    lists
-        .flat_map(|list| list.as_bytes().rsplit(is_separator))
-        .filter(|entry| !entry.is_empty())
-        .nth(trusted_hops as usize - 1)
-        .and_then(|entry| parse_address(str::from_utf8(entry).ok()?))
-        .unwrap_or(peer)
-}
-
-/// Parses an address as load balancers write it: bare, with a port (Azure's Application Gateway,
-/// AWS's ALB), or in brackets.
-fn parse_address(entry: &str) -> Option<IpAddr> {
-    let with_port = || entry.parse().ok().map(|it: SocketAddr| it.ip());
-    let in_brackets = || {
-        let inside = entry.strip_prefix('[')?.strip_suffix(']')?;
-        inside.parse::<Ipv6Addr>().ok().map(IpAddr::V6)
-    };
-    let address = entry.parse().ok().or_else(with_port).or_else(in_brackets);
-    address.map(|address| address.to_canonical())
-}
 
 /// How a request's `X-Forwarded-Client-Cert` is handled.
 ///
@@ -101,49 +67,6 @@ pub(crate) fn new_request_id(bits: u128) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn client_address_honours_only_trusted_hops() {
-        let peer: IpAddr = "9.9.9.9".parse().unwrap();
-        let of = |lists: &[&str], hops| {
-            let mut headers = HeaderMap::new();
-            for list in lists {
-                headers.append(X_FORWARDED_FOR, list.parse().unwrap());
-            }
-            client_address(&headers, peer, hops).to_string()
-        };
-        assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 0), "9.9.9.9");
-        assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 1), "2.2.2.2");
-        assert_eq!(of(&["1.1.1.1", "2.2.2.2"], 2), "1.1.1.1");
-        assert_eq!(of(&["1.1.1.1, 2.2.2.2"], 3), "9.9.9.9");
-        assert_eq!(of(&["evil, 2.2.2.2"], 2), "9.9.9.9");
-        // Otherwise a client could impersonate the proxy that it came through.
-        assert_eq!(of(&["é, 2.2.2.2"], 1), "2.2.2.2");
-        assert_eq!(of(&["é", "2.2.2.2"], 1), "2.2.2.2");
-        assert_eq!(of(&[], 1), "9.9.9.9");
-    }
-
-    #[test]
-    fn parses_addresses_as_load_balancers_write_them() {
-        for (list, hops, client) in [
-            ("1.1.1.1:54321", 1, "1.1.1.1"),
-            ("[2001:db8::1]:8080", 1, "2001:db8::1"),
-            ("[2001:DB8::1]", 1, "2001:db8::1"),
-            ("2001:db8::1:8080", 1, "2001:db8::1:8080"),
-            ("::ffff:1.1.1.1", 1, "1.1.1.1"),
-            ("1.1.1.1:1,2.2.2.2:2", 2, "1.1.1.1"),
-            ("1.1.1.1 2.2.2.2", 2, "1.1.1.1"),
-            ("1.1.1.1,, 2.2.2.2,", 2, "1.1.1.1"),
-            ("1.1.1.1, unknown", 1, "9.9.9.9"),
-            ("1.1.1.1:99999", 1, "9.9.9.9"),
-            ("[1.1.1.1]", 1, "9.9.9.9"),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(X_FORWARDED_FOR, list.parse().unwrap());
-            let found = client_address(&headers, [9, 9, 9, 9].into(), hops);
-            assert_eq!(found.to_string(), client, "{list}");
-        }
-    }
 
     #[test]
     fn request_ids_are_uuids() {
