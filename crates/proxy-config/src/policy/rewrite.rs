@@ -1,5 +1,6 @@
 //! Path and host rewrites. Redirects reuse the path rewrites.
 
+pub(crate) mod response;
 pub(crate) mod substitution;
 
 use std::borrow::Cow;
@@ -16,6 +17,7 @@ use crate::value::http::{HeaderName, HostPort, PathText};
 use crate::value::is_default;
 use crate::value::path::RequestPath;
 use crate::value::path::spelling::Spelling;
+use response::{ResponseRewrite, ResponseRewriteSpec};
 use substitution::{RewriteError, SearchPattern, Substitution, TemplateChange, TemplateText};
 
 /// Rewrites a request before it is forwarded. At most one path field and one host field may be set.
@@ -60,6 +62,13 @@ pub struct RewriteSpec {
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub host_from_endpoint: bool,
+    /// Rewrites the upstream's redirects and cookies to the scheme, host and path prefix that the
+    /// client used. `{}` enables it.
+    ///
+    /// Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub response: Option<ResponseRewriteSpec>,
 }
 
 /// Replaces every match of a regular expression in the path (without the query), up to 32 matches.
@@ -85,6 +94,7 @@ impl RewriteSpec {
             host,
             host_from_header,
             host_from_endpoint,
+            response,
         } = self;
         let path = PathRewriteFields {
             path,
@@ -98,12 +108,15 @@ impl RewriteSpec {
             ("host_from_endpoint", *host_from_endpoint),
         ];
         at.reject_if(
-            path.is_empty() && hosts.iter().all(|(_, is_set)| !is_set),
+            path.is_empty() && response.is_none() && hosts.iter().all(|(_, is_set)| !is_set),
             "the rewrite changes nothing; set `path`, `path_prefix`, `path_regex`, \
-             `path_template`, `host`, `host_from_header` or `host_from_endpoint`",
+             `path_template`, `host`, `host_from_header`, `host_from_endpoint` or `response`",
         );
         at.at_most_one(&hosts);
         path.validate(matches, at);
+        if let Some(response) = response {
+            response.validate(at.field("response"));
+        }
     }
 
     pub(crate) fn compile(&self, matches: &MatchSpec) -> Rewrite {
@@ -115,6 +128,7 @@ impl RewriteSpec {
             host,
             host_from_header,
             host_from_endpoint,
+            response,
         } = self;
         let path = PathRewriteFields {
             path,
@@ -131,8 +145,19 @@ impl RewriteSpec {
         } else {
             HostChange::Keep
         };
+        let path = path.compile(matches);
+        let prefixes = match &path {
+            PathChange::Prefix { from, to } => Some((&**to, &**from)),
+            PathChange::Whole(to) => matches
+                .path
+                .as_ref()
+                .map(|from| (&**to, from.as_str()))
+                .filter(|_| path_prefix.is_some()),
+            PathChange::Keep | PathChange::Regex(_) | PathChange::Template(_) => None,
+        };
         Rewrite {
-            path: path.compile(matches),
+            response: response.as_ref().map(|spec| spec.compile(prefixes)),
+            path,
             host,
         }
     }
@@ -234,6 +259,8 @@ pub struct Rewrite {
     pub path: PathChange,
     /// The host rewrite.
     pub host: HostChange,
+    /// The rewrite of redirects and cookies in the response.
+    pub response: Option<ResponseRewrite>,
 }
 
 /// A path rewrite.
