@@ -16,6 +16,7 @@ use crate::api::log::Verdict;
 use crate::api::metrics::{MetricSink, Results};
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
+use crate::basic_auth::ask_for_password;
 use crate::node::NodeContext;
 
 pub(crate) fn start(
@@ -80,6 +81,13 @@ impl Filter for AuthorizeFilter {
                 rule: rule.to_owned().into(),
             });
             return Decision::Continue;
+        }
+        // A browser asks for a password only after a 401.
+        let login = request.log().optional_login.clone();
+        if let Some(login) = login
+            && policy::may_allow_after_login(&self.shared.settings, request, &login.policy)
+        {
+            return Decision::Reply(ask_for_password(&login, rule.to_owned()));
         }
         let (status, rule) = (StatusCode::FORBIDDEN, rule.to_owned());
         Decision::Reply(Reply::reject(status, Flag::Denied, rule, "access denied"))

@@ -2,18 +2,20 @@
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod md5_crypt;
 mod users;
 
+use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::HeaderValue;
 use proxy_config::filter::FilterId;
 use proxy_config::filter::basic_auth::BasicAuth;
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
 use crate::api::filter::{Decision, Filter};
 use crate::api::metrics::MetricSink;
+use crate::api::reply::Reply;
 use crate::api::request::Request;
 use crate::credentials::{
     AuthResults, Authenticator, Presented, auth_results, challenge, unauthorized, unavailable,
@@ -29,7 +31,6 @@ pub(crate) fn start(
 ) -> Result<Arc<dyn FilterFactory>, StartError> {
     Ok(Arc::new(Factory {
         users: UserTable::new(settings),
-        challenge: challenge("Basic", &[("realm", &settings.realm), ("charset", "UTF-8")]),
         settings: settings.clone(),
         checks: node.password_checks.clone(),
         results: auth_results(node.workers),
@@ -39,7 +40,6 @@ pub(crate) fn start(
 struct Factory {
     settings: Arc<BasicAuth>,
     users: UserTable,
-    challenge: HeaderValue,
     checks: Arc<PasswordChecks>,
     results: AuthResults,
 }
@@ -67,7 +67,10 @@ impl Filter for BasicAuthFilter {
         let users = &self.shared.users;
         let (login, source) = match self.authenticator().find(request) {
             Presented::Credentials { value, source } => (users.login(&value), source),
-            Presented::Anonymous => return self.authenticator().allow_anonymous(),
+            Presented::Anonymous => {
+                request.log().optional_login = Some(self.shared.settings.clone());
+                return self.authenticator().allow_anonymous();
+            }
             Presented::Missing => return self.reject("missing credentials"),
             Presented::Conflicting => return self.reject("conflicting credentials"),
         };
@@ -119,12 +122,23 @@ impl BasicAuthFilter {
         }
     }
 
-    /// The client gets the same response for every rule, so it cannot tell which users exist.
     fn reject(&self, rule: &'static str) -> Decision<'_> {
-        let message = "a valid user name and password are required";
         self.authenticator()
-            .reject(unauthorized(rule, message, self.shared.challenge.clone()))
+            .reject(ask_for_password(&self.shared.settings, rule))
     }
+}
+
+/// The client gets the same response for every rule, so it cannot tell which users exist.
+pub(crate) fn ask_for_password(
+    settings: &BasicAuth,
+    rule: impl Into<Cow<'static, str>>,
+) -> Box<Reply> {
+    let challenge = challenge("Basic", &[("realm", &settings.realm), ("charset", "UTF-8")]);
+    unauthorized(
+        rule,
+        "a valid user name and password are required",
+        challenge,
+    )
 }
 
 #[cfg(test)]

@@ -1,20 +1,22 @@
 //! The `compress` filter: encodes response bodies as they stream through.
 //!
 //! [`headers`] decides which responses qualify and edits their headers, [`negotiate`] chooses the
-//! encoding, and [`body`] feeds an [`encoder`].
+//! encoding, and [`body`] feeds an [`encoder`]. [`etag`] keeps conditional requests working.
 
 mod body;
 mod encoder;
+mod etag;
 mod headers;
 pub(crate) mod negotiate;
 #[cfg(test)]
 mod tests;
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use http::header::ACCEPT_ENCODING;
+use http::header::{ACCEPT_ENCODING, ETAG, IF_NONE_MATCH};
 use http::{HeaderValue, Method, StatusCode};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::compress::{Compress, Encoding};
@@ -69,6 +71,7 @@ impl FilterFactory for CompressFactory {
         Rc::new(CompressFilter {
             shared: self,
             worker: worker.index,
+            if_none_match: RefCell::default(),
         })
     }
 
@@ -92,9 +95,26 @@ impl FilterFactory for CompressFactory {
 struct CompressFilter {
     shared: Arc<CompressFactory>,
     worker: usize,
+    /// The header of this request as the client sent it.
+    if_none_match: RefCell<Vec<HeaderValue>>,
 }
 
 impl Filter for CompressFilter {
+    fn for_request(&self) -> Option<Rc<dyn Filter>> {
+        Some(Rc::new(Self {
+            shared: self.shared.clone(),
+            worker: self.worker,
+            if_none_match: RefCell::default(),
+        }))
+    }
+
+    fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
+        let sent = request.headers().get_all(IF_NONE_MATCH);
+        self.if_none_match.replace(sent.iter().cloned().collect());
+        etag::restore_preconditions(request);
+        Decision::Continue
+    }
+
     /// Gives a response without content the `Vary` and `ETag` that a 200 to a GET would have.
     fn on_response<'a>(
         &'a self,
@@ -104,13 +124,13 @@ impl Filter for CompressFilter {
         if has_content(request, response) {
             return Decision::Continue;
         }
-        let is_not_modified = response.status == StatusCode::NOT_MODIFIED;
-        if (is_not_modified || request.method() == Method::HEAD)
-            && self.negotiate(request, response).is_ok()
-            // A client that validates the strong tag has the uncompressed body.
-            && !(is_not_modified && headers::validates_etag(request.headers(), response.headers))
-        {
-            headers::weaken_etag(response.headers);
+        if response.status == StatusCode::NOT_MODIFIED || request.method() == Method::HEAD {
+            let is_compressed = self.negotiate(request, response).is_ok();
+            etag::choose(
+                response.headers,
+                is_compressed,
+                &self.if_none_match.borrow(),
+            );
         }
         self.count("not_eligible");
         Decision::Continue
@@ -159,7 +179,9 @@ impl CompressFilter {
         }
         let vary = const { HeaderValue::from_static("Accept-Encoding") };
         add_vary(response.headers, vary);
-        if headers::is_partial(response) {
+        let needs_own_tag =
+            response.headers.contains_key(ETAG) && etag::signs_preconditions(request);
+        if needs_own_tag || headers::is_partial(response) {
             return Err("not_eligible");
         }
         let accepted = list_items(request.headers(), &ACCEPT_ENCODING);

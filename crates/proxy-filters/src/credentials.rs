@@ -148,7 +148,7 @@ fn is_same_place(source: &Source, other: &Source) -> bool {
 
 /// A 401 with this `WWW-Authenticate` challenge.
 pub(crate) fn unauthorized(
-    rule: &'static str,
+    rule: impl Into<Cow<'static, str>>,
     message: &str,
     challenge: HeaderValue,
 ) -> Box<Reply> {

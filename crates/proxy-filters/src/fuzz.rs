@@ -11,6 +11,7 @@ type Target = fn(&[u8]);
 pub const TARGETS: &[(&str, Target)] = &[
     ("accept_encoding", accept_encoding),
     ("ext_authz_response", crate::ext_authz::fuzz_response),
+    ("grpc_web_bodies", crate::grpc_web::fuzz::bodies),
     ("jwt", jwt::fuzz::token),
     ("jwks", jwt::fuzz::key_set),
     ("htpasswd", basic_auth::fuzz::htpasswd),

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::{HeaderValue, header};
-use proxy_client::{Client, ClientOptions, Limits};
-use proxy_config::filter::jwt::{KeySet, RemoteJwks};
+use proxy_client::{Client, ClientOptions, Limits, Permits};
+use proxy_config::filter::jwt::{KeySet, RemoteJwks, SkippedKeys};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -38,7 +38,7 @@ const AGE: Metric = Metric {
     help: "Time since a key set was last fetched successfully",
 };
 
-/// The fetched key sets of a node. Filters with the same `jwks` settings share one.
+/// The fetched key sets of a node. Filters of a namespace with equal `jwks` settings share one.
 #[derive(Debug, Default)]
 pub struct KeySets(Mutex<Vec<Weak<RemoteKeys>>>);
 
@@ -47,15 +47,20 @@ impl KeySets {
     pub(crate) fn get_or_start(
         &self,
         settings: &Arc<RemoteJwks>,
+        namespace: &Arc<str>,
+        permits: Option<Permits>,
         cache_dir: Option<&Path>,
     ) -> Result<Arc<RemoteKeys>, StartError> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|keys| keys.strong_count() > 0);
-        let mut running = all.iter().filter_map(Weak::upgrade);
+        let mut running = all
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|it| it.namespace == *namespace);
         if let Some(keys) = running.find(|keys| keys.shared.settings == *settings) {
             return Ok(keys);
         }
-        let keys = Arc::new(RemoteKeys::start(settings, cache_dir)?);
+        let keys = Arc::new(RemoteKeys::start(settings, namespace, permits, cache_dir)?);
         all.push(Arc::downgrade(&keys));
         Ok(keys)
     }
@@ -63,6 +68,8 @@ impl KeySets {
 
 /// One key set. Dropping it stops the fetches.
 pub(crate) struct RemoteKeys {
+    /// Decides which addresses the fetches may reach.
+    namespace: Arc<str>,
     shared: Arc<Shared>,
     task: AbortHandle,
 }
@@ -75,7 +82,12 @@ struct Shared {
 }
 
 impl RemoteKeys {
-    fn start(settings: &Arc<RemoteJwks>, cache_dir: Option<&Path>) -> Result<Self, StartError> {
+    fn start(
+        settings: &Arc<RemoteJwks>,
+        namespace: &Arc<str>,
+        permits: Option<Permits>,
+        cache_dir: Option<&Path>,
+    ) -> Result<Self, StartError> {
         let failed = |error: &dyn std::error::Error| {
             StartError(format!("cannot fetch keys from {settings}: {error}"))
         };
@@ -91,8 +103,9 @@ impl RemoteKeys {
             status: watch::Sender::new(Status::new(file.as_ref().and_then(KeyFile::load))),
             generation: AtomicU64::new(0),
         });
-        let task = runtime.spawn(shared.clone().keep_fresh(client, file));
+        let task = runtime.spawn(shared.clone().keep_fresh(client.restricted(permits), file));
         Ok(Self {
+            namespace: namespace.clone(),
             shared,
             task: task.abort_handle(),
         })
@@ -159,15 +172,28 @@ impl Drop for RemoteKeys {
 impl Shared {
     async fn keep_fresh(self: Arc<Self>, client: Client, file: Option<KeyFile>) {
         let mut updates = self.status.subscribe();
+        // Each is logged when it changes, not for every fetch.
+        let (mut last_skipped, mut last_error) = (SkippedKeys::default(), None);
         loop {
             match self.fetch(&client).await {
-                Ok(keys) => {
+                Ok((keys, skipped)) => {
+                    if !skipped.is_empty() && skipped != last_skipped {
+                        tracing::info!(url = %self.settings, reason = %skipped, "skipped keys of a key set");
+                    }
+                    (last_skipped, last_error) = (skipped, None);
+                    let keys = Arc::new(keys);
                     self.record_success(keys.clone());
                     if let Some(file) = file.clone() {
                         let _ = tokio::task::spawn_blocking(move || file.save(&keys)).await;
                     }
                 }
-                Err(error) => self.record_failure(&error),
+                Err(error) => {
+                    if last_error.as_ref() != Some(&error) {
+                        self.log_failure(&error);
+                    }
+                    last_error = Some(error);
+                    self.status.send_modify(Status::fail);
+                }
             }
             let delay = self.status.borrow().next_fetch_in(self.settings.refresh);
             let demanded = async { updates.wait_for(|status| status.is_fetching).await.is_ok() };
@@ -178,7 +204,7 @@ impl Shared {
     }
 
     /// The error is for the log.
-    async fn fetch(&self, client: &Client) -> Result<Arc<KeySet>, String> {
+    async fn fetch(&self, client: &Client) -> Result<(KeySet, SkippedKeys), String> {
         let mut request = http::Request::new(Bytes::new());
         *request.uri_mut() = self.settings.url.uri().clone();
         let accepted = HeaderValue::from_static("application/json, application/jwk-set+json, */*");
@@ -194,8 +220,7 @@ impl Shared {
         if !response.status.is_success() {
             return Err(format!("the server responded with {}", response.status));
         }
-        let keys = KeySet::from_fetched(&response.body);
-        keys.map(Arc::new).map_err(|error| error.to_string())
+        KeySet::from_fetched(&response.body).map_err(|error| error.to_string())
     }
 
     fn record_success(&self, keys: Arc<KeySet>) {
@@ -212,15 +237,11 @@ impl Shared {
         });
     }
 
-    fn record_failure(&self, error: &str) {
-        let before = self.status.borrow().clone();
-        self.status.send_modify(Status::fail);
-        if !before.is_failing() {
-            let consequence = match before.fetched {
-                Some(_) => "the previous keys stay in use",
-                None => "requests with a token get a 503",
-            };
-            tracing::warn!(url = %self.settings, error, "failed to fetch a key set; {consequence}");
-        }
+    fn log_failure(&self, error: &str) {
+        let consequence = match self.status.borrow().fetched {
+            Some(_) => "the previous keys stay in use",
+            None => "requests with a token get a 503",
+        };
+        tracing::warn!(url = %self.settings, error, "failed to fetch a key set; {consequence}");
     }
 }

@@ -33,12 +33,12 @@ const KEY_WAIT_MAX: Duration = Duration::from_secs(3);
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
 pub(crate) fn start(
-    _id: &Arc<FilterId>,
+    id: &Arc<FilterId>,
     settings: &Arc<Jwt>,
     node: &NodeContext,
 ) -> Result<Arc<dyn FilterFactory>, StartError> {
     Ok(Arc::new(Factory {
-        verifier: Verifier::start(settings, node)?,
+        verifier: Verifier::start(settings, &id.resource.name.namespace, node)?,
         settings: settings.clone(),
         results: auth_results(node.workers),
     }))

@@ -22,6 +22,7 @@ mod ext_authz;
 mod fault;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod grpc_web;
 mod headers;
 mod jwks;
 mod jwt;
@@ -44,8 +45,9 @@ pub use api::log::{FilterLog, PluginProperties, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
 pub use api::reply::{Flag, Reply};
 pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};
+pub use grpc_web::is_grpc_web_call;
 pub use jwks::KeySets;
-pub use node::NodeContext;
+pub use node::{DialPolicy, NodeContext};
 pub use password_checks::PasswordChecks;
 
 /// Creates the node-wide state of a built-in filter. Returns `None` for a plugin. It may read
@@ -63,6 +65,7 @@ pub fn start(
         FilterKind::Cors(settings) => cors::start(id, settings, node),
         FilterKind::ExtAuthz(settings) => ext_authz::start(id, settings, node),
         FilterKind::Fault(settings) => fault::start(id, settings, node),
+        FilterKind::GrpcWeb(_) => Ok(grpc_web::start(node)),
         FilterKind::Jwt(settings) => jwt::start(id, settings, node),
         FilterKind::RateLimit(settings) => rate_limit::start(id, settings, node),
         FilterKind::Wasm(_) => return None,

@@ -1,7 +1,11 @@
 //! What a node provides to its filters.
 
+use std::fmt::Debug;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+
+use proxy_client::Permits;
 
 use crate::jwks::KeySets;
 use crate::password_checks::PasswordChecks;
@@ -22,6 +26,21 @@ pub struct NodeContext {
     pub key_sets: Arc<KeySets>,
     /// The limits on the password checks of `basic_auth` filters.
     pub password_checks: Arc<PasswordChecks>,
+    /// Restricts the URLs that filters call.
+    pub dial_policy: Option<Arc<dyn DialPolicy>>,
+}
+
+/// Keeps the filters of one namespace from the instances of another.
+pub trait DialPolicy: Debug + Send + Sync {
+    /// Whether the config of `namespace` may make the node connect to `address`.
+    fn permits(&self, namespace: &str, address: SocketAddr) -> bool;
+}
+
+impl NodeContext {
+    pub(crate) fn permits_of(&self, namespace: &Arc<str>) -> Option<Permits> {
+        let (policy, namespace) = (self.dial_policy.clone()?, namespace.clone());
+        Some(Arc::new(move |address| policy.permits(&namespace, address)))
+    }
 }
 
 impl Default for NodeContext {
@@ -34,6 +53,7 @@ impl Default for NodeContext {
             shares: Arc::default(),
             key_sets: Arc::default(),
             password_checks: Arc::default(),
+            dial_policy: None,
         }
     }
 }

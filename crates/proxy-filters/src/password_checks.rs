@@ -1,4 +1,4 @@
-//! Runs a node's bcrypt checks off the worker threads, within limits.
+//! Runs a node's slow password checks off the worker threads, within limits.
 //!
 //! Any client can cause a check, which takes tens of milliseconds. So checks use at most a quarter
 //! of the cores, and clients take turns: each address belongs to one lane, and a lane runs one

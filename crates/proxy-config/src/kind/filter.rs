@@ -11,6 +11,7 @@ pub mod cors;
 pub mod credentials;
 pub mod ext_authz;
 pub mod fault;
+pub mod grpc_web;
 pub mod jwt;
 pub mod rate_limit;
 pub mod wasm;
@@ -47,6 +48,8 @@ filters! {
     ext_authz: ExtAuthz(ext_authz::ExtAuthzSpec, ext_authz::ExtAuthz),
     /// Delays or aborts requests, to test resilience.
     fault: Fault(fault::FaultSpec, fault::Fault),
+    /// Translates gRPC-Web calls from browsers to gRPC, before all other filters.
+    grpc_web: GrpcWeb(grpc_web::GrpcWebSpec, grpc_web::GrpcWeb) since "0.3",
     /// Requires a valid JSON Web Token.
     jwt: Jwt(jwt::JwtSpec, jwt::Jwt),
     /// Limits the rate of requests.
@@ -75,7 +78,10 @@ pub(crate) trait FilterSettings {
 
 /// Defines [`FilterSpec`] and [`FilterKind`] from the list of filter types.
 macro_rules! filters {
-    ($($(#[$doc:meta])* $field:ident: $variant:ident($spec:ty, $compiled:ty),)*) => {
+    ($(
+        $(#[$doc:meta])*
+        $field:ident: $variant:ident($spec:ty, $compiled:ty) $(since $version:tt)?,
+    )*) => {
         /// One filter. It must have exactly one of the fields other than `name`.
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(deny_unknown_fields)]
@@ -90,6 +96,7 @@ macro_rules! filters {
                 ///
                 /// Default: none.
                 #[serde(default, skip_serializing_if = "Option::is_none")]
+                $(#[schemars(extend("x-since" = $version))])?
                 pub $field: Option<Box<$spec>>,
             )*
         }
@@ -157,6 +164,11 @@ impl FilterKind {
         matches!((self, other), (Self::Wasm(own), Self::Wasm(other)) if own.is_version_of(other))
     }
 
+    /// Whether this is `grpc_web`, whose position in its list does not matter.
+    pub fn is_grpc_web(&self) -> bool {
+        matches!(self, Self::GrpcWeb(_))
+    }
+
     /// Whether requests continue without the filter if it cannot start.
     pub fn fails_open(&self) -> bool {
         matches!(self, Self::Wasm(wasm) if wasm.settings.fail_open)
@@ -218,8 +230,10 @@ impl FilterSpec {
             }
             // Otherwise `skip_filters` with that type would also skip this filter.
             let name = spec.name.as_ref().map_or("", Name::as_str);
+            // Version 0.2 accepted the name `grpc_web`.
+            let is_reserved = FilterKind::TYPES.contains(&name) && name != "grpc_web";
             at.field("name").reject_if(
-                FilterKind::TYPES.contains(&name) && spec.types().all(|own| own != name),
+                is_reserved && spec.types().all(|own| own != name),
                 format_args!("`{name}` is another type of filter; choose a different name"),
             );
         }
@@ -359,13 +373,25 @@ impl RouteFilters {
     }
 
     /// The filters that run for the route on a listener with the filters `listener`, in order.
+    ///
+    /// `grpc_web` runs first and once, so that no call evades a rule about gRPC by using gRPC-Web.
     pub fn chain<'a>(
         &'a self,
         listener: &'a [Arc<FilterConfig>],
     ) -> impl Iterator<Item = &'a Arc<FilterConfig>> {
         let inherited = listener.iter().chain(&*self.host);
-        inherited
-            .filter(|filter| !self.skips(filter))
-            .chain(&*self.own)
+        let listed = inherited.filter(|it| !self.skips(it)).chain(&*self.own);
+        let others = listed.filter(|it| !it.kind.is_grpc_web());
+        self.grpc_web(listener).into_iter().chain(others)
+    }
+
+    /// The filter that translates the route's gRPC-Web calls, if it has one.
+    pub fn grpc_web<'a>(
+        &'a self,
+        listener: &'a [Arc<FilterConfig>],
+    ) -> Option<&'a Arc<FilterConfig>> {
+        let mut inherited = listener.iter().chain(&*self.host);
+        let inherited = inherited.find(|it| it.kind.is_grpc_web() && !self.skips(it));
+        inherited.or_else(|| self.own.iter().find(|it| it.kind.is_grpc_web()))
     }
 }

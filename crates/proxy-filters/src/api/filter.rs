@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use http::{HeaderMap, StatusCode};
 
@@ -37,7 +38,8 @@ pub trait Filter {
         Decision::Continue
     }
 
-    /// Returns a filter for the request body. Called only if a body is about to be forwarded.
+    /// Returns a filter for the request body. Called only if a body is about to be forwarded, or if
+    /// a filter holds back the head.
     ///
     /// Each byte passes through it once: retries and mirrors replay its output.
     fn request_body(&self, _request: &dyn Request) -> Option<Box<dyn BodyFilter>> {
@@ -64,6 +66,13 @@ pub trait Filter {
         _response: &mut Response<'_>,
     ) -> Option<Box<dyn BodyFilter>> {
         None
+    }
+
+    /// Lets a filter hold back a head until it has seen the body. It is polled when
+    /// [`Filter::on_request`] or [`Filter::on_response`] has continued. If it is pending, the body
+    /// passes through the filters up to this one until it is ready, and then that hook runs again.
+    fn poll_release(&self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
     }
 
     /// Decides on a new connection or session of a TCP, TLS passthrough or UDP listener.

@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use http::HeaderName;
 use proxy_config::filter::FilterId;
+use proxy_config::filter::basic_auth::BasicAuth;
 
 /// What filters record about one request.
 #[derive(Debug, Clone, Default)]
@@ -18,6 +20,9 @@ pub struct FilterLog {
     pub user: Option<Arc<str>>,
     /// The header whose credentials identified `user`, if it was a header. It is not logged.
     pub user_header: Option<HeaderName>,
+    /// The optional `basic_auth` filter that the request passed without credentials. It is not
+    /// logged.
+    pub optional_login: Option<Arc<BasicAuth>>,
     /// The query to log and trace instead of the received one, which holds credentials. With its
     /// `?`, or empty.
     pub redacted_query: Option<Box<str>>,
@@ -25,6 +30,9 @@ pub struct FilterLog {
     pub was_delayed: bool,
     /// What plugins have set for the plugins after them. It is not logged.
     pub plugin_properties: PluginProperties,
+    /// If a filter sets this, the proxy stores the response flags in it, as Envoy's bit vector: before
+    /// a local reply passes through the filters, and before they are dropped.
+    pub response_flags: Option<Arc<AtomicU64>>,
 }
 
 /// The values of `proxy_set_property`, by their path.

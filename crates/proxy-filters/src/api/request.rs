@@ -7,7 +7,7 @@ use std::rc::Rc;
 use http::{HeaderMap, HeaderName, Method, Version};
 use proxy_config::Conditions;
 use proxy_config::compiled::{ResourceName, Route};
-use tls::PeerIdentity;
+use tls::{Negotiated, PeerIdentity};
 use tokio::time::Instant;
 
 use super::body::BodyChunk;
@@ -42,10 +42,14 @@ pub trait Request {
     /// Changes the method, host or path.
     fn edit(&mut self, edit: RequestEdit<'_>) -> Result<(), InvalidEdit>;
 
-    /// The headers, without an untrusted `X-Forwarded-Client-Cert`. `X-Forwarded-For` and
-    /// `X-Forwarded-Proto` are as the client sent them: use [`Request::client_ip`] and
-    /// [`Request::scheme`] instead.
+    /// The headers, without the forwarded headers that the listener removes. Use
+    /// [`Request::client_ip`] and [`Request::scheme`] instead of parsing the others.
     fn headers(&self) -> &HeaderMap;
+
+    /// The peer's address, if it is appended to `X-Forwarded-For` only after the filters.
+    fn unlisted_peer(&self) -> Option<&str> {
+        None
+    }
 
     /// The headers, for editing. The first call copies them. A header that is set here reaches the
     /// upstream even if the client lists it in `Connection`. Edits to `Host`, `X-Request-Id` and the
@@ -69,7 +73,7 @@ pub trait Request {
     /// than was asked for.
     fn body_prefix(&self) -> Option<&BodyChunk>;
 
-    /// The client's address, after `trusted_hops`. IPv4 is never mapped into IPv6.
+    /// The client's address, behind any trusted proxies. IPv4 is never mapped into IPv6.
     fn client_ip(&self) -> IpAddr;
 
     /// The address of the connection's peer, or the one in its PROXY header.
@@ -80,6 +84,16 @@ pub trait Request {
 
     /// Whether the connection uses TLS.
     fn is_tls(&self) -> bool;
+
+    /// A number that no other connection to this process has.
+    fn connection_id(&self) -> Option<u64> {
+        None
+    }
+
+    /// The server name (SNI) and the version of the connection's TLS session.
+    fn tls_parameters(&self) -> Option<&Negotiated> {
+        None
+    }
 
     /// The identity in the client's verified certificate, if it presented one.
     fn peer_identity(&self) -> Option<&PeerIdentity>;

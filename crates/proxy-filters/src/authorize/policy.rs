@@ -3,11 +3,14 @@
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 
+use proxy_config::HeaderCondition;
 use proxy_config::filter::authorize::{
     Authorize, ClaimCondition, IdentityPattern, NamedRule, Rule,
 };
+use proxy_config::filter::credentials::CredentialPolicy;
 use proxy_config::filter::jwt::find_claim;
 use serde_json::Value;
 use tls::PeerIdentity;
@@ -34,7 +37,60 @@ pub(super) fn denial<'a>(
     (!is_allowed).then_some("no allow rule matches")
 }
 
+/// Whether a denied request without a user might be allowed with the headers of a `login`.
+pub(super) fn may_allow_after_login(
+    settings: &Authorize,
+    request: &dyn Request,
+    login: &CredentialPolicy,
+) -> bool {
+    let result = |named: &NamedRule| matches_after_login(&named.rule, request, login);
+    let is_anonymous = request.log().user.is_none();
+    is_anonymous
+        && settings.deny.iter().all(|rule| result(rule) != Some(true))
+        && settings
+            .allow
+            .as_ref()
+            .is_none_or(|rules| rules.iter().any(|rule| result(rule) != Some(false)))
+}
+
+/// `None` if that depends on the user.
+fn matches_after_login(
+    rule: &Rule,
+    request: &dyn Request,
+    login: &CredentialPolicy,
+) -> Option<bool> {
+    let is_unknown = |header: &HeaderCondition| {
+        login
+            .trusted_headers
+            .iter()
+            .any(|name| name.as_str() == &*header.name)
+            || (login.forwards && &*header.name == "authorization")
+    };
+    let mut known = rule.request.as_ref().map(Cow::Borrowed).unwrap_or_default();
+    let depends_on_user = known.headers.iter().any(is_unknown);
+    if depends_on_user {
+        let others = known.headers.iter().filter(|it| !is_unknown(it));
+        known.to_mut().headers = others.cloned().collect();
+    }
+    if !matches_client(rule, request.client_ip(), Some(request)) || !request.matches(&known) {
+        return Some(false);
+    }
+    match &rule.unless {
+        Some(exception) if matches_after_login(exception, request, login)? => Some(false),
+        _ => (!depends_on_user).then_some(true),
+    }
+}
+
 fn matches(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
+    let meets_request = |conditions| request.is_some_and(|it| it.matches(conditions));
+    let is_excepted = |exception| matches(exception, client, request);
+    matches_client(rule, client, request)
+        && rule.request.as_ref().is_none_or(meets_request)
+        && !rule.unless.as_deref().is_some_and(is_excepted)
+}
+
+/// The conditions on the client's address, certificate and token.
+fn matches_client(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
     let has_any_identity = |patterns: &[IdentityPattern]| {
         let peer = request.and_then(Request::peer_identity);
         peer.is_some_and(|peer| patterns.iter().any(|it| has_identity(peer, it)))
@@ -43,16 +99,11 @@ fn matches(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
         let claims = request.and_then(Request::claims);
         claims.is_some_and(|claims| has_claim(claims, condition))
     };
-    let meets_request = |conditions| request.is_some_and(|it| it.matches(conditions));
-    let is_excepted = |exception| matches(exception, client, request);
-
     rule.client_ips
         .as_ref()
         .is_none_or(|it| it.contains(client))
-        && rule.request.as_ref().is_none_or(meets_request)
         && rule.identities.as_deref().is_none_or(has_any_identity)
         && rule.claims.iter().all(meets_claim)
-        && !rule.unless.as_deref().is_some_and(is_excepted)
 }
 
 fn has_identity(peer: &PeerIdentity, pattern: &IdentityPattern) -> bool {

@@ -9,6 +9,13 @@ use crate::testing::{TestRequest, compile_filter, resolve, worker_without_cluste
 
 /// The SHA-1 hash of `password`.
 const SHA1: &str = "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=";
+/// The hashes of `password` from `openssl passwd`.
+const CRYPT: [&str; 4] = [
+    "$apr1$Zk3/a.Qp$YhThZ4iIzA9kT5lELlct4.",
+    "$1$abc$BXBqpb9BZcZhXLgbee.0s/",
+    "$5$rounds=1000$abc$chB2229SaEAMndXolPyqp1RFge2UaeCAJVGEAvqr4M3",
+    "$6$abc$rvqzMBuMVukmply9mZJpW0wJMdDfgUKLDrSNxf9l66h/ytQiKNAdqHSj5YPJpxWJpVjRXibQXRddCl9xYHQnd0",
+];
 
 fn bcrypt_hash(password: &str) -> String {
     bcrypt::hash(password, 4).unwrap()
@@ -46,7 +53,10 @@ async fn every_hash_format_accepts_only_its_password() {
         &bcrypt,
         &bcrypt.replace("$2b$", "$2a$"),
         &bcrypt.replace("$2b$", "$2y$"),
-    ] {
+    ]
+    .into_iter()
+    .chain(CRYPT)
+    {
         let filter = filter(&format!("ann: '{hash}'"));
         for (login, rule) in [
             ("ann:password", ""),
@@ -105,7 +115,12 @@ async fn a_full_queue_is_a_503() {
 
 #[test]
 fn changing_any_character_of_a_hash_causes_no_panic() {
-    let line = format!("ann:{}\nbob:{SHA1}", bcrypt_hash("password"));
+    let line = format!(
+        "ann:{}\nbob:{SHA1}\ncy:{}\ndi:{}",
+        bcrypt_hash("password"),
+        CRYPT[0],
+        CRYPT[2]
+    );
     for index in 0..line.len() {
         for replacement in ["", "z", "$", "+", "é"] {
             fuzz::htpasswd(

@@ -6,11 +6,17 @@ use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use proxy_config::filter::basic_auth::{BasicAuth, PasswordHash};
+use sha_crypt::{PasswordVerifier as _, ShaCrypt};
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
+use super::md5_crypt;
 use crate::credentials::Identity;
+
+/// The time for MD5-crypt and SHA-crypt grows with the password, which any client chooses. htpasswd
+/// and OpenSSL hash no longer ones.
+const CRYPT_PASSWORD_BYTES_MAX: usize = 256;
 
 /// Some clients omit the padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -33,7 +39,7 @@ struct User {
     name: Box<str>,
     hash: PasswordHash,
     identity: Identity,
-    /// The digest of a password that bcrypt has accepted.
+    /// The digest of a password that a slow hash has accepted.
     verified: OnceLock<[u8; 32]>,
 }
 
@@ -90,12 +96,12 @@ impl UserTable {
         login.is_known.then(|| &self.users[login.user].identity)
     }
 
-    /// Whether the password is correct; `None` if only bcrypt can tell.
+    /// Whether the password is correct; `None` if that needs a slow hash.
     pub(super) fn check_quickly(&self, login: &Login) -> Option<bool> {
         let user = &self.users[login.user];
         match user.hash {
             PasswordHash::Sha1(_) => Some(self.check(login)),
-            PasswordHash::Bcrypt(_) => {
+            PasswordHash::Bcrypt(_) | PasswordHash::Md5Crypt(_) | PasswordHash::ShaCrypt(_) => {
                 let digest = salted_digest(&self.salt, &login.password);
                 let is_verified = bool::from(user.verified.get()?.ct_eq(&digest));
                 (is_verified && login.is_known).then_some(true)
@@ -103,24 +109,30 @@ impl UserTable {
         }
     }
 
-    /// Whether the password is correct. With bcrypt, this blocks for up to a second.
+    /// Whether the password is correct. A slow hash may block for seconds.
     pub(super) fn check(&self, login: &Login) -> bool {
         let user = &self.users[login.user];
-        match &user.hash {
-            PasswordHash::Sha1(expected) => {
-                let digest: [u8; 20] = Sha1::digest(&login.password).into();
-                bool::from(digest.ct_eq(expected)) && login.is_known
-            }
-            PasswordHash::Bcrypt(hash) => {
-                let is_correct =
-                    bcrypt::verify(&login.password, hash).unwrap_or(false) && login.is_known;
-                if is_correct {
-                    user.verified
-                        .get_or_init(|| salted_digest(&self.salt, &login.password));
-                }
-                is_correct
-            }
+        let is_correct = verify(&login.password, &user.hash) && login.is_known;
+        if is_correct {
+            user.verified
+                .get_or_init(|| salted_digest(&self.salt, &login.password));
         }
+        is_correct
+    }
+}
+
+fn verify(password: &[u8], hash: &PasswordHash) -> bool {
+    match hash {
+        PasswordHash::Sha1(expected) => {
+            let digest: [u8; 20] = Sha1::digest(password).into();
+            digest.ct_eq(expected).into()
+        }
+        PasswordHash::Bcrypt(hash) => bcrypt::verify(password, hash).unwrap_or(false),
+        _ if password.len() > CRYPT_PASSWORD_BYTES_MAX => false,
+        PasswordHash::Md5Crypt(hash) => md5_crypt::verify(password, hash),
+        PasswordHash::ShaCrypt(hash) => ShaCrypt::default()
+            .verify_password(password, &**hash)
+            .is_ok(),
     }
 }
 

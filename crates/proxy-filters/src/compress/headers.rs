@@ -2,11 +2,11 @@
 
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE,
-    ETAG, IF_NONE_MATCH,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use proxy_config::filter::compress::{Compress, Encoding};
 
+use super::etag;
 use crate::api::filter::Response;
 use crate::headers::list_items;
 
@@ -48,12 +48,6 @@ pub(super) fn forbids_transform(headers: &HeaderMap) -> bool {
     list_items(headers, &CACHE_CONTROL).any(|it| it.eq_ignore_ascii_case(b"no-transform"))
 }
 
-/// Whether `If-None-Match` has the response's entity tag in exactly its form.
-pub(super) fn validates_etag(request: &HeaderMap, response: &HeaderMap) -> bool {
-    let etag = response.get(ETAG).map(HeaderValue::as_bytes);
-    list_items(request, &IF_NONE_MATCH).any(|tag| Some(tag) == etag)
-}
-
 /// Sets `Content-Encoding`, and removes what holds only for the uncompressed bytes.
 pub(super) fn mark_encoded(headers: &mut HeaderMap, encoding: Encoding) {
     headers.insert(
@@ -63,23 +57,12 @@ pub(super) fn mark_encoded(headers: &mut HeaderMap, encoding: Encoding) {
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
     remove_digests(headers);
-    weaken_etag(headers);
+    etag::mark(headers);
 }
 
 pub(super) fn remove_digests(fields: &mut HeaderMap) {
     for name in &DIGESTS {
         fields.remove(name);
-    }
-}
-
-/// A strong tag promises identical bytes (RFC 9110, 8.8.1). The weak form still satisfies
-/// `If-None-Match` at the upstream.
-pub(super) fn weaken_etag(headers: &mut HeaderMap) {
-    if let Some(etag) = headers.get_mut(ETAG)
-        && !etag.as_bytes().starts_with(b"W/")
-    {
-        let weak = [b"W/", etag.as_bytes()].concat();
-        *etag = HeaderValue::try_from(weak).expect("made of a header value");
     }
 }
 

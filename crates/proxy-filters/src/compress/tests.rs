@@ -45,6 +45,14 @@ fn respond(filter: &dyn Filter, request: &TestRequest, status: u16, head: Header
         endpoint: None,
         has_body: !matches!(status, 101 | 204 | 304),
     };
+    let filter = filter.for_request().unwrap();
+    let request = &mut TestRequest {
+        method: request.method.clone(),
+        headers: request.headers.clone(),
+        is_grpc: request.is_grpc,
+        ..get(&[])
+    };
+    filter.on_request(request);
     filter.on_response(request, &mut response);
     let body = match response.has_body {
         true => filter.response_body(request, &mut response),
@@ -92,7 +100,7 @@ fn headers_that_describe_the_original_bytes_are_changed() {
     ];
     let expected = [
         JSON,
-        ("etag", "W/\"v1\""),
+        ("etag", "W/\"v1-skein\""),
         ("content-encoding", "gzip"),
         ("vary", "Cookie, Accept-Encoding"),
     ];
@@ -147,12 +155,25 @@ fn an_uncompressed_variant_gains_only_vary() {
 #[test]
 fn head_and_304_have_the_vary_and_etag_of_the_compressed_response() {
     let head = TestRequest::new(Method::HEAD, "/", &[GZIP]);
-    let validation = get(&[GZIP, ("if-none-match", "W/\"v1\"")]);
+    let validation = get(&[GZIP, ("if-none-match", "W/\"v1-skein\"")]);
     for (request, status, head) in [(head, 200, &[JSON, ETAG][..]), (validation, 304, &[ETAG])] {
         let Filtered { headers, body } = respond(&*filter(""), &request, status, head);
         assert!(body.is_none() && !headers.contains_key("content-encoding"));
         assert_eq!(headers["vary"], "Accept-Encoding");
-        assert_eq!(headers["etag"], "W/\"v1\"");
+        assert_eq!(headers["etag"], "W/\"v1-skein\"");
+    }
+}
+
+#[test]
+fn a_304_has_the_tag_that_the_client_stored() {
+    for tag in ["\"v1\"", "W/\"v1\"", "W/\"v1-skein\""] {
+        for encoding in ["gzip", "identity"] {
+            let request = get(&[("accept-encoding", encoding), ("if-none-match", tag)]);
+            assert_eq!(
+                respond(&*filter(""), &request, 304, &[ETAG]).headers["etag"],
+                tag
+            );
+        }
     }
 }
 

@@ -60,7 +60,7 @@ impl KeyFile {
         let time = file.metadata()?.modified()?;
         let mut json = Vec::new();
         file.take(FILE_BYTES_MAX).read_to_end(&mut json)?;
-        let keys = KeySet::from_fetched(&json).map_err(io::Error::other)?;
+        let (keys, _) = KeySet::from_fetched(&json).map_err(io::Error::other)?;
         Ok(Fetched {
             keys: Arc::new(keys),
             time,

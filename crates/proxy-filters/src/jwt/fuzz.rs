@@ -13,17 +13,16 @@ pub(crate) fn token(bytes: &[u8]) {
     let encoded: Vec<_> = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).collect();
     for input in [bytes, encoded.join(".").as_bytes()] {
         if let Ok(token) = Token::parse(input) {
-            assert_eq!(
-                format!("{}.{}", token.message, token.signature).as_bytes(),
-                input
-            );
+            let parts = format!("{}.{}", token.message, token.signature);
+            let padding = input.strip_prefix(parts.as_bytes());
+            assert!(padding.is_some_and(|rest| rest.iter().all(|byte| *byte == b'=')));
         }
     }
 }
 
 /// A fetched set is saved without loss, and none of its keys accepts an empty signature.
 pub(crate) fn key_set(bytes: &[u8]) {
-    let Ok(keys) = KeySet::from_fetched(bytes) else {
+    let Ok((keys, _)) = KeySet::from_fetched(bytes) else {
         return;
     };
     let saved = serde_json::to_string(&keys).expect("a key set serializes");

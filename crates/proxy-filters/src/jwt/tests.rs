@@ -64,6 +64,13 @@ async fn every_algorithm_verifies_only_what_was_signed() {
             "{}",
             signer.jwk
         );
+        let padded = signer.padded_token(&json!({ "sub": "ann" }));
+        assert_eq!(rule(&filter, &padded).await, "", "{padded}");
+        for changed in [padded.replace('=', ""), format!("{padded}=")] {
+            assert_eq!(rule(&filter, &changed).await, "invalid signature");
+        }
+        let empty_id = signer.sign(&json!({ "alg": signer.jwk["alg"], "kid": "" }), &json!({}));
+        assert_eq!(rule(&filter, &empty_id).await, "", "{}", signer.jwk);
         let without_id = signer.sign(&json!({ "alg": signer.jwk["alg"] }), &json!({}));
         assert_eq!(rule(&filter, &without_id).await, "", "{}", signer.jwk);
     }

@@ -16,11 +16,11 @@ pub(super) struct Token<'a> {
     pub(super) key_id: Option<String>,
     pub(super) claims: Claims,
     pub(super) lifetime: Lifetime,
-    /// The claims in base64url.
+    /// The claims in base64url, without padding.
     pub(super) payload: &'a str,
     /// The encoded header and payload, which the signature covers.
     pub(super) message: &'a str,
-    /// In base64url.
+    /// In base64url, without padding.
     pub(super) signature: &'a str,
 }
 
@@ -30,6 +30,7 @@ impl<'a> Token<'a> {
         let token = str::from_utf8(token).map_err(|_| Rejection::Malformed)?;
         let (message, signature) = token.rsplit_once('.').ok_or(Rejection::Malformed)?;
         let (header, payload) = message.split_once('.').ok_or(Rejection::Malformed)?;
+        let [header, payload, signature] = [header, payload, signature].map(without_padding);
         let (header, claims) = (decode_object(header)?, decode_object(payload)?);
         let algorithm = member(&header, "alg", Value::as_str)?.ok_or(Rejection::Malformed)?;
         let algorithm = Algorithm::from_name(algorithm).ok_or(Rejection::UnsupportedAlgorithm)?;
@@ -39,7 +40,9 @@ impl<'a> Token<'a> {
         }
         Ok(Self {
             algorithm,
-            key_id: member(&header, "kid", Value::as_str)?.map(str::to_owned),
+            key_id: member(&header, "kid", Value::as_str)?
+                .filter(|id| !id.is_empty())
+                .map(str::to_owned),
             lifetime: Lifetime {
                 not_before: member(&claims, "nbf", Value::as_f64)?,
                 expires: member(&claims, "exp", Value::as_f64)?,
@@ -83,6 +86,16 @@ impl Lifetime {
             return Err(Rejection::NotYetValid);
         }
         Ok(())
+    }
+}
+
+/// RFC 7515 has no padding, but issuers such as AWS load balancers add it. Incorrect padding is
+/// left for the decoder to reject.
+fn without_padding(part: &str) -> &str {
+    let bare = part.trim_end_matches('=');
+    match part.len() == bare.len().next_multiple_of(4) {
+        true => bare,
+        false => part,
     }
 }
 

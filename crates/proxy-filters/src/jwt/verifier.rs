@@ -42,13 +42,18 @@ pub(super) struct Verified {
 }
 
 impl Verifier {
-    pub(super) fn start(settings: &Arc<Jwt>, node: &NodeContext) -> Result<Self, StartError> {
+    pub(super) fn start(
+        settings: &Arc<Jwt>,
+        namespace: &Arc<str>,
+        node: &NodeContext,
+    ) -> Result<Self, StartError> {
         let start = |provider: &Provider| match &provider.jwks {
             Jwks::Inline(keys) => Ok(Keys::Inline(keys.clone())),
             Jwks::Remote(remote) => {
+                let (permits, cache_dir) = (node.permits_of(namespace), node.cache_dir.as_deref());
                 let keys = node
                     .key_sets
-                    .get_or_start(remote, node.cache_dir.as_deref());
+                    .get_or_start(remote, namespace, permits, cache_dir);
                 keys.map(Keys::Remote)
             }
         };

@@ -12,6 +12,8 @@ pub(crate) mod chain;
 mod configured;
 mod forgeries;
 mod header_edits;
+pub(crate) mod hold;
+mod response_rewrite;
 mod stage;
 #[cfg(test)]
 mod tests;

@@ -80,3 +80,44 @@ async fn a_burst_of_first_logins_passes_until_the_password_changes() {
         401
     );
 }
+
+#[tokio::test]
+async fn authorize_asks_for_a_password_only_if_one_could_help() {
+    let hash = bcrypt::hash("secret", 4).unwrap();
+    let gateway = Gateway::start(&with_filters(&format!(
+        "
+- basic_auth: {{ users: 'ann:{hash}', optional: true, user_header: x-user }}
+- authorize:
+    deny:
+      - {{ path: /users/closed }}
+      - {{ path: /office/ann, unless: {{ headers: [{{ name: x-user, exact: ann }}] }} }}
+    allow:
+      - {{ path_prefix: /office, client_ips: [127.0.0.0/8] }}
+      - {{ path_prefix: /users, headers: [{{ name: x-user, present: true }}] }}
+      - {{ path: /bob, headers: [{{ name: x-user, exact: bob }}] }}
+      - {{ client_ips: [192.0.2.1], headers: [{{ name: x-user, present: true }}] }}"
+    )))
+    .await;
+    let login = basic("ann:secret");
+    for (path, anonymous, signed_in) in [
+        ("/office", 200, 200),
+        ("/office/ann", 401, 200),
+        ("/users", 401, 200),
+        ("/bob", 401, 403),
+        ("/users/closed", 403, 403),
+        ("/other", 403, 403),
+    ] {
+        for (header, status) in [
+            (("x-user", "ann"), anonymous),
+            (("authorization", &*login), signed_in),
+        ] {
+            let reply = gateway.get(Protocol::Http1, path, &[header]).await;
+            let is_challenged = reply.header("www-authenticate").starts_with("Basic ");
+            assert_eq!(
+                (reply.status, is_challenged),
+                (status, status == 401),
+                "{path}"
+            );
+        }
+    }
+}

@@ -42,7 +42,11 @@ fn decode(encoding: &str, data: &[u8]) -> Vec<u8> {
 async fn document_gateway() -> Gateway {
     let document = document();
     let upstream = Server::start(move |request| {
-        let is_fresh = request.headers().contains_key("if-none-match");
+        // Like many servers, it compares tags as text.
+        let is_fresh = request
+            .headers()
+            .get("if-none-match")
+            .is_some_and(|tag| tag == "\"v1\"");
         let response = http::Response::builder().header("etag", "\"v1\"");
         let response = match is_fresh {
             true => response.status(304).body(body("")),
@@ -139,7 +143,7 @@ async fn get_head_and_304_agree_on_vary_and_etag() {
             (http::Request::get("/"), 200, "zstd"),
             (http::Request::head("/"), 200, ""),
             (
-                http::Request::get("/").header("if-none-match", "W/\"v1\""),
+                http::Request::get("/").header("if-none-match", "W/\"v1-skein\""),
                 304,
                 "",
             ),
@@ -150,7 +154,7 @@ async fn get_head_and_304_agree_on_vary_and_etag() {
                 (reply.status, reply.header("content-encoding")),
                 (status, encoding)
             );
-            assert_eq!(reply.header("etag"), "W/\"v1\"");
+            assert_eq!(reply.header("etag"), "W/\"v1-skein\"");
             assert_eq!(reply.header("vary"), "Accept-Encoding");
         }
     }

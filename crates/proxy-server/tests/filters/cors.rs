@@ -147,3 +147,61 @@ async fn the_first_policy_decides_unless_the_route_skips_it() {
         assert_eq!(reply.header(ALLOW_ORIGIN), allowed);
     }
 }
+
+#[tokio::test]
+async fn a_preflight_takes_the_route_of_the_request_that_it_announces() {
+    let cors = "filters: [cors: { origins: ['*'] }]";
+    let gateway = Gateway::start(&with_host(&format!(
+        "routes:
+- {{ match: {{ path: /closed, methods: [PATCH] }}, to: api }}
+- {{ match: {{ path_prefix: /api, methods: [PATCH] }}, {cors}, to: api }}
+- {{ match: {{ path: /get, methods: [GET] }}, {cors}, to: api }}
+- {{ match: {{ path: /json, headers: [{{ name: content-type, exact: a }}] }}, {cors}, to: api }}
+- {{ match: {{ path: /beta, headers: [{{ name: x-beta, exact: a }}] }}, {cors}, to: api }}
+- {{ match: {{ path: /api/own, methods: [OPTIONS] }}, respond: {{ status: 204 }} }}
+- {{ match: {{ path: /api/guarded }}, filters: [authorize: {{ allow: [] }}], to: api }}
+- {{ match: {{ path: /api/fallback }}, to: api }}"
+    )))
+    .await;
+    for (path, status) in [
+        ("/api", 200),
+        ("/json", 200),
+        ("/api/fallback", 200),
+        ("/api/own", 204),
+        ("/api/guarded", 403),
+        ("/closed", 404),
+        ("/get", 404),
+        ("/beta", 404),
+    ] {
+        for protocol in [Protocol::Http1, Protocol::Http2] {
+            let reply = preflight(&gateway, protocol, path, APP).await;
+            assert_eq!(reply.status, status, "{path}");
+            assert_eq!(reply.header(ALLOW_ORIGIN) == "*", status == 200, "{path}");
+        }
+    }
+    assert!(gateway.upstream.requests().is_empty());
+}
+
+#[tokio::test]
+async fn a_rerouted_preflight_that_cors_misses_is_not_forwarded() {
+    let yaml = with_host("routes: [{ match: { methods: [PATCH] }, to: api }]");
+    let yaml = yaml.replace(
+        "protocol: http",
+        "protocol: http\nfilters: [cors: { origins: ['*'] }]",
+    );
+    let gateway = Gateway::start(&yaml).await;
+    assert_eq!(
+        preflight(&gateway, Protocol::Http1, "/", APP).await.status,
+        200
+    );
+    // Routes see a header that `Connection` lists, but filters do not.
+    let request = http::Request::options("/")
+        .header("origin", APP)
+        .header("access-control-request-method", "PATCH")
+        .header("connection", "origin");
+    let reply = gateway
+        .send(Protocol::Http1, request.body(body("")).unwrap())
+        .await;
+    assert_eq!(reply.status, 404);
+    assert!(gateway.upstream.requests().is_empty());
+}

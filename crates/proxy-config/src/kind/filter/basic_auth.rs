@@ -42,7 +42,8 @@ pub struct BasicAuthSpec {
         skip_serializing_if = "Option::is_none"
     )]
     pub user_header: Option<HeaderName>,
-    /// Lets requests without credentials pass. Wrong credentials are still rejected.
+    /// Lets requests without credentials pass. Wrong credentials are still rejected. If a later
+    /// `authorize` filter requires `user_header`, the client is asked for a password.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]

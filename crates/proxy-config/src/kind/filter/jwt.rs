@@ -24,7 +24,7 @@ use crate::value::http::HeaderName;
 use crate::value::is_default;
 use crate::value::units::Time;
 pub use key::{Algorithm, Curve, KeyMaterial, PublicKey};
-pub use key_set::KeySet;
+pub use key_set::{KeySet, SkippedKeys};
 pub use provider::{Jwks, JwksSpec, JwtProviderSpec, Provider, RemoteJwks};
 
 const PROVIDERS_MAX: usize = 32;

@@ -52,6 +52,15 @@ impl Signer {
         self.sign(&self.header, claims)
     }
 
+    /// A token whose parts all have base64 padding.
+    pub(super) fn padded_token(&self, claims: &Value) -> String {
+        let padded = |bytes: &[u8]| base64::engine::general_purpose::URL_SAFE.encode(bytes);
+        let message = [&self.header, claims]
+            .map(|json| padded(json.to_string().as_bytes()))
+            .join(".");
+        format!("{message}.{}", padded(&(self.sign)(message.as_bytes())))
+    }
+
     pub(super) fn sign(&self, header: &Value, claims: &Value) -> String {
         let message = format!("{}.{}", encode(header), encode(claims));
         format!(

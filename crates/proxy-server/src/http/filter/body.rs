@@ -14,6 +14,8 @@ use proxy_filters::BodyChunk;
 
 use super::stage::BodyStage;
 use crate::http::reply::LocalReply;
+use crate::net::timer::Progress;
+use crate::protocol::grpc;
 use crate::protocol::io::{BodySource, RequestBody};
 use crate::protocol::message::{BodyError, Framing, Step};
 
@@ -30,6 +32,10 @@ struct FilterState {
     next: Option<usize>,
     /// Bytes taken from the source.
     bytes_read: u64,
+    /// The `grpc-status` in the source's trailers, which a filter may move into the body.
+    grpc_status: Option<u16>,
+    /// All output so far has been sent, and the reader waits for more input.
+    awaits_source: bool,
     is_rejected: bool,
     reply: Option<Box<LocalReply>>,
 }
@@ -37,7 +43,12 @@ struct FilterState {
 impl BodyFilters {
     pub(super) fn push(&mut self, filter: Option<BodyStage>) {
         if let Some(filter) = filter {
-            self.0.get_or_insert_default().filters.push(filter);
+            let state = self.0.get_or_insert_default();
+            // A chunk that was read in advance has yet to pass through the new filter.
+            if state.chunk.is_last || !state.chunk.data.is_empty() {
+                state.next.get_or_insert(state.filters.len());
+            }
+            state.filters.push(filter);
         }
     }
 
@@ -59,17 +70,41 @@ impl BodyFilters {
         }
     }
 
-    /// Filters a body that is complete in memory.
-    pub(super) async fn apply(self, data: Bytes) -> Result<Bytes, Box<LocalReply>> {
-        let mut chunk = BodyChunk {
-            data,
-            is_last: true,
-            trailers: None,
-        };
-        for mut filter in self.0.into_iter().flat_map(|state| state.filters) {
-            poll_fn(|cx| filter.poll_chunk(cx, &mut chunk)).await?;
+    /// Reads from `source` until the filters have output, and keeps that.
+    pub(super) async fn read_until_output(
+        &mut self,
+        source: &mut impl BodySource,
+        progress: &Progress,
+    ) -> Result<(), BodyError> {
+        let state = self.0.get_or_insert_default();
+        while matches!(state.step(source)?, Step::Pending) {
+            match state.next {
+                Some(_) => poll_fn(|cx| state.poll_filters(cx)).await?,
+                None => source.fill().await?,
+            }
+            progress.mark();
         }
-        Ok(chunk.data)
+        Ok(())
+    }
+
+    /// Waits until the current chunk has passed all filters.
+    pub(super) async fn flush(&mut self) -> Result<(), BodyError> {
+        let state = self.0.get_or_insert_default();
+        poll_fn(|cx| state.poll_filters(cx)).await
+    }
+
+    /// Fails with the reply of the filter that has rejected the body, if one has.
+    pub(super) fn check(&mut self) -> Result<(), Box<LocalReply>> {
+        let reply = self.0.as_mut().and_then(|state| state.reply.take());
+        reply.map_or(Ok(()), Err)
+    }
+
+    /// The output for a body that was complete in [`Self::start_with`].
+    pub(super) async fn finish(mut self) -> Result<Bytes, Box<LocalReply>> {
+        if self.flush().await.is_err() {
+            self.check()?;
+        }
+        Ok(self.0.map(|state| state.chunk.data).unwrap_or_default())
     }
 }
 
@@ -117,7 +152,9 @@ impl FilterState {
             }
             if self.chunk.is_last {
                 self.chunk.trailers = source.take_trailers();
+                self.grpc_status = self.chunk.trailers.as_ref().and_then(grpc::status);
             }
+            self.awaits_source = false;
             self.restart();
         }
     }
@@ -142,6 +179,22 @@ impl<'a, S> FilteredBody<'a, S> {
         self.state.as_ref().map(|state| state.bytes_read)
     }
 
+    /// The `grpc-status` in the trailers that the filters have received.
+    pub(crate) fn grpc_status(&self) -> Option<u16> {
+        self.state.as_ref()?.grpc_status
+    }
+
+    /// Ends a gRPC-Web body early, and returns its last data, which contains `trailers`. `None` if
+    /// earlier data is still in flight, or the filters cannot end the body here.
+    pub(crate) fn end_with(&mut self, trailers: HeaderMap) -> Option<Bytes> {
+        let mut state = self.state.take().filter(|state| state.awaits_source)?;
+        (state.chunk.is_last, state.chunk.trailers) = (true, Some(trailers));
+        state.restart();
+        let polled = state.poll_filters(&mut Context::from_waker(Waker::noop()));
+        let is_encoded = matches!(polled, Poll::Ready(Ok(()))) && state.chunk.trailers.is_none();
+        is_encoded.then_some(state.chunk.data)
+    }
+
     /// The reply of the filter that caused a [`BodyError::Rejected`].
     pub(crate) fn take_reply(&mut self) -> Option<Box<LocalReply>> {
         self.state.as_mut()?.reply.take()
@@ -160,7 +213,12 @@ impl<S: BodySource> BodySource for FilteredBody<'_, S> {
     async fn fill(&mut self) -> Result<(), BodyError> {
         match &mut self.state {
             Some(state) if state.next.is_some() => poll_fn(|cx| state.poll_filters(cx)).await,
-            _ => self.source.fill().await,
+            state => {
+                if let Some(state) = state {
+                    state.awaits_source = true;
+                }
+                self.source.fill().await
+            }
         }
     }
 

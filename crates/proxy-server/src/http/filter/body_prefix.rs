@@ -37,14 +37,8 @@ pub(crate) async fn read_prefix<W: ResponseWriter>(
         Framing::Length(length) if length > limit => return Err(ReplyReason::BodyTooLarge.into()),
         _ => {}
     }
-    let (state, deadlines) = (context.upload, &context.deadlines);
-    let owes_continue = context.expects_continue() && body.is_untouched();
+    let (state, is_untouched) = (context.upload, body.is_untouched());
     let reading = async {
-        if owes_continue {
-            state.has_sent_continue.set(true);
-            let sent = client.writer.send_continue().await;
-            sent.map_err(|_| BodyError::Truncated)?;
-        }
         let mut data = BytesMut::new();
         let mut is_last = false;
         while !is_last && data.len() <= bytes {
@@ -66,15 +60,34 @@ pub(crate) async fn read_prefix<W: ResponseWriter>(
             trailers: is_last.then(|| body.take_trailers()).flatten(),
         })
     };
-    let prefix = match within(client.timer, || deadlines.before_response(), pin!(reading)).await {
-        Ok(Ok(prefix)) => prefix,
-        Ok(Err(BodyError::Malformed(why))) => return Err(ReplyReason::InvalidBody(why).into()),
-        Ok(Err(_)) => return Err(PrefixError::Disconnected),
-        Err(Timeout::Drain) => return Err(ReplyReason::Drained.into()),
-        Err(Timeout::Request) => return Err(ReplyReason::RequestTimeout.into()),
-        Err(_) => return Err(ReplyReason::BodyTimeout.into()),
-    };
-    context.was_delayed = true;
+    let prefix = read_ahead(context, client, is_untouched, reading).await?;
     context.filter_data_mut().body_prefix = Some(prefix);
     Ok(())
+}
+
+/// Runs `reading` within the request's deadlines, after any 100 Continue that the client waits for.
+pub(super) async fn read_ahead<W: ResponseWriter, T>(
+    context: &mut RequestContext<'_>,
+    client: &mut Client<'_, W>,
+    is_untouched: bool,
+    reading: impl Future<Output = Result<T, BodyError>>,
+) -> Result<T, PrefixError> {
+    context.was_delayed = true;
+    let (state, deadlines) = (context.upload, &context.deadlines);
+    let owes_continue = context.expects_continue() && is_untouched;
+    let reading = async {
+        if owes_continue && !state.has_sent_continue.replace(true) {
+            let sent = client.writer.send_continue().await;
+            sent.map_err(|_| BodyError::Truncated)?;
+        }
+        reading.await
+    };
+    match within(client.timer, || deadlines.before_response(), pin!(reading)).await {
+        Ok(Ok(read)) => Ok(read),
+        Ok(Err(BodyError::Malformed(why))) => Err(ReplyReason::InvalidBody(why).into()),
+        Ok(Err(_)) => Err(PrefixError::Disconnected),
+        Err(Timeout::Drain) => Err(ReplyReason::Drained.into()),
+        Err(Timeout::Request) => Err(ReplyReason::RequestTimeout.into()),
+        Err(_) => Err(ReplyReason::BodyTimeout.into()),
+    }
 }

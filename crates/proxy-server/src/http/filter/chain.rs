@@ -12,16 +12,20 @@ use tokio::time::Instant;
 
 use super::body::BodyFilters;
 use super::body_limit::BodyLimit;
+use super::body_prefix::{PrefixError, read_ahead};
 use super::configured::Configured;
 use super::forgeries::remove_forgeries;
 use super::header_edits::HeaderEdits;
+use super::hold::{EarlyBody, ReplyBody, holds_head, until_released};
+use super::response_rewrite::ResponseRewriter;
 use super::stage::{Decision, Stage};
 use crate::http::reply::{LocalReply, ReplyReason};
+use crate::http::request::client::Client;
 use crate::http::request::context::RequestContext;
 use crate::http::request::deadlines::{Deadline, Timeout, within};
 use crate::http::request::head::CowHead;
 use crate::net::timer::Timer;
-use crate::protocol::grpc;
+use crate::protocol::io::{RequestBody, ResponseWriter};
 use crate::protocol::message::Framing;
 
 /// How long the filters may wait over a local reply. The request's own deadline cannot serve here,
@@ -34,6 +38,10 @@ pub(crate) struct FilterChain<'a> {
     filters: Vec<Box<dyn Stage + 'a>>,
     /// How many filters, from the end, have seen a response. None of them sees a second one.
     responded: Cell<usize>,
+    /// The filters of the request body so far, if it was read while a filter held back the head.
+    early_body: Cell<BodyFilters>,
+    /// How many filters have been asked for a filter for the request body.
+    asked_for_body: Cell<usize>,
     has_header_edits: bool,
     body_prefix: Option<BodyPrefix>,
 }
@@ -77,9 +85,14 @@ impl<'a> FilterChain<'a> {
         if let Some(filter) = header_edits {
             filters.push(Box::new(filter));
         }
+        if let Some(filter) = ResponseRewriter::for_request(context) {
+            filters.push(Box::new(filter));
+        }
         Self {
             filters,
             responded: Cell::new(0),
+            early_body: Cell::default(),
+            asked_for_body: Cell::new(0),
             has_header_edits,
             body_prefix,
         }
@@ -109,41 +122,73 @@ impl<'a> FilterChain<'a> {
         self.body_prefix
     }
 
-    /// Runs [`Stage::on_request`] of the filters at `positions`, until one replies.
+    /// Runs [`Stage::on_request`] of the filters at `positions`, until one replies, or holds back
+    /// the head. Returns the position of the latter.
     pub(crate) async fn on_request(
         &self,
         positions: Range<usize>,
         context: &mut RequestContext<'_>,
         timer: &mut Timer,
-    ) -> Result<(), Box<LocalReply>> {
+    ) -> Result<Option<usize>, Box<LocalReply>> {
+        let mut holder = None;
         let deadlines = context.deadlines.clone();
         let mut has_waited = false;
-        for filter in &self.filters[positions] {
+        for position in positions {
+            let filter = &*self.filters[position];
             let decision = filter.on_request(context);
             has_waited |= matches!(decision, Decision::Wait(_));
             resolve(decision, timer, || deadlines.before_attempt()).await?;
+            if holds_head(filter) {
+                holder = Some(position);
+                break;
+            }
         }
         if has_waited {
             context.was_delayed = true;
             context.upload.progress.mark();
         }
+        Ok(holder)
+    }
+
+    /// Passes the request body to the filter at `position` until that releases the head.
+    pub(crate) async fn feed_request_body<W: ResponseWriter>(
+        &self,
+        position: usize,
+        context: &mut RequestContext<'_>,
+        client: &mut Client<'_, W>,
+        body: &mut impl RequestBody,
+    ) -> Result<(), PrefixError> {
+        let mut body_filters = self.request_body_before(position + 1, context);
+        let (upload, is_untouched) = (context.upload, body.is_untouched());
+        let feeding = body.feed(&mut body_filters, &upload.progress);
+        let reading = until_released(&*self.filters[position], feeding);
+        read_ahead(context, client, is_untouched, reading).await?;
+        body_filters.check().map_err(PrefixError::Reply)?;
+        self.early_body.set(body_filters);
         Ok(())
     }
 
     /// Collects the filters for the request body, and adjusts `context.framing` to their output.
     #[inline]
     pub(crate) fn request_body(&self, context: &mut RequestContext<'_>) -> BodyFilters {
-        let mut body_filters = BodyFilters::default();
-        if context.framing != Framing::Empty {
-            for filter in &self.filters {
-                body_filters.push(filter.request_body(context));
-            }
-            context.framing = body_filters.output_framing(context.framing);
-            if let Some(data) = &context.filter_data
-                && let Some(prefix) = &data.body_prefix
-            {
-                body_filters.start_with(prefix.clone());
-            }
+        if context.framing == Framing::Empty {
+            return BodyFilters::default();
+        }
+        let body_filters = self.request_body_before(self.len(), context);
+        context.framing = body_filters.output_framing(context.framing);
+        body_filters
+    }
+
+    fn request_body_before(&self, end: usize, context: &RequestContext<'_>) -> BodyFilters {
+        let (mut body_filters, start) = (self.early_body.take(), self.asked_for_body.replace(end));
+        if start == 0
+            && let Some(data) = &context.filter_data
+            && let Some(prefix) = &data.body_prefix
+        {
+            body_filters.start_with(prefix.clone());
+        }
+        for filter in &self.filters[start..end] {
+            body_filters.push(filter.request_body(context));
         }
         body_filters
     }
@@ -168,6 +213,7 @@ impl<'a> FilterChain<'a> {
         &self,
         context: &RequestContext<'_>,
         response: &mut Response<'_>,
+        mut body: Option<&mut dyn EarlyBody>,
         timer: &mut Timer,
         deadline: impl Fn() -> Option<Deadline>,
     ) -> Result<BodyFilters, Box<LocalReply>> {
@@ -176,10 +222,21 @@ impl<'a> FilterChain<'a> {
             self.responded.update(|count| count + 1);
             let status = response.status;
             resolve(filter.on_response(context, response), timer, &deadline).await?;
+            let is_held = holds_head(&**filter);
+            if is_held && let Some(body) = &mut body {
+                body_filters.push(filter.response_body(context, response));
+                let feeding = body.feed(&mut body_filters, &context.upload.progress);
+                let fed = within(timer, &deadline, pin!(until_released(&**filter, feeding))).await;
+                if fed.map_err(timeout_reply)?.is_err() {
+                    return Err(LocalReply::error(ReplyReason::UpstreamClosed));
+                }
+                body_filters.check()?;
+                resolve(filter.on_response(context, response), timer, &deadline).await?;
+            }
             if !allows_body(status) || !allows_body(response.status) {
                 response.status = status;
             }
-            if response.has_body {
+            if response.has_body && !is_held {
                 body_filters.push(filter.response_body(context, response));
             }
         }
@@ -205,13 +262,15 @@ impl<'a> FilterChain<'a> {
             endpoint: None,
             has_body: !reply.body.is_empty(),
         };
-        let body_filters = self
-            .on_response(context, &mut response, timer, || deadline)
+        let mut body = ReplyBody(Some(std::mem::take(&mut reply.body)));
+        let mut body_filters = self
+            .on_response(context, &mut response, Some(&mut body), timer, || deadline)
             .await?;
-        if !grpc::is_call(context.received) {
+        if !context.is_grpc {
             reply.status = response.status;
         }
-        let filtering = pin!(body_filters.apply(std::mem::take(&mut reply.body)));
+        body.move_to(&mut body_filters);
+        let filtering = pin!(body_filters.finish());
         let filtered = within(timer, || deadline, filtering).await;
         reply.body = filtered.map_err(timeout_reply)??;
         Ok(())

@@ -34,7 +34,7 @@ impl Configured {
             own: sender.filter.for_request(),
             replies: Replies {
                 sender,
-                is_grpc: context.filter_data_mut().is_grpc,
+                is_grpc: context.is_grpc,
                 log: context.filter_data_mut().log.clone(),
             },
         }
@@ -57,6 +57,10 @@ impl Configured {
 impl Stage for Configured {
     fn on_request<'a>(&'a self, context: &'a mut RequestContext<'_>) -> Decision<'a> {
         self.replies.decision(self.filter().on_request(context))
+    }
+
+    fn poll_release(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.filter().poll_release(cx)
     }
 
     fn request_body(&self, context: &RequestContext<'_>) -> Option<BodyStage> {

@@ -6,20 +6,17 @@
 
 use std::fmt::Display;
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::time::SystemTime;
 
-use http::HeaderName;
-use proxy_config::Headers as _;
+use http::{HeaderName, header};
 use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Variable};
 use proxy_filters::{Request as _, Response};
 use tls::PeerIdentity;
 
 use super::stage::{Decision, Stage};
 use crate::http::request::context::RequestContext;
-use crate::http::request::forwarded::{X_REQUEST_ID, client_address};
+use crate::http::request::forwarded::X_REQUEST_ID;
 use crate::http::request::head::{CowHead, remove_connection_fields};
-use crate::http::request::trusted_headers::SUPPLIED;
 use crate::net::clock::timestamp;
 use crate::protocol::lookalikes::remove_lookalikes;
 
@@ -32,6 +29,8 @@ impl HeaderEdits {
         let route = context.route;
         let applies = has_edits(&context.listener.headers)
             || route.headers.iter().any(|level| has_edits(level))
+            // A cluster's edits must not be added between that rewrite and the upstream.
+            || route.rewrite.response.is_some()
             || !route.mirror.is_empty();
         applies.then_some(Self)
     }
@@ -122,16 +121,7 @@ impl Variables<'_> {
         let (context, response) = (self.context, self.response.as_ref());
         let (peer_ip, target) = (&context.connection.peer_ip, context.target);
         match variable {
-            Variable::ClientAddress => {
-                let hops = context.trusted_headers.trusted_hops;
-                match peer_ip.parse::<IpAddr>() {
-                    Ok(peer) if hops > 0 => {
-                        let client = client_address(&context.received.headers, peer, hops);
-                        append(out, Some(client.to_canonical()));
-                    }
-                    _ => out.extend_from_slice(peer_ip.as_bytes()),
-                }
-            }
+            Variable::ClientAddress => append(out, Some(context.client_ip())),
             Variable::PeerAddress => out.extend_from_slice(peer_ip.as_bytes()),
             Variable::Protocol => out.extend_from_slice(context.received.version_name().as_bytes()),
             Variable::StartTime => {
@@ -163,12 +153,11 @@ impl Variables<'_> {
     }
 
     fn write_request_header(&self, name: &HeaderName, out: &mut Vec<u8>) {
-        let trusted = &self.context.trusted_headers;
         if name == X_REQUEST_ID {
             out.extend_from_slice(self.context.request_id.as_bytes());
-        } else if SUPPLIED.contains(&name.as_str()) {
-            append(out, trusted.value(name.as_str()));
-        } else if !trusted.hides(name.as_str()) {
+        } else if name == header::HOST {
+            out.extend_from_slice(self.context.target.host.as_bytes());
+        } else {
             let values = self.context.head.headers.get_all(name);
             for (index, value) in values.iter().enumerate() {
                 out.extend_from_slice(if index > 0 { b", " } else { b"" });

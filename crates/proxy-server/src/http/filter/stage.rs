@@ -1,5 +1,7 @@
 //! The steps of a filter chain.
 
+use std::task::{Context, Poll};
+
 use proxy_config::compiled::Cluster;
 use proxy_filters::{BodyFilter, Response};
 
@@ -24,6 +26,10 @@ pub(crate) trait Stage {
 
     fn request_body(&self, _context: &RequestContext<'_>) -> Option<BodyStage> {
         None
+    }
+
+    fn poll_release(&self, _cx: &mut Context<'_>) -> Poll<()> {
+        Poll::Ready(())
     }
 
     /// Edits the head for one destination: once for the chosen cluster, however many attempts

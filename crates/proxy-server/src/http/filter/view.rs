@@ -8,12 +8,12 @@ use http::{HeaderMap, HeaderName, Method, Version};
 use proxy_config::compiled::{ResourceName, Route};
 use proxy_config::{Conditions, RequestPath, RequestView, is_lookalike_of, normalize_host};
 use proxy_filters::{BodyChunk, Claims, FilterLog, InvalidEdit, Request, RequestEdit};
-use tls::PeerIdentity;
+use tls::{Negotiated, PeerIdentity};
 use tokio::time::Instant;
 
 use crate::http::request::context::RequestContext;
 use crate::http::request::filter_data::{EditedPath, FilterData};
-use crate::http::request::forwarded::client_address;
+use crate::http::request::trusted_headers::TrustedHeaders;
 use crate::protocol::message::{Framing, PATH_BYTES_MAX};
 
 impl RequestContext<'_> {
@@ -116,6 +116,13 @@ impl Request for RequestContext<'_> {
         &self.head.headers
     }
 
+    fn unlisted_peer(&self) -> Option<&str> {
+        self.head
+            .origin
+            .lacks_peer()
+            .then_some(self.connection.peer_ip.as_str())
+    }
+
     fn headers_mut(&mut self) -> &mut HeaderMap {
         self.head.headers_mut()
     }
@@ -137,13 +144,13 @@ impl Request for RequestContext<'_> {
             path: self.path(),
             query: self.query().strip_prefix('?').unwrap_or_default(),
             method: self.head.method.as_str(),
-            headers: &self.trusted_headers.after_edits(self.host(), &self.head),
+            headers: &TrustedHeaders::after_edits(self.host(), &self.head.headers),
         };
         conditions.check(&view).is_ok()
     }
 
     fn is_grpc(&self) -> bool {
-        self.data().is_grpc
+        self.is_grpc
     }
 
     fn body_length(&self) -> Option<u64> {
@@ -159,8 +166,7 @@ impl Request for RequestContext<'_> {
     }
 
     fn client_ip(&self) -> IpAddr {
-        let (peer, hops) = (self.peer_address().ip(), self.trusted_headers.trusted_hops);
-        client_address(&self.received.headers, peer, hops).to_canonical()
+        self.connection.client_ip(self.received)
     }
 
     fn peer_address(&self) -> SocketAddr {
@@ -173,6 +179,14 @@ impl Request for RequestContext<'_> {
 
     fn is_tls(&self) -> bool {
         self.connection.is_tls
+    }
+
+    fn connection_id(&self) -> Option<u64> {
+        Some(self.connection.id)
+    }
+
+    fn tls_parameters(&self) -> Option<&Negotiated> {
+        self.connection.tls.as_deref()
     }
 
     fn peer_identity(&self) -> Option<&PeerIdentity> {

@@ -26,7 +26,7 @@ pub struct RuleSpec {
     /// Default: the rule's position, such as `deny[0]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<Name>,
-    /// The client's address, after `trusted_hops`, must be in one of these ranges.
+    /// The client's address, as trusted proxies report it, must be in one of these ranges.
     ///
     /// Default: any address.
     #[serde(default, alias = "cidrs", skip_serializing_if = "Option::is_none")]

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::alphabet::BCRYPT;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD};
+use model::Version;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -20,8 +21,11 @@ pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 const BCRYPT_PREFIXES: [&str; 3] = ["$2a$", "$2b$", "$2y$"];
 const BCRYPT_BASE64: GeneralPurpose = GeneralPurpose::new(&BCRYPT, NO_PAD);
 const SHA1_PREFIX: &str = "{SHA}";
-/// The start of hashes that htpasswd and crypt(3) also write.
-const UNSUPPORTED_PREFIXES: [&str; 7] = ["$apr1$", "$1$", "$5$", "$6$", "$y$", "$argon2", "{SSHA}"];
+/// The accepted rounds of SHA-crypt. The most take about as long as the highest bcrypt cost.
+const SHA_CRYPT_ROUNDS: RangeInclusive<u32> = 1000..=1_000_000;
+/// The start of other hashes that crypt(3) and nginx read.
+const UNSUPPORTED_PREFIXES: [&str; 3] = ["$y$", "$argon2", "{SSHA}"];
+const DES_CRYPT_CHARS: usize = 13;
 
 /// The hash of a password.
 #[derive(Clone, PartialEq, Eq)]
@@ -30,6 +34,20 @@ pub enum PasswordHash {
     Bcrypt(Box<str>),
     /// An unsalted SHA-1 digest, the only format that Envoy reads.
     Sha1([u8; 20]),
+    /// An MD5-crypt hash in its text form: `$apr1$`, the default of htpasswd, or `$1$`.
+    Md5Crypt(Box<str>),
+    /// A SHA-crypt hash in its text form: `$5$` or `$6$`.
+    ShaCrypt(Box<str>),
+}
+
+impl PasswordHash {
+    /// The first version that reads this format.
+    pub(crate) fn since(&self) -> Version {
+        match self {
+            Self::Bcrypt(_) | Self::Sha1(_) => Version { major: 0, minor: 2 },
+            Self::Md5Crypt(_) | Self::ShaCrypt(_) => Version { major: 0, minor: 3 },
+        }
+    }
 }
 
 impl FromStr for PasswordHash {
@@ -60,16 +78,59 @@ impl FromStr for PasswordHash {
                 None => Err(error("the bcrypt hash is malformed")),
             };
         }
-        Err(error(
-            match UNSUPPORTED_PREFIXES
+        let parsed = match text.split('$').collect::<Vec<_>>().as_slice() {
+            ["", "apr1" | "1", fields @ ..] => {
+                check_md5_crypt(fields).map(|()| Self::Md5Crypt(text.into()))
+            }
+            ["", id @ ("5" | "6"), fields @ ..] => {
+                let digest_chars = if *id == "5" { 43 } else { 86 };
+                check_sha_crypt(fields, digest_chars).map(|()| Self::ShaCrypt(text.into()))
+            }
+            _ if UNSUPPORTED_PREFIXES
                 .iter()
-                .any(|prefix| text.starts_with(prefix))
+                .any(|prefix| text.starts_with(prefix)) =>
             {
-                true => "only bcrypt and {SHA} hashes are supported",
-                false => "not a hash, and passwords are never stored in plain text",
-            },
-        ))
+                Err("only bcrypt, SHA-crypt, MD5-crypt and {SHA} hashes are supported".into())
+            }
+            _ if is_crypt_base64(text, DES_CRYPT_CHARS) => {
+                Err("neither plain text nor a DES hash (`htpasswd -d`) is supported".into())
+            }
+            _ => Err("not a hash, and passwords are never stored in plain text".into()),
+        };
+        parsed.map_err(|problem| error(&problem))
     }
+}
+
+fn check_md5_crypt(fields: &[&str]) -> Result<(), String> {
+    let is_salt = |salt: &str| salt.len() <= 8 && salt.bytes().all(|byte| byte.is_ascii_graphic());
+    match fields {
+        [salt, digest] if is_salt(salt) && is_crypt_base64(digest, 22) => Ok(()),
+        _ => Err("the MD5-crypt hash is malformed".into()),
+    }
+}
+
+fn check_sha_crypt(fields: &[&str], digest_chars: usize) -> Result<(), String> {
+    let rounds = fields.first().and_then(|it| it.strip_prefix("rounds="));
+    if rounds.is_some_and(|text| !text.parse().is_ok_and(|it| SHA_CRYPT_ROUNDS.contains(&it))) {
+        let (min, max) = SHA_CRYPT_ROUNDS.into_inner();
+        return Err(format!("the SHA-crypt rounds are not from {min} to {max}"));
+    }
+    // The verifier reads no other characters.
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"./+=,-".contains(&byte);
+    match &fields[usize::from(rounds.is_some())..] {
+        [salt, _] if !(1..=16).contains(&salt.len()) || !salt.bytes().all(is_allowed) => {
+            Err("the SHA-crypt salt is not 1 to 16 letters, digits or `./+=,-`".into())
+        }
+        [_, digest] if is_crypt_base64(digest, digest_chars) => Ok(()),
+        _ => Err("the SHA-crypt hash is malformed".into()),
+    }
+}
+
+fn is_crypt_base64(text: &str, chars: usize) -> bool {
+    text.len() == chars
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"./".contains(&byte))
 }
 
 /// The cost of a well-formed bcrypt hash without its version: two digits, `$`, salt and digest.
@@ -90,7 +151,7 @@ fn bcrypt_cost(text: &str) -> Option<u32> {
 impl fmt::Display for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Bcrypt(text) => f.write_str(text),
+            Self::Bcrypt(text) | Self::Md5Crypt(text) | Self::ShaCrypt(text) => f.write_str(text),
             Self::Sha1(digest) => write!(f, "{SHA1_PREFIX}{}", STANDARD.encode(digest)),
         }
     }
@@ -122,8 +183,9 @@ impl JsonSchema for PasswordHash {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": "string",
-            "description": "A bcrypt hash, from `skein hash password`, or a `{SHA}` hash.",
-            "pattern": "^(\\$2[aby]\\$|\\{SHA\\})",
+            "description": "A bcrypt hash, from `skein hash password`, or an `$apr1$`, `$1$`, \
+                            `$5$`, `$6$` or `{SHA}` hash.",
+            "pattern": "^(\\$(2[aby]|apr1|[156])\\$|\\{SHA\\})",
         })
     }
 }

@@ -9,6 +9,7 @@ use crate::kind::filter::jwt::{KeySet, find_claim};
 use crate::kind::resource::Resource;
 use crate::pipeline::compile::validate_config;
 use crate::pipeline::parse::{parse_documents, parse_value};
+use crate::pipeline::since::newer_than;
 
 const SHA1: &str = "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=";
 const BCRYPT: &str = "$2y$10$......................0123456789012345678901234567892";
@@ -110,11 +111,71 @@ fn a_bad_inline_key_is_an_error_and_a_bad_fetched_key_is_skipped() {
             assert!(!assert_error(&filter, error).contains("hunter2"));
         }
         let fetched = json!({ "keys": keys }).to_string();
-        let fetched = KeySet::from_fetched(fetched.as_bytes()).unwrap();
+        let (fetched, skipped) = KeySet::from_fetched(fetched.as_bytes()).unwrap();
+        assert!(skipped.to_string().contains(error), "{skipped}");
         assert_eq!(json!(fetched), json!({ "keys": [ec] }));
     }
     for filter in inline(&[]) {
         assert_error(&filter, "no usable key");
+    }
+}
+
+#[test]
+fn harmless_deviations_in_a_key_are_accepted() {
+    let ec =
+        json!({ "kty": "EC", "crv": "P-384", "alg": "ES384", "x": number(48), "y": number(48) });
+    for (key, member, value) in [
+        (rsa(2048), "key_ops", json!(["sign"])),
+        (rsa(2048), "key_ops", json!("verify")),
+        (rsa(2048), "use", json!("SIG")),
+        (rsa(2048), "use", json!("")),
+        (rsa(2048), "alg", json!("")),
+        (rsa(2048), "alg", json!("RSA")),
+        (rsa(2048), "kty", json!("rsa")),
+        (rsa(2048), "e", json!("AQ\r\nAB\n")),
+        (ec.clone(), "alg", json!("es384")),
+        (ec, "crv", json!("")),
+    ] {
+        let expected = json!({ "keys": [key] });
+        let keys = [with(key, member, value)];
+        let fetched = format!("\u{feff}{}", json!({ "keys": keys }));
+        assert_eq!(
+            json!(KeySet::from_fetched(fetched.as_bytes()).unwrap().0),
+            expected
+        );
+        for filter in inline(&keys) {
+            assert_eq!(stored(&filter)["jwt"]["jwks"]["inline"], expected);
+        }
+    }
+}
+
+#[test]
+fn a_set_without_a_usable_key_names_the_reasons() {
+    let key = json!({ "kid": "a\n", "key_ops": ["encrypt"] });
+    let fetched = json!({ "keys": vec![key; 10] }).to_string();
+    let error = KeySet::from_fetched(fetched.as_bytes()).unwrap_err().0;
+    assert!(error.contains(r"keys[0] (kid `a\n`)"), "{error}");
+    assert!(error.ends_with("its `key_ops`; and 2 more"), "{error}");
+}
+
+#[test]
+fn crypt_hashes_need_version_0_3() {
+    let (md5, sha) = (format!("$apr1$a${:.<22}", ""), format!("$5$a${:.<43}", ""));
+    for (hash, expected) in [(SHA1, 0), (BCRYPT, 0), (&*md5, 1), (&*sha, 1)] {
+        let filters = format!("filters: [{{ basic_auth: {{ users: 'ann:{hash}' }} }}]");
+        for fields in [
+            format!("kind: Listener, bind: ':80', protocol: http, {filters}"),
+            format!("kind: VirtualHost, domains: [a], routes: [{{ to: a }}], {filters}"),
+            format!("kind: VirtualHost, domains: [a], routes: [{{ to: a, {filters} }}]"),
+        ] {
+            let resource = &parse_documents("in", &format!("{{ name: a, {fields} }}")).unwrap()[0];
+            let errors = newer_than(
+                "0.2".parse().unwrap(),
+                &resource.id().key(),
+                &resource.canonical_json(),
+            );
+            assert_eq!(errors.len(), expected, "{fields}: {errors:?}");
+        }
     }
 }
 
@@ -234,7 +295,11 @@ fn invalid_users_and_keys_are_rejected() {
         ),
         (user(&BCRYPT[..59]), "bcrypt hash is malformed"),
         (user("{SHA}AAAA"), "SHA-1 hash is malformed"),
-        (user("$apr1$salt$digest"), "only bcrypt and {SHA}"),
+        (user("$apr1$salt$digest"), "MD5-crypt hash is malformed"),
+        (user("$6$salt$digest"), "SHA-crypt hash is malformed"),
+        (user("$5$rounds=1000001$salt$digest"), "rounds are not from"),
+        (user("abJnggxhB/yWI"), "`htpasswd -d`"),
+        (user("$y$j9T$salt$digest"), "only bcrypt, SHA-crypt"),
         (
             format!("basic_auth: {{ users: {{ 'a:b': '{SHA1}' }} }}"),
             "a name is invalid",

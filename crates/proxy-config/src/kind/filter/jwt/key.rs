@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
 
 /// RFC 7518, 3.3 requires 2048 bits, and the verifier supports no more than 8192.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
@@ -81,8 +82,6 @@ pub enum Curve {
 }
 
 impl Curve {
-    const ALL: [Self; 3] = [Self::P256, Self::P384, Self::P521];
-
     fn name(self) -> &'static str {
         match self {
             Self::P256 => "P-256",
@@ -133,7 +132,7 @@ pub struct PublicKey {
 impl PublicKey {
     /// The key's `kid`.
     pub fn id(&self) -> Option<&str> {
-        self.id.as_deref()
+        self.id.as_deref().filter(|id| !id.is_empty())
     }
 
     /// The key itself.
@@ -208,7 +207,7 @@ impl Serialize for PublicKey {
     }
 }
 
-/// Why a key cannot be used. The messages have the form `problem; remedy`.
+/// Why a key cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KeyError {
     #[error("is private or a shared secret; use a set of public keys, since HMAC is not supported")]
@@ -217,8 +216,13 @@ pub(super) enum KeyError {
     RsaSize(usize),
     #[error("has no valid `{0}`; copy the key again from its issuer")]
     Member(&'static str),
+    #[error("has a member of the wrong JSON type; copy it again from its issuer")]
+    Malformed,
     #[error("has an `alg` for another type of key; correct or remove `alg`")]
     WrongAlgorithm,
+    /// A set may contain such keys (RFC 7517, 5), so this is no error in the config.
+    #[error("is not for a supported kind of signature, according to its `{0}`")]
+    OtherPurpose(&'static str),
 }
 
 /// The members of a key as they were written.
@@ -232,46 +236,76 @@ pub(super) struct Jwk {
     e: Option<String>,
     x: Option<String>,
     y: Option<String>,
-    /// `use` or `key_ops` rule out verifying signatures.
-    has_other_use: bool,
+    /// The member that rules out verifying signatures: `use` or `key_ops`.
+    other_use: Option<&'static str>,
     has_secret: bool,
 }
 
 impl Jwk {
-    /// `None` for a key with another purpose or of an unsupported type, which a set may contain
-    /// (RFC 7517, 5).
-    pub(super) fn to_key(&self) -> Result<Option<PublicKey>, KeyError> {
+    /// The key, if it can verify signatures. Names are read in any case, and an empty member
+    /// counts as absent.
+    pub(super) fn to_key(&self) -> Result<PublicKey, KeyError> {
         if self.has_secret {
             return Err(KeyError::Secret);
         }
-        let algorithm = self.alg.as_deref().map(Algorithm::from_name);
-        if self.has_other_use || algorithm == Some(None) {
-            return Ok(None);
+        if let Some(member) = self.other_use {
+            return Err(KeyError::OtherPurpose(member));
         }
-        let curve = || self.crv.as_deref().ok_or(KeyError::Member("crv"));
-        let material = match self.kty.as_deref().ok_or(KeyError::Member("kty"))? {
-            "RSA" => self.rsa()?,
-            "EC" => {
-                let name = curve()?;
-                match Curve::ALL.into_iter().find(|curve| curve.name() == name) {
-                    Some(curve) => self.ec(curve)?,
-                    None => return Ok(None),
-                }
+        let algorithm = self.algorithm()?;
+        let curve = upper_case(self.crv.as_deref());
+        let material = match (&*upper_case(self.kty.as_deref()), &*curve, algorithm) {
+            ("RSA", ..) => self.rsa()?,
+            ("EC", "P-256", _) | ("EC", "", None | Some(Algorithm::Es256)) => {
+                self.ec(Curve::P256)?
             }
-            "OKP" if curve()? == ED25519 => {
+            ("EC", "P-384", _) | ("EC", "", Some(Algorithm::Es384)) => self.ec(Curve::P384)?,
+            ("EC", "P-521", _) | ("EC", "", Some(Algorithm::Es512)) => self.ec(Curve::P521)?,
+            ("OKP", "ED25519", _) => {
                 let x = decode("x", self.x.as_deref())?.try_into();
                 KeyMaterial::Ed25519(x.map_err(|_| KeyError::Member("x"))?)
             }
-            _ => return Ok(None),
+            ("EC" | "OKP", "", _) => return Err(KeyError::Member("crv")),
+            ("EC" | "OKP", ..) => return Err(KeyError::OtherPurpose("crv")),
+            ("", ..) => return Err(KeyError::Member("kty")),
+            _ => return Err(KeyError::OtherPurpose("kty")),
         };
         let key = PublicKey {
             id: self.kid.clone(),
-            algorithm: algorithm.flatten(),
+            algorithm,
             material,
         };
-        match key.algorithm.is_none_or(|algorithm| key.fits(algorithm)) {
-            true => Ok(Some(key)),
+        match algorithm.is_none_or(|algorithm| key.fits(algorithm)) {
+            true => Ok(key),
             false => Err(KeyError::WrongAlgorithm),
+        }
+    }
+
+    /// `value` is one purpose, or a list of them.
+    fn note_purposes(&mut self, member: &'static str, value: &Value) {
+        let purposes = match value {
+            Value::Null => &[],
+            Value::Array(all) => all.as_slice(),
+            one => std::slice::from_ref(one),
+        };
+        if !purposes.is_empty()
+            && !purposes
+                .iter()
+                .filter_map(Value::as_str)
+                .any(allows_verifying)
+        {
+            self.other_use = Some(member);
+        }
+    }
+
+    fn algorithm(&self) -> Result<Option<Algorithm>, KeyError> {
+        match &*upper_case(self.alg.as_deref()) {
+            // Issuers that are written in Java may use its names for the key or the signature.
+            "" | "RSA" | "EC" => Ok(None),
+            "SHA256WITHRSA" => Ok(Some(Algorithm::Rs256)),
+            "EDDSA" | "ED25519" => Ok(Some(Algorithm::EdDsa)),
+            name => Algorithm::from_name(name)
+                .map(Some)
+                .ok_or(KeyError::OtherPurpose("alg")),
         }
     }
 
@@ -304,10 +338,24 @@ impl Jwk {
     }
 }
 
-/// Some issuers pad their values, or use the standard alphabet.
+fn upper_case(member: Option<&str>) -> String {
+    member.unwrap_or_default().to_ascii_uppercase()
+}
+
+/// Whether a value of `use` or `key_ops` allows verifying. Issuers confuse the two members, or
+/// publish the private key's `sign`. SPIFFE bundles have `jwt-svid`.
+fn allows_verifying(purpose: &str) -> bool {
+    let known = ["", "sig", "sign", "signature", "verify", "jwt-svid"];
+    known
+        .iter()
+        .any(|known| purpose.eq_ignore_ascii_case(known))
+}
+
+/// Some issuers pad their values, wrap them in lines, or use the standard alphabet.
 fn decode(member: &'static str, text: Option<&str>) -> Result<Vec<u8>, KeyError> {
     let text = text.ok_or(KeyError::Member(member))?;
     let text = text
+        .replace(char::is_whitespace, "")
         .trim_end_matches('=')
         .replace('+', "-")
         .replace('/', "_");
@@ -348,18 +396,8 @@ impl<'de> Deserialize<'de> for Jwk {
                         "e" => key.e = input.next_value()?,
                         "x" => key.x = input.next_value()?,
                         "y" => key.y = input.next_value()?,
-                        "use" => {
-                            // SPIFFE bundles mark their signing keys as `jwt-svid`.
-                            let usage: Option<String> = input.next_value()?;
-                            key.has_other_use |=
-                                usage.is_some_and(|it| it != "sig" && it != "jwt-svid");
-                        }
-                        "key_ops" => {
-                            let all: Option<Vec<String>> = input.next_value()?;
-                            let all = all.unwrap_or_default();
-                            key.has_other_use |=
-                                !all.is_empty() && all.iter().all(|it| it != "verify");
-                        }
+                        "use" => key.note_purposes("use", &input.next_value()?),
+                        "key_ops" => key.note_purposes("key_ops", &input.next_value()?),
                         "d" | "p" | "q" | "dp" | "dq" | "qi" | "k" => {
                             key.has_secret |= input.next_value::<Option<IgnoredAny>>()?.is_some();
                         }

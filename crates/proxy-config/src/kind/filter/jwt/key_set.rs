@@ -14,6 +14,9 @@ use crate::value::ValueError;
 
 /// The maximum number of usable keys in a set.
 const KEYS_MAX: usize = 1024;
+/// The most skipped keys that a message names, and the most characters of each `kid`.
+const SKIPPED_LISTED_MAX: usize = 8;
+const ID_CHARS_MAX: usize = 64;
 const NOT_A_SET: &str = "not a key set; use a JSON Web Key Set, such as {\"keys\": [...]}";
 
 /// The usable keys of a set; at least one. It serializes as a set of only these keys.
@@ -28,9 +31,16 @@ impl KeySet {
     ///
     /// # Errors
     /// The input is not a key set, or has no usable key.
-    pub fn from_fetched(json: &[u8]) -> Result<Self, ValueError> {
-        let usable = |key: Value| Jwk::deserialize(key).ok()?.to_key().ok()?;
-        Self::new(json_keys(json)?.into_iter().filter_map(usable).collect())
+    pub fn from_fetched(json: &[u8]) -> Result<(Self, SkippedKeys), ValueError> {
+        let (mut keys, mut skipped) = (Vec::new(), SkippedKeys::default());
+        for (index, written) in json_keys(json)?.iter().enumerate() {
+            let key = Jwk::deserialize(written).map_err(|_| KeyError::Malformed);
+            match key.and_then(|key| key.to_key()) {
+                Ok(key) => keys.push(key),
+                Err(error) => skipped.add(index, written["kid"].as_str(), &error),
+            }
+        }
+        Ok((Self::new(keys, &skipped)?, skipped))
     }
 
     /// The keys.
@@ -40,16 +50,22 @@ impl KeySet {
 
     /// In the config, an invalid key is an error.
     fn from_inline(written: &[Jwk]) -> Result<Self, ValueError> {
-        let mut keys = Vec::new();
+        let (mut keys, mut skipped) = (Vec::new(), SkippedKeys::default());
         for (index, key) in written.iter().enumerate() {
-            let invalid = |error: KeyError| ValueError(format!("keys[{index}] {error}"));
-            keys.extend(key.to_key().map_err(invalid)?);
+            match key.to_key() {
+                Ok(key) => keys.push(key),
+                Err(error @ KeyError::OtherPurpose(_)) => skipped.add(index, None, &error),
+                Err(error) => return Err(ValueError(format!("keys[{index}] {error}"))),
+            }
         }
-        Self::new(keys)
+        Self::new(keys, &skipped)
     }
 
-    fn new(keys: Vec<PublicKey>) -> Result<Self, ValueError> {
+    fn new(keys: Vec<PublicKey>, skipped: &SkippedKeys) -> Result<Self, ValueError> {
         match keys.len() {
+            0 if !skipped.is_empty() => {
+                Err(ValueError(format!("the set has no usable key; {skipped}")))
+            }
             0 => Err(ValueError(
                 "the set has no usable key; it needs a public RSA, P-256, P-384, P-521 or Ed25519 \
                  key for signatures"
@@ -63,12 +79,50 @@ impl KeySet {
     }
 }
 
+/// The keys of a set that are not used. `Display` gives the reasons.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct SkippedKeys {
+    reasons: Vec<String>,
+    unlisted: usize,
+}
+
+impl SkippedKeys {
+    /// Whether every key is used.
+    pub fn is_empty(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    fn add(&mut self, index: usize, id: Option<&str>, error: &KeyError) {
+        if self.reasons.len() == SKIPPED_LISTED_MAX {
+            self.unlisted += 1;
+            return;
+        }
+        let id = id.map(|id| id.escape_debug().take(ID_CHARS_MAX).collect::<String>());
+        let id = id.map(|id| format!(" (kid `{id}`)")).unwrap_or_default();
+        self.reasons.push(format!("keys[{index}]{id} {error}"));
+    }
+}
+
+impl fmt::Display for SkippedKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reasons.join("; "))?;
+        match self.unlisted {
+            0 => Ok(()),
+            count => write!(f, "; and {count} more"),
+        }
+    }
+}
+
 /// The list of keys in a set. Errors quote nothing, because the input may be a private key.
 fn json_keys(json: &[u8]) -> Result<Vec<Value>, ValueError> {
+    let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
     let mut set: Value = serde_json::from_slice(json)
         .map_err(|error| ValueError(format!("invalid JSON: {error}; use a JSON Web Key Set")))?;
     match set.get_mut("keys").map(Value::take) {
         Some(Value::Array(keys)) => Ok(keys),
+        _ if set.get("jwks_uri").is_some() => Err(ValueError(
+            "this is an OpenID discovery document; use the URL in its `jwks_uri`".into(),
+        )),
         _ => Err(ValueError(NOT_A_SET.into())),
     }
 }
@@ -79,11 +133,8 @@ impl FromStr for KeySet {
 
     fn from_str(json: &str) -> Result<Self, ValueError> {
         let read = |(index, key): (usize, Value)| {
-            Jwk::deserialize(key).map_err(|_| {
-                ValueError(format!(
-                    "keys[{index}] is malformed; copy it again from its issuer"
-                ))
-            })
+            Jwk::deserialize(key)
+                .map_err(|_| ValueError(format!("keys[{index}] {}", KeyError::Malformed)))
         };
         let keys = json_keys(json.as_bytes())?.into_iter().enumerate();
         Self::from_inline(&keys.map(read).collect::<Result<Vec<_>, _>>()?)

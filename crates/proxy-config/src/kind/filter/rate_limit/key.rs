@@ -35,7 +35,8 @@ enum PartSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum RateLimitAttribute {
-    /// The client's address, honoring `trusted_hops`. An IPv6 address counts as its /64 network.
+    /// The client's address, as trusted proxies report it. An IPv6 address counts as its /64
+    /// network.
     #[serde(alias = "source_ip", alias = "remote_address")]
     ClientIp,
     /// The route that matched.
