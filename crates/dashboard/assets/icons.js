@@ -13,6 +13,7 @@ const PATHS = {
   events: `${CIRCLE}M8 4.5V8l2.5 1.5`,
   config: "M3.5 1.75h6l3 3v9.5h-9zM6 8h4M6 11h4",
   history: "M2 8a6 6 0 1 0 1.8-4.3L2 5.5M2 2.5v3h3M8 5v3l2 1.5",
+  impact: `${CIRCLE}V8l5.4 3.1`,
   rollouts: "M2 14v-3.5h4V6.5h4v-4h4V14z",
   certificates: "M8 1.75l5.25 2V8c0 3-2.25 5.25-5.25 6.25C5 13.25 2.75 11 2.75 8V3.75zM6 8l1.5 1.5L10 6.5",
   xds: "M1.5 6.5h3v3h-3zM4.5 8H14M8 8V3h6M8 8v5h6",

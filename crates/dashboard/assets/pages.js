@@ -10,6 +10,7 @@ import { events } from "./pages/events.js";
 import { explain } from "./pages/explain.js";
 import { graph } from "./pages/graph.js";
 import { diff, history, version } from "./pages/history.js";
+import { impact } from "./pages/impact.js";
 import { overview } from "./pages/overview.js";
 import { rollouts } from "./pages/rollouts.js";
 import { services } from "./pages/services.js";
@@ -19,12 +20,12 @@ import { xds } from "./pages/xds.js";
 /** @type {Record<string, import("./page.js").Page<any>>} */
 export const PAGES = {
   overview, graph, top, endpoints, errors, events, config, history, version, diff, rollouts, certificates, explain,
-  doctor, services, xds,
+  doctor, services, xds, impact,
 };
 
 /** @type {{ title: string, pages: IconName[] }[]} */
 export const NAVIGATION = [
   { title: "Mesh", pages: ["overview", "events", "certificates", "doctor"] },
   { title: "Traffic", pages: ["graph", "services", "top", "endpoints", "errors"] },
-  { title: "Changes", pages: ["config", "history", "rollouts", "xds", "explain"] },
+  { title: "Changes", pages: ["config", "history", "impact", "rollouts", "xds", "explain"] },
 ];

@@ -71,6 +71,7 @@ export interface Xds extends View {
   clients: {
     node: string; state: string; id: string; identity: string | null; expires_ms: number | null; address: string;
     kind: string; protocol: string; connected_ms: number; config_revision: number | null;
+    listeners: number | null; shared_listener: string | null;
     nacks: { resource_type: string; config_revision: number; message: string }[];
   }[];
   omitted: number;
@@ -106,6 +107,19 @@ export interface VersionSummary {
 export interface ResourceChange { resource: string; action: string; diff: string | null }
 export interface Version extends View { summary: VersionSummary; previous: number | null; rollout: Rollout | null }
 export interface Diff extends View { from: number; to: number; changes: ResourceChange[]; omitted: number }
+export interface Impacts extends View { changes: Assessment[] }
+export interface Assessment {
+  time_ms: number; author: string; message: string; resources: string[]; resource_count: number;
+  result: "dry_run" | "refused" | "accepted" | "committed"; version: number | null; impact: Impact;
+}
+export interface Impact {
+  window_secs: number; total: number; nodes: number; rows: ImpactRow[]; omitted_rows: number;
+  not_judged: { reason: string; nodes: string[] }[];
+}
+export interface ImpactRow {
+  share: number; count: number; traffic: string; outcome: string; effect: "fails" | "unknown" | "changes";
+  nodes: string[];
+}
 export interface Rollouts extends View { current: Rollout | null; finished: Rollout[] }
 export interface Rollout {
   version: number; previous_version: number; author: string; message: string; state: string; reason: string;
@@ -114,7 +128,7 @@ export interface Rollout {
 }
 export interface Stage {
   name: string; state: string; nodes: string[]; progress_percent: number;
-  changed: StageFigures | null; baseline: StageFigures | null; compared_with: string; note: string;
+  changed: StageFigures | null; baseline: StageFigures | null; compared_with: string; evidence: string; note: string;
 }
 export interface StageFigures { requests: number; errors: number; client_errors: number; latency_ms: number | null }
 

@@ -107,7 +107,7 @@ export function table(rows, keyOf, columns) {
 export const TRAFFIC_COLUMNS = [
   trafficColumn("Requests", (traffic) => format.rate(traffic.requests_per_second)),
   trafficColumn("Errors", (traffic) => failures(traffic.errors_per_second, traffic.requests_per_second, "bad")),
-  trafficColumn("4xx", (traffic) => failures(traffic.client_errors_per_second, traffic.requests_per_second, "warn")),
+  trafficColumn("Client errors", (it) => failures(it.client_errors_per_second, it.requests_per_second, "warn")),
   trafficColumn("p50", (traffic) => format.latency(traffic.p50_ms)),
   trafficColumn("p99", (traffic) => format.latency(traffic.p99_ms)),
 ];

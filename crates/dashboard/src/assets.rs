@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/graph-keys.js",
     "pages/graph.js",
     "pages/history.js",
+    "pages/impact.js",
     "pages/overview.js",
     "pages/rollout-card.js",
     "pages/rollouts.js",

@@ -47,6 +47,7 @@ domains: [api.example.com]
 routes:
   - {match: {path_prefix: /v1/orders}, to: orders}
   - {match: {path_prefix: /v1/payments}, to: payments}
+  - {match: {path_prefix: /v0}, respond: {status: 500}}
 ---
 {kind: Cluster, name: storefront, endpoints: ["$up0", "$up1"], probe: {tcp: true, every: 500ms}}
 ---
@@ -180,6 +181,7 @@ def assert_tables_fit(browser: Browser, path: str) -> None:
         browser.script("document.querySelector('.table')?.scrollIntoView()")
         browser.screenshot(f"{path.split('?')[0]}-{width}")
         assert not (found := browser.script(CRAMPED, cells)), f"{path} at {width} px: {found}"
+        assert browser.script("return document.documentElement.scrollWidth <= innerWidth"), f"{path} at {width} px"
     browser.resize(1440, 900)
 
 
@@ -200,6 +202,23 @@ def check_a_bad_rollout_is_shown_as_it_happens(shop: Shop, browser: Browser) -> 
     browser.click(".rollout header a")
     browser.expect(".source .added", "payments")
     browser.expect(".source .removed", "storefront")
+    browser.click(".rollout a[href*=impact]")
+    browser.expect(".impact", "Version", "Move the storefront", "Cluster/payments")
+
+
+def check_a_dry_run_and_a_refusal_show_their_impact(shop: Shop, browser: Browser) -> None:
+    browser.open(f"{shop.dashboard}impact")
+    mistyped = SHOP.replace("shop.example.com", "shop.example.con")
+    assert shop.apply(mistyped, HOSTILE, "--dry-run").wait() == 0
+    assert shop.apply(mistyped, "Rename the shop", "--rollout").wait() != 0
+    browser.expect(".impact", "Dry run", "would fail", "shop.example.com", "404")
+    browser.expect(".impact", "refused", "Rename the shop")
+
+
+def check_a_local_reply_is_not_blamed_on_an_upstream(shop: Shop, browser: Browser) -> None:
+    shop.get("api.example.com/v0", shop.nodes[2])
+    browser.open(f"{shop.dashboard}errors?status=500")
+    browser.expect("tbody tr", "/v0", "the route's respond action")
 
 
 def check_every_page_in_both_themes(shop: Shop, browser: Browser) -> None:
@@ -219,6 +238,7 @@ def check_every_page_in_both_themes(shop: Shop, browser: Browser) -> None:
         "history": ("tbody tr", "Set up the shop", "unverified"),
         f"version?version={versions[1]}": (".content", "Move the storefront", "reverted"),
         f"diff?from={versions[1]}": (".source .added", "storefront"),
+        "impact": ("tbody tr", "fails", "%", "n1"),
         "rollouts": (".rollout", "reverted"),
         "explain?url=/cart&host=shop.example.com": (".facts", "shop", "orders"),
     }
@@ -293,6 +313,7 @@ def check_hostile_text_stays_text(shop: Shop, browser: Browser) -> None:
     for path, text in [
         ("history", HOSTILE),
         ("events", HOSTILE),
+        ("impact", HOSTILE),
         ("graph", HOSTILE),
         ("config?resource=VirtualHost/default/odd", HOSTILE),
         ("errors?search=onerror", "%3Cb%3E'onerror"),
@@ -302,6 +323,15 @@ def check_hostile_text_stays_text(shop: Shop, browser: Browser) -> None:
         browser.open(shop.dashboard + path)
         browser.expect("main", text)
         assert not browser.texts("main img"), path
+
+
+def check_a_passed_stage_shows_how_it_was_judged(shop: Shop, browser: Browser) -> None:
+    assert shop.apply("{kind: RolloutPolicy, bake: 1s}", "Bake briefly", "--wait").wait() == 0
+    harmless = SHOP.replace("to: storefront", "to: storefront, timeout: 20s")
+    assert shop.apply(harmless, "Raise a timeout", "--rollout").wait() == 0
+    browser.open(f"{shop.dashboard}rollouts")
+    browser.expect(".stages li", "passed", "Judged by")
+    assert_tables_fit(browser, "rollouts")
 
 
 def check_search_among_2000_clusters(shop: Shop, browser: Browser) -> None:

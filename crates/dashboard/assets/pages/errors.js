@@ -26,7 +26,7 @@ export const errors = {
       { title: "Time", class: "short", cell: ended },
       { title: "Status", class: "narrow", cell: status },
       { title: "Request", cell: request },
-      { title: "Reason", cell: (row) => [row.reason || "sent by the upstream", detail(routing(row))] },
+      { title: "Reason", cell: (row) => [reason(row), detail(routing(row))] },
       { title: "Upstream", cell: upstream },
       { title: "Node", cell: (row) => [filterLink("node", row.node), detail(row.client && `from ${row.caller || row.client}`)] },
     ]);
@@ -40,9 +40,14 @@ function ended({ time_ms, duration_ms }) {
 }
 
 /** @param {ErrorRow} row */
-function status({ status, grpc_status, protocol, is_client_error, flags }) {
-  const text = grpc_status ? `gRPC ${grpc_status}` : String(status || protocol);
+function status({ status, grpc_status, method, protocol, is_client_error, flags }) {
+  const text = grpc_status ? `gRPC ${grpc_status}` : String(status || (method ? "no response" : protocol));
   return [badge(text, is_client_error ? "warn" : "bad"), detail(flags.join(" "))];
+}
+
+/** A 0.2 node gives no reason for a route's own response. @param {ErrorRow} row */
+function reason({ reason, endpoint }) {
+  return reason || (endpoint ? "sent by the upstream" : "sent by the route or a filter");
 }
 
 /** @param {ErrorRow} row */

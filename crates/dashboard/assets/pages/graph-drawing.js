@@ -99,7 +99,7 @@ export function labels(edges) {
     if (!traffic?.requests_per_second) return [];
     const [[x1, y1], [x2, y2]] = points.slice(-2);
     const { requests_per_second: rate, errors_per_second: errors, client_errors_per_second: clientErrors } = traffic;
-    const refusals = clientErrors > 0 && toneOf(health) !== "ok" && `${format.share(clientErrors, rate)} 4xx`;
+    const refusals = clientErrors > 0 && toneOf(health) !== "ok" && `${format.share(clientErrors, rate)} failed`;
     const failure = errors > 0 ? `${format.share(errors, rate)} err` : note || refusals;
     return [{ key: `${from} ${to}`, x: (x1 + x2) / 2, y: (y1 + y2) / 2, rate, errors, failure, health }];
   });

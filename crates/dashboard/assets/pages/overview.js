@@ -32,7 +32,7 @@ const CHARTS = [
     unit: format.percent,
     series: [
       { name: "5xx and failures", tone: "bad", value: (traffic) => percentOf(traffic.errors_per_second, traffic) },
-      { name: "4xx", tone: "warn", value: (traffic) => percentOf(traffic.client_errors_per_second, traffic) },
+      { name: "client errors", tone: "warn", value: (traffic) => percentOf(traffic.client_errors_per_second, traffic) },
     ],
   },
   {

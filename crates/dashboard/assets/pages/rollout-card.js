@@ -24,7 +24,7 @@ export function rolloutCard(rollout, nowMs) {
       ["Started ", time(rollout.started_ms, nowMs), ` by ${format.author(rollout.author)}`],
       ended_ms !== null && `, ended after ${format.duration(ended_ms - rollout.started_ms)}`,
     ),
-    link("version", { version }, "Show the change"),
+    h("div.links", {}, link("version", { version }, "Show the change"), link("impact", { version }, "Show its impact")),
   );
   const outcome = [
     h("strong", {}, message(reason || state)),
@@ -50,9 +50,9 @@ export function rolloutCard(rollout, nowMs) {
 }
 
 /** @param {Stage} stage @param {number} index */
-function stage({ name, state, nodes, progress_percent, changed, baseline, compared_with, note }, index) {
+function stage({ name, state, nodes, progress_percent, changed, baseline, compared_with, evidence, note }, index) {
   const progress = state === "running" ? progress_percent : toneOf(state) === "idle" ? 0 : 100;
-  const titles = ["Requests", "Errors", "4xx", "p90"].map((title) => h("th.number", { scope: "col" }, title));
+  const titles = ["Requests", "Errors", "Client errors", "p90"].map((title) => h("th.number", { scope: "col" }, title));
   const baselineTitle = compared_with === "before" ? "Before" : "Unchanged";
   const rows = h("tbody", {}, figures("Changed", changed), figures(baselineTitle, baseline));
   return h(
@@ -62,6 +62,7 @@ function stage({ name, state, nodes, progress_percent, changed, baseline, compar
     h("header", {}, h("h3", {}, `${index + 1}. ${format.capitalized(name)}`), badge(state)),
     detail(format.some(nodes)),
     changed && h("table", {}, h("thead", {}, h("tr", {}, h("td"), titles)), rows),
+    evidence && h("p.evidence", {}, message(format.capitalized(evidence))),
     detail(message(note)),
   );
 }

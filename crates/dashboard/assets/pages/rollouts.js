@@ -7,7 +7,7 @@ import { rolloutCard } from "./rollout-card.js";
 /** @type {import("../page.js").Page<import("../views.js").Rollouts>} */
 export const rollouts = {
   title: "Roll-outs",
-  summary: "Staged changes, and how each stage compared with the unchanged nodes",
+  summary: "Staged changes, and how each stage was judged",
   render({ current, finished, origin }) {
     const all = current ? [current, ...finished] : finished;
     if (all.length > 0) return all.map((rollout) => rolloutCard(rollout, origin.time_ms));

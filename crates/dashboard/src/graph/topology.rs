@@ -169,8 +169,9 @@ impl Vertex {
     pub fn resource(&self) -> Option<String> {
         // Built-in vertices have no namespace.
         let name = resource_name(&self.id).filter(|name| name.contains('/'))?;
-        // A Service's cluster and default routes are named `service:NAME`.
+        // A Service's cluster and default routes are named `service:NAME[:PORT]`.
         if let Some((namespace, service)) = name.split_once("/service:") {
+            let service = service.split(':').next()?;
             return Some(format!("{}/{namespace}/{service}", Kind::Service));
         }
         let kind = match self.id.split_once(':')?.0 {
