@@ -269,6 +269,108 @@ pub struct SteerResponse {
     #[prost(message, optional, tag = "1")]
     pub rollout: ::core::option::Option<Rollout>,
 }
+/// A config change, with its conditions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SubmitRequest {
+    /// The change.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<ApplyRequest>,
+    /// Declares the impact intended: the change is not refused, and not reverted, for it.
+    #[prost(bool, tag = "2")]
+    pub accept_impact: bool,
+    /// Refuses the change if a resource that it writes or deletes was modified after this store
+    /// revision.
+    #[prost(int64, optional, tag = "3")]
+    pub if_revision: ::core::option::Option<i64>,
+}
+/// The effect of a change on the config and on the traffic.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SubmitResponse {
+    /// The effect on the config; that of a dry run if the change was refused.
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<ChangeResponse>,
+    /// Nothing was committed because of the impact; for a dry run, nothing would be.
+    #[prost(bool, tag = "2")]
+    pub refused: bool,
+    /// The JSON that `skein apply -o json` has under `impact`. Empty if nothing changes.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub impact: ::prost::bytes::Bytes,
+    /// Problems of the resulting config that do not make it invalid.
+    #[prost(message, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<ConfigWarning>,
+}
+/// A problem in a valid config.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigWarning {
+    /// The resource, as `Kind/name` or `Kind/namespace/name`.
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// The path of the field; empty for the whole resource.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// The problem.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    /// The suggested fix.
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+}
+/// A rollback of one namespace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamespaceRollbackRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Defaults apply if absent.
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<RollbackRequest>,
+}
+/// Selects versions of one namespace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamespaceHistoryRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Defaults apply if absent.
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<HistoryRequest>,
+}
+/// Selects a version of one namespace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamespaceShowRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Defaults apply if absent.
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<ShowRequest>,
+}
+/// Selects two versions of one namespace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamespaceDiffRequest {
+    /// The namespace.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Defaults apply if absent.
+    #[prost(message, optional, tag = "2")]
+    pub request: ::core::option::Option<DiffRequest>,
+}
+/// Asks for the active roll-out.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActiveRequest {}
+/// How far the active roll-out has spread.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActiveResponse {
+    /// Its version; 0 if there is none.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// Whether only `staged_nodes` run it. The other nodes report a later version N as revision N - 1.
+    #[prost(bool, tag = "2")]
+    pub staged: bool,
+    /// With `staged`, the names of the nodes that run it.
+    #[prost(string, repeated, tag = "3")]
+    pub staged_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// How a change reaches the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1027,6 +1129,553 @@ pub mod rollouts_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.change.v1.Rollouts", "Steer"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod proposals_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// Changes the config after assessing the change's impact on recent traffic. A node older than 0.3
+    /// responds with UNIMPLEMENTED.
+    pub trait Proposals: Send + Sync + 'static {
+        /// Like `Changes.Apply`. First the nodes replay their samples of traffic through the proposed
+        /// config. A staged change that would fail or redirect traffic which succeeds today is not
+        /// committed: the call succeeds, with `refused` set.
+        fn submit(
+            &self,
+            request: tonic::Request<super::SubmitRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SubmitResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Proposals`].
+    #[derive(Debug)]
+    pub struct ProposalsServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> ProposalsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for ProposalsServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Proposals> rpc::Service for ProposalsServer<T> {
+        const NAME: &'static str = "skein.change.v1.Proposals";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Submit" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.submit(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod proposals_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Changes the config after assessing the change's impact on recent traffic. A node older than 0.3
+    /// responds with UNIMPLEMENTED.
+    #[derive(Debug, Clone)]
+    pub struct ProposalsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ProposalsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ProposalsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ProposalsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ProposalsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Like `Changes.Apply`. First the nodes replay their samples of traffic through the proposed
+        /// config. A staged change that would fail or redirect traffic which succeeds today is not
+        /// committed: the call succeeds, with `refused` set.
+        pub async fn submit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SubmitRequest>,
+        ) -> std::result::Result<tonic::Response<super::SubmitResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Proposals/Submit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Proposals", "Submit"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod namespaces_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// Lets teams share a mesh. The history calls are those of `Changes`, limited to one namespace;
+    /// `Changes` itself covers whatever the caller has permissions for. Since 0.3.
+    pub trait Namespaces: Send + Sync + 'static {
+        /// Restores the namespace, and leaves the other ones and their roll-out alone.
+        fn rollback(
+            &self,
+            request: tonic::Request<super::NamespaceRollbackRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ChangeResponse>, tonic::Status>,
+        > + Send;
+        /// Lists the versions that changed the namespace.
+        fn history(
+            &self,
+            request: tonic::Request<super::NamespaceHistoryRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::HistoryResponse>, tonic::Status>,
+        > + Send;
+        /// Returns what one version changed in the namespace.
+        fn show(
+            &self,
+            request: tonic::Request<super::NamespaceShowRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ShowResponse>, tonic::Status>,
+        > + Send;
+        /// Compares the namespace at two versions.
+        fn diff(
+            &self,
+            request: tonic::Request<super::NamespaceDiffRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DiffResponse>, tonic::Status>,
+        > + Send;
+        /// Reports the active roll-out, without its content.
+        fn active(
+            &self,
+            request: tonic::Request<super::ActiveRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ActiveResponse>, tonic::Status>,
+        > + Send;
+        /// Like `Active`, for a writer whose change waits for the roll-out. One that is past the policy's
+        /// `hold_timeout` is reverted; if it is an administrator's, the call is FAILED_PRECONDITION.
+        fn contend(
+            &self,
+            request: tonic::Request<super::ActiveRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ActiveResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Namespaces`].
+    #[derive(Debug)]
+    pub struct NamespacesServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> NamespacesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for NamespacesServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Namespaces> rpc::Service for NamespacesServer<T> {
+        const NAME: &'static str = "skein.change.v1.Namespaces";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Rollback" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.rollback(request).await },
+                    )
+                }
+                "History" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.history(request).await },
+                    )
+                }
+                "Show" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.show(request).await },
+                    )
+                }
+                "Diff" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.diff(request).await },
+                    )
+                }
+                "Active" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.active(request).await },
+                    )
+                }
+                "Contend" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.contend(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod namespaces_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Lets teams share a mesh. The history calls are those of `Changes`, limited to one namespace;
+    /// `Changes` itself covers whatever the caller has permissions for. Since 0.3.
+    #[derive(Debug, Clone)]
+    pub struct NamespacesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl NamespacesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> NamespacesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NamespacesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            NamespacesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Restores the namespace, and leaves the other ones and their roll-out alone.
+        pub async fn rollback(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NamespaceRollbackRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Namespaces/Rollback",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Namespaces", "Rollback"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the versions that changed the namespace.
+        pub async fn history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NamespaceHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Namespaces/History",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Namespaces", "History"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns what one version changed in the namespace.
+        pub async fn show(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NamespaceShowRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShowResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Namespaces/Show",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Namespaces", "Show"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Compares the namespace at two versions.
+        pub async fn diff(
+            &mut self,
+            request: impl tonic::IntoRequest<super::NamespaceDiffRequest>,
+        ) -> std::result::Result<tonic::Response<super::DiffResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Namespaces/Diff",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Namespaces", "Diff"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports the active roll-out, without its content.
+        pub async fn active(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ActiveRequest>,
+        ) -> std::result::Result<tonic::Response<super::ActiveResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Namespaces/Active",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Namespaces", "Active"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like `Active`, for a writer whose change waits for the roll-out. One that is past the policy's
+        /// `hold_timeout` is reverted; if it is an administrator's, the call is FAILED_PRECONDITION.
+        pub async fn contend(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ActiveRequest>,
+        ) -> std::result::Result<tonic::Response<super::ActiveResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.change.v1.Namespaces/Contend",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.change.v1.Namespaces", "Contend"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -1,0 +1,197 @@
+//! Merges the nodes' replays of a proposed change into its impact on the mesh.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use model::NodeName;
+use serde::{Deserialize, Serialize};
+
+pub use crate::report::{Assessment, AssessmentResult, Impact, MergedRow, NotJudged};
+use crate::report::{Effect, ImpactRow, NodeImpact, SAMPLE_WINDOW};
+use crate::view::Origin;
+
+/// The rows of an impact. Further ones are only counted.
+const ROWS_MAX: usize = 50;
+/// A node's texts are truncated to this many characters.
+const TEXT_CHARS_MAX: usize = 300;
+
+/// The view of recent dry runs and changes. It has clients' hosts and paths, so it is not part of
+/// the view of roll-outs, which monitors may read.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Impacts {
+    /// Where the view comes from.
+    pub origin: Origin,
+    /// The changes that the servers remember, newest first.
+    pub changes: Vec<Assessment>,
+}
+
+/// The result of each node.
+#[derive(Debug, Clone, Default)]
+pub struct Replays {
+    judged: BTreeMap<NodeName, NodeImpact>,
+    /// The names of nodes, by reason.
+    not_judged: BTreeMap<String, Vec<String>>,
+}
+
+impl Replays {
+    /// Adds a node's replay, or the reason why there is none.
+    pub fn add(&mut self, node: NodeName, replay: Result<NodeImpact, String>) {
+        let reason = match replay {
+            Ok(it) if !it.is_sampling => "keeps no traffic sample".to_owned(),
+            Ok(it) if it.total == 0 && it.rows.is_empty() => "has no recent clients".to_owned(),
+            Ok(it) => return drop(self.judged.insert(node, it)),
+            Err(reason) => truncated(&reason),
+        };
+        let nodes = self.not_judged.entry(reason).or_default();
+        nodes.push(node.to_string());
+    }
+
+    /// Every node's rows of traffic that would fail.
+    pub fn failing(&self) -> impl Iterator<Item = &ImpactRow> {
+        let rows = self.judged.values().flat_map(|node| &node.rows);
+        rows.filter(|row| row.effect == Effect::Fails)
+    }
+
+    /// The impact on all namespaces.
+    pub fn merged(&self) -> Impact {
+        let mut impact = self.merge(|_| true);
+        // Nodes mostly cut off the same rows.
+        let omitted = self.judged.values().map(|node| node.omitted_rows).max();
+        impact.omitted_rows = impact.omitted_rows.saturating_add(omitted.unwrap_or(0));
+        impact
+    }
+
+    /// The impact on the rows that a caller may see. Nothing in it depends on the other rows.
+    pub fn limited_to(&self, is_visible: impl Fn(&ImpactRow) -> bool) -> Impact {
+        Impact {
+            limited: true,
+            omitted_rows: 0,
+            ..self.merge(is_visible)
+        }
+    }
+
+    fn merge(&self, is_visible: impl Fn(&ImpactRow) -> bool) -> Impact {
+        let totals = self.judged.values().map(|node| node.total);
+        let total = totals.fold(0, u64::saturating_add);
+        let mut merged = BTreeMap::new();
+        for (name, node) in &self.judged {
+            for row in node.rows.iter().filter(|row| is_visible(row)) {
+                let key = (row.effect, &row.traffic, &row.after, &row.before);
+                let sum = merged.entry(key).or_insert_with(|| empty_row(row));
+                sum.count = sum.count.saturating_add(row.count);
+                // The caller of a service may be on a node that was not judged.
+                sum.share = sum.count as f64 / total.max(sum.count).max(1) as f64;
+                if sum.nodes.last().is_none_or(|last| last != name.as_str()) {
+                    sum.nodes.push(name.to_string());
+                }
+            }
+        }
+        let mut rows = Vec::from_iter(merged.into_values());
+        rows.sort_by_key(|row| (row.effect, Reverse(row.count)));
+        let omitted_rows = rows.len().saturating_sub(ROWS_MAX) as u64;
+        rows.truncate(ROWS_MAX);
+        let not_judged = self.not_judged.clone().into_iter();
+        let not_judged = not_judged.map(|(reason, nodes)| NotJudged { reason, nodes });
+        Impact {
+            window_secs: SAMPLE_WINDOW.as_secs(),
+            total,
+            nodes: self.judged.len() as u64,
+            rows,
+            omitted_rows,
+            not_judged: not_judged.collect(),
+            ..Impact::default()
+        }
+    }
+}
+
+fn empty_row(row: &ImpactRow) -> MergedRow {
+    let mut outcome = truncated(&row.after);
+    if row.effect == Effect::Unknown {
+        outcome.insert_str(0, "not judged: ");
+    }
+    if !row.before.is_empty() {
+        outcome += &format!(" (was {})", truncated(&row.before));
+    }
+    MergedRow {
+        traffic: truncated(&row.traffic),
+        outcome,
+        effect: row.effect,
+        ..MergedRow::default()
+    }
+}
+
+fn truncated(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn row(effect: Effect, traffic: &str, count: u64) -> ImpactRow {
+        ImpactRow {
+            effect,
+            traffic: traffic.to_owned(),
+            after: "404".to_owned(),
+            before: "Cluster/cart".to_owned(),
+            count,
+            ..ImpactRow::default()
+        }
+    }
+
+    fn replays(nodes: impl IntoIterator<Item = (u64, Vec<ImpactRow>)>) -> Replays {
+        let mut replays = Replays::default();
+        for (index, (total, rows)) in nodes.into_iter().enumerate() {
+            let impact = NodeImpact {
+                is_sampling: true,
+                total,
+                rows,
+                ..NodeImpact::default()
+            };
+            replays.add(format!("n{index}").parse().unwrap(), Ok(impact));
+        }
+        replays
+    }
+
+    #[test]
+    fn rare_failures_add_up_and_precede_any_number_of_harmless_rows() {
+        let harmless = (0..60).map(|index| row(Effect::Changes, &format!("/{index}"), 10));
+        let cart = |count| row(Effect::Fails, "/cart", count);
+        let busy = harmless.chain([cart(1)]).collect();
+        let impact = replays([(900, busy), (100, vec![cart(3)]), (0, vec![])]).merged();
+        let first = &impact.rows[0];
+        assert_eq!(first.share_text(), "0.4 %");
+        assert_eq!(first.outcome, "404 (was Cluster/cart)");
+        assert_eq!(first.nodes, ["n0", "n1"]);
+        assert_eq!((impact.nodes, impact.omitted_rows), (2, 11));
+        assert_eq!(impact.not_judged[0].nodes, ["n2"]);
+    }
+
+    #[test]
+    fn a_share_is_never_rounded_to_none_or_all() {
+        let texts = [0.00001, 0.0999, 0.999, 1.0].map(|share| {
+            let empty = MergedRow::default();
+            MergedRow { share, ..empty }.share_text()
+        });
+        assert_eq!(texts, ["<0.1 %", "10 %", "99 %", "100 %"]);
+    }
+
+    proptest! {
+        #[test]
+        fn hidden_rows_leave_no_trace_whatever_nodes_report(
+            total in 1..=u64::MAX,
+            rows in prop::collection::vec(("[ab][a-z]{2}", any::<u64>()), 0..80),
+        ) {
+            let is_visible = |row: &ImpactRow| row.traffic.starts_with('a');
+            let all = Vec::from_iter(rows.iter().map(|it| row(Effect::Fails, &it.0, it.1)));
+            let visible = Vec::from_iter(all.iter().filter(|it| is_visible(it)).cloned());
+            let seen = |rows| replays(vec![(total, rows); 2]).limited_to(is_visible);
+            let impact = seen(all);
+            prop_assert!(impact.rows.iter().all(|row| (0.0..=1.0).contains(&row.share)));
+            prop_assert_eq!(impact, seen(visible));
+        }
+    }
+}

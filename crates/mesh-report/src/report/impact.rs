@@ -1,0 +1,105 @@
+//! What a proposed config would do to the traffic that one node has sampled.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::counters::FlowKey;
+
+/// How long traffic stays in a node's sample.
+pub const SAMPLE_WINDOW: Duration = Duration::from_secs(15 * 60);
+
+/// The result of replaying a node's sample through its config and a proposed one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeImpact {
+    /// Whether the node keeps a sample. If not, nothing was judged.
+    pub is_sampling: bool,
+    /// The time that the sample covers, up to [`SAMPLE_WINDOW`].
+    pub span_secs: u64,
+    /// The estimated requests and connections in that time, including those that failed. A service
+    /// call counts on the caller's node only.
+    pub total: u64,
+    /// The traffic that would be handled differently: by effect, and then the largest first.
+    pub rows: Vec<ImpactRow>,
+    /// The rows that were cut off at the end of the list.
+    pub omitted_rows: u64,
+}
+
+/// Traffic that succeeds today, and that the change affects in one way.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImpactRow {
+    /// Whether the traffic would still succeed.
+    pub effect: Effect,
+    /// The kind of outcome under the new config.
+    pub outcome: Outcome,
+    /// Such as `port 8080`, `GET shop.example.com/cart` or `web → payments`. It has clients' text.
+    pub traffic: String,
+    /// The new outcome, such as `no listener`, `404` or `denied by Authorization/payments`.
+    pub after: String,
+    /// What serves the traffic today, such as `Cluster/cart`. Empty if that would add nothing.
+    pub before: String,
+    /// The namespaces whose traffic this is today: that of its virtual host or listener, or those
+    /// of the caller and the service.
+    pub namespaces: Vec<String>,
+    /// The estimated requests or connections, of [`NodeImpact::total`].
+    pub count: u64,
+    /// Where the node counts them.
+    pub moves: Vec<Move>,
+}
+
+/// Whether traffic would still succeed, from worst to best.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Effect {
+    /// It would fail, or be redirected instead of served.
+    Fails,
+    /// A replay cannot tell.
+    #[default]
+    Unknown,
+    /// It would be served in another way.
+    Changes,
+}
+
+/// How the proxy would handle a request or connection.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// It reaches no listener of its protocol, so it vanishes from the counters.
+    Lost,
+    /// Its PROXY header or TLS handshake fails.
+    Handshake,
+    /// A 4xx, or a connection that is denied or has no route.
+    ClientError,
+    /// A 5xx, or a connection that reaches no endpoint.
+    Error,
+    /// A 3xx.
+    Redirect,
+    /// It is forwarded, or gets a direct 2xx.
+    Served,
+    /// A replay cannot tell.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+/// Part of a row's traffic, by the counters that it is in.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Move {
+    /// The flow that counts it today.
+    pub from: FlowKey,
+    /// The flow that would count it, if any.
+    pub to: Option<FlowKey>,
+    /// The caller and the service of a service call, written as in [`super::CallTraffic`].
+    pub call: Option<(String, String)>,
+    /// The estimated requests or connections.
+    pub count: u64,
+    /// All sampled successes of `from`, whether or not the change affects them.
+    pub of: u64,
+}

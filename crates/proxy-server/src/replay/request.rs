@@ -1,0 +1,169 @@
+//! A sampled request as one listener would see it. A test of it may have an unknown result.
+
+use std::net::IpAddr;
+
+use http::{HeaderValue, Method, header};
+use proxy_config::compiled::{ForwardingPolicy, is_forwarded_header};
+use proxy_config::{Conditions, HeaderCondition, PathCondition, RequestView};
+
+use crate::http::request::forwarded::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
+use crate::protocol::message::RequestHead;
+use crate::sample::redacted::Field;
+use crate::sample::shape::{Request, Shape};
+
+/// The head that routing gets, as far as the sample has it. It has no query.
+pub(super) fn rebuild_head(
+    shape: &Shape,
+    request: &Request,
+    policy: ForwardingPolicy<'_>,
+    is_transparent: bool,
+) -> RequestHead {
+    let target = match request.method {
+        Method::CONNECT => &request.host,
+        _ => &request.path,
+    };
+    let mut head = RequestHead {
+        method: request.method.clone(),
+        version: request.version,
+        target: target.clone().into(),
+        ..RequestHead::default()
+    };
+    let (peer, headers) = (shape.ends.peer, &mut head.headers);
+    let is_trusted = policy.trusts(peer);
+    let kept = request.headers.iter().filter(|(name, value)| {
+        !(policy.removes(name.as_str(), is_trusted) || value.is_empty() && name == X_FORWARDED_FOR)
+    });
+    headers.extend(kept.cloned());
+    let lists = headers.get_all(X_FORWARDED_FOR).iter();
+    let named = policy.client(lists.map(HeaderValue::as_bytes));
+    let was_too_long = request.redacted.has(Field::Header(X_FORWARDED_FOR)) != Some(false)
+        && request
+            .headers
+            .iter()
+            .all(|(name, _)| name != X_FORWARDED_FOR);
+    head.origin.client = match is_trusted {
+        true if was_too_long || !request.was_trusted => None,
+        true => named.or(Some(peer)),
+        false => Some(peer),
+    };
+    if policy.appends_before_routing
+        && let Ok(peer) = peer.to_string().parse()
+    {
+        headers.append(X_FORWARDED_FOR, peer);
+    }
+    if !((is_trusted || is_transparent) && headers.contains_key(X_FORWARDED_PROTO)) {
+        let scheme = if shape.tls.is_some() { "https" } else { "http" };
+        headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
+    }
+    if let Ok(host) = request.host.parse() {
+        headers.insert(header::HOST, host);
+    }
+    head
+}
+
+pub(super) struct ReplayedRequest<'a> {
+    pub(super) sampled: &'a Request,
+    pub(super) view: RequestView<'a>,
+    /// `None` if the listener trusts forwarded headers that were not sampled.
+    pub(super) client: Option<IpAddr>,
+    pub(super) removes_forwarded_headers: bool,
+}
+
+impl ReplayedRequest<'_> {
+    /// Whether `view` has everything that these conditions read.
+    pub(super) fn is_complete_for(&self, conditions: &Conditions) -> bool {
+        conditions.query.is_empty()
+            && conditions
+                .headers
+                .iter()
+                .all(|it| self.has_header(&it.name))
+            && self.has_path_for(&conditions.path)
+    }
+
+    /// Whether the request matches. The error names the input that would decide it.
+    pub(super) fn matches(&self, conditions: &Conditions) -> Result<bool, String> {
+        let has_path = self.has_path_for(&conditions.path);
+        if has_path && !conditions.path.matches(self.view.path) {
+            return Ok(false);
+        }
+        let known = Conditions {
+            methods: conditions.methods.clone(),
+            grpc: conditions.grpc,
+            ..Conditions::default()
+        };
+        let headers = conditions.headers.iter();
+        let headers = headers.map(|it| (self.meets(it), "header", &*it.name));
+        let query = conditions.query.iter().map(|it| {
+            let result = self
+                .sampled
+                .redacted
+                .meets(Field::Query(&it.name), &it.value);
+            (result, "query parameter", &*it.name)
+        });
+        let mut results =
+            headers
+                .chain(query)
+                .chain([(has_path.then_some(true), "the full", "path")]);
+        if known.check(&self.view).is_err() || results.clone().any(|it| it.0 == Some(false)) {
+            return Ok(false);
+        }
+        match results.find(|(result, ..)| result.is_none()) {
+            Some((_, kind, name)) => Err(format!("{kind} {name}")),
+            None => Ok(true),
+        }
+    }
+
+    fn has_path_for(&self, condition: &PathCondition) -> bool {
+        !self.sampled.is_path_cut
+            || !matches!(
+                condition,
+                PathCondition::Regex(_) | PathCondition::Template(_)
+            )
+    }
+
+    /// Whether `view` is right about this header's value, or about its absence.
+    fn has_header(&self, name: &str) -> bool {
+        if is_forwarded_header(name) && (self.client.is_none() || self.removes_forwarded_headers) {
+            return self.removes_forwarded_headers;
+        }
+        self.view.headers.value(name).is_some()
+            || self.sampled.redacted.has(Field::Header(name)) == Some(false)
+    }
+
+    fn meets(&self, condition: &HeaderCondition) -> Option<bool> {
+        let name = &*condition.name;
+        if self.has_header(name) {
+            return Some(condition.matches(self.view.headers.value(name).as_deref()));
+        }
+        if self.client.is_none() && is_forwarded_header(name) {
+            return None;
+        }
+        let is_met = self
+            .sampled
+            .redacted
+            .meets(Field::Header(name), &condition.value)?;
+        Some(is_met != condition.invert)
+    }
+}
+
+/// "And" where `None` is unknown.
+pub(super) fn all(results: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
+    not(any(results.into_iter().map(not)))
+}
+
+/// "Or" where `None` is unknown.
+pub(super) fn any(results: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
+    let mut sum = Some(false);
+    for result in results {
+        match result {
+            Some(true) => return result,
+            Some(false) => {}
+            None => sum = None,
+        }
+    }
+    sum
+}
+
+pub(super) fn not(result: Option<bool>) -> Option<bool> {
+    result.map(|holds| !holds)
+}

@@ -1,0 +1,245 @@
+//! Takes a sampled request through the steps of `http::pipeline`, up to the choice of a cluster.
+
+use std::sync::Arc;
+
+use http::Method;
+use mesh_report::report::Outcome;
+use proxy_config::compiled::{
+    Action, ClientSettings, HttpListener, Protocol, RequestUrl, Route, Router,
+};
+use proxy_config::filter::FilterConfig;
+use proxy_config::{Domain, ExplainRequest, RequestView, split_host};
+
+use super::filters;
+use super::request::{ReplayedRequest, rebuild_head};
+use super::trace::{End, Failure, Scope, Trace, UndecidedRoute};
+use crate::http::forward::upgrade;
+use crate::http::reply::ReplyReason;
+use crate::http::request::forwarded::X_FORWARDED_PROTO;
+use crate::http::request::target::Target;
+use crate::http::request::trusted_headers::TrustedHeaders;
+use crate::sample::shape::{Request, Tls};
+
+/// Browsers give up after this many redirects.
+const REDIRECTS_MAX: usize = 20;
+
+/// The routes of an HTTP listener, or of service calls.
+#[derive(Clone, Copy)]
+pub(super) struct Routes<'a, 'b> {
+    pub(super) router: &'a Router,
+    pub(super) filters: &'a [Arc<FilterConfig>],
+    pub(super) clients: &'b ClientSettings,
+    /// The host that is routed by instead of the request's own.
+    pub(super) service_host: Option<&'b str>,
+}
+
+impl<'a> From<&'a HttpListener> for Routes<'a, 'a> {
+    fn from(listener: &'a HttpListener) -> Self {
+        Self {
+            router: &listener.router,
+            filters: &listener.filters,
+            clients: &listener.clients,
+            service_host: None,
+        }
+    }
+}
+
+pub(super) fn serve<'a>(
+    trace: &mut Trace<'a>,
+    routes: Routes<'a, '_>,
+    request: &Request,
+) -> Result<End<'a>, Failure> {
+    match serve_once(trace, routes, request)? {
+        End::Redirect { .. } if is_loop(trace, routes, request) == Some(true) => Err(Failure::new(
+            Outcome::Redirect,
+            Scope::Request,
+            "redirect loop",
+        )),
+        end => Ok(end),
+    }
+}
+
+fn serve_once<'a>(
+    trace: &mut Trace<'a>,
+    routes: Routes<'a, '_>,
+    sampled: &Request,
+) -> Result<End<'a>, Failure> {
+    let (shape, defaults) = (trace.shape, &trace.config.defaults);
+    if sampled.head_bytes > routes.clients.head_size(defaults).bytes {
+        return Err(Failure::status(431, "the head exceeds max_head_size"));
+    }
+    let policy = routes.clients.forwarding(defaults, trace.config.edition());
+    let head = rebuild_head(shape, sampled, policy, routes.clients.is_transparent());
+    let target = Target::parse(
+        &head,
+        routes.clients.url_rules(defaults),
+        shape.tls.is_some(),
+    );
+    let target = target.map_err(|error| Failure::status(400, &error.to_string()))?;
+    if routes.service_host.is_none() && trace.config.refuses_at_edge(target.host) {
+        return Err(Failure::status(404, ReplyReason::ServiceHost.details()));
+    }
+    let sni_domains = routes
+        .clients
+        .sni_domains
+        .as_ref()
+        .filter(|_| shape.tls.is_some());
+    if sni_domains.is_some_and(|it| it.is_misdirected(shape.server_name(), target.host)) {
+        return Err(Failure::status(421, ReplyReason::Misdirected.details()));
+    }
+    let headers = TrustedHeaders::after_edits(target.host, &head.headers);
+    let request = ReplayedRequest {
+        sampled,
+        view: RequestView {
+            host: routes.service_host.unwrap_or(target.host),
+            path: &target.path.normalized,
+            query: "",
+            method: head.method.as_str(),
+            headers: &headers,
+        },
+        client: head.origin.client,
+        removes_forwarded_headers: policy.removes_untrusted && !policy.trusts(shape.ends.peer),
+    };
+    trace.lacks_forwarded_headers = request.client.is_none();
+    trace.route = find_route(trace, routes, &request);
+    let route = trace.route.ok_or_else(|| Failure::status(404, ""))?;
+
+    upgrade::negotiate(&head, route).map_err(|reason| match reason {
+        ReplyReason::ConnectDisabled => Failure::status(405, reason.details()),
+        _ => Failure::status(403, reason.details()),
+    })?;
+    let body_max = route.action.split().and(route.limits.body);
+    if body_max.is_some_and(|max| sampled.body_bytes > max) {
+        return Err(Failure::status(413, ReplyReason::BodyTooLarge.details()));
+    }
+    match filters::pass(trace, route.filters.chain(routes.filters), Some(&request))? {
+        Some(reply) => Ok(reply),
+        None => act(trace, route, &target, headers.first_scheme()),
+    }
+}
+
+/// The router decides, unless a route reads something that the rebuilt head lacks.
+fn find_route<'a>(
+    trace: &mut Trace<'a>,
+    routes: Routes<'a, '_>,
+    request: &ReplayedRequest<'_>,
+) -> Option<&'a Arc<Route>> {
+    let host = routes.router.virtual_host(request.view.host)?;
+    let found = routes
+        .router
+        .route_with_filters(routes.filters, &request.view);
+    if let Some(preflight) = found.filter(|found| found.is_filters_only) {
+        return Some(preflight.route);
+    }
+    let found = found.map_or(usize::MAX, |found| found.route.index);
+    for (index, (conditions, route)) in host.routes().enumerate() {
+        let result = match index <= found && request.is_complete_for(conditions) {
+            true => Ok(index == found),
+            false => request.matches(conditions),
+        };
+        match result {
+            Ok(true) => return Some(route),
+            Ok(false) => {}
+            Err(input) => trace.undecided_routes.push(UndecidedRoute {
+                input,
+                identity: format!("{conditions} {}", route.action),
+            }),
+        }
+    }
+    None
+}
+
+fn act<'a>(
+    trace: &mut Trace<'a>,
+    route: &Route,
+    target: &Target<'_>,
+    scheme: &str,
+) -> Result<End<'a>, Failure> {
+    let invalid = |_| Failure::status(500, ReplyReason::InvalidRewrite.details());
+    match &route.action {
+        Action::Forward(split) => {
+            trace.upstream_path = route
+                .rewrite
+                .path
+                .apply(&target.path)
+                .map_err(invalid)?
+                .into();
+            Ok(End::Forward(split.clone()))
+        }
+        Action::Respond(response) => match response.status {
+            status @ 400.. => Err(Failure::status(status, "direct response")),
+            status @ (300..=303 | 307 | 308) => {
+                let mut headers = response.headers.iter();
+                let location = headers.find(|(name, _)| name.eq_ignore_ascii_case("location"));
+                let location = location.map(|(_, url)| url.to_string()).unwrap_or_default();
+                Ok(End::Redirect { status, location })
+            }
+            status => Ok(End::Respond(status)),
+        },
+        Action::Redirect(redirect) => {
+            let url = RequestUrl {
+                scheme,
+                host: target.host,
+                path: &target.path,
+                query: "",
+            };
+            Ok(End::Redirect {
+                status: redirect.status,
+                location: redirect.location(&url).map_err(invalid)?,
+            })
+        }
+    }
+}
+
+/// Follows redirects as a client would. `None` if they leave this node, or cannot be followed.
+fn is_loop<'a>(first: &Trace<'a>, mut routes: Routes<'a, 'a>, request: &Request) -> Option<bool> {
+    let (mut shape, mut request) = (first.shape.clone(), request.clone());
+    for _ in 0..REDIRECTS_MAX {
+        let mut trace = Trace::new(&shape, first.config, first.node);
+        let End::Redirect { status, location } = serve_once(&mut trace, routes, &request).ok()?
+        else {
+            return Some(false);
+        };
+        let Action::Redirect(redirect) = &trace.route?.action else {
+            return None;
+        };
+        request.redacted.is_query_stripped |= redirect.strip_query;
+        if status == 303 || (status < 303 && request.method == Method::POST) {
+            request.method = Method::GET;
+        }
+        let url = ExplainRequest::get(&location)
+            .ok()
+            .filter(|_| trace.undecided_routes.is_empty())?;
+        let ((old_name, old_port), (name, port)) =
+            (split_host(&request.host).ok()?, split_host(&url.host).ok()?);
+        // A load balancer in front may map ports and terminate TLS, so the client's view counts.
+        let proto = request
+            .headers
+            .iter()
+            .find(|(name, _)| name == X_FORWARDED_PROTO);
+        let was_https = proto.map_or_else(|| shape.tls.is_some(), |(_, proto)| proto == "https");
+        if (url.https, port) != (was_https, old_port) {
+            let mut listeners = first.config.listeners.values();
+            routes = listeners.find_map(|it| match &it.protocol {
+                Protocol::Http(http) if Some(it.bind.port()) == url.port => Some(http.into()),
+                _ => None,
+            })?;
+            request
+                .headers
+                .retain(|(name, _)| name != X_FORWARDED_PROTO);
+            shape.tls = url.https.then(Tls::default);
+        }
+        // That `*` would serve another name does not show that the name leads here.
+        let domains = routes.router.virtual_host(&url.host)?.domains();
+        if name != old_name
+            && (routes.service_host.is_some() || domains.iter().any(|it| it.domain == Domain::Any))
+        {
+            return None;
+        }
+        if let Some(tls) = &mut shape.tls {
+            tls.server_name = Some(name.into());
+        }
+        (request.host, request.path) = (url.host.clone(), url.path);
+    }
+    Some(true)
+}
