@@ -2,7 +2,9 @@
 //!
 //! On the leader, the `driver` passes what the `observer` sees to the state machine and stores each
 //! step. On every server, the `service` reports roll-outs and takes the commands of operators.
+//! Every staged node runs its own `checks` of the change.
 
+pub(crate) mod checks;
 pub(crate) mod driver;
 mod observer;
 pub(crate) mod service;

@@ -11,6 +11,7 @@ pub(crate) mod instances;
 pub(crate) mod outcome;
 pub(crate) mod rejection;
 pub(crate) mod routes;
+pub(crate) mod signal;
 
 use std::io::{self, Write};
 use std::path::PathBuf;

@@ -1,16 +1,20 @@
 //! The leader's side of a roll-out: one step from the stored record and an observation of the
 //! nodes to the next record.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::baseline::{Baseline, NodeBaseline, usual_traffic};
+use model::NodeName;
+
+use crate::baseline::{Baseline, NodeBaseline};
 use crate::clock::{Anchor, Checkpoint, Now};
-use crate::evidence::{Readings, Window};
+use crate::coverage::Candidate;
+use crate::history::{History, Usual};
 use crate::judge::{Judge, Verdict};
 use crate::observation::{Node, median_endpoints};
-use crate::plan::{Candidate, plan};
+use crate::plan::plan;
 use crate::policy::LowTraffic;
 use crate::record::{Rollout, State};
+use crate::series::Flow;
 use crate::stage::StageState;
 use crate::text::duration;
 
@@ -25,7 +29,7 @@ const PREPARE_MS: u64 = 2000;
 pub struct Controller {
     version: u64,
     anchor: Option<Anchor>,
-    readings: Readings,
+    histories: BTreeMap<NodeName, History>,
     /// The unabridged baseline of the stage that this leader last proposed to start.
     proposed: Option<Baseline>,
     judge: Option<Judge>,
@@ -42,9 +46,9 @@ impl Controller {
         let mut next = stored.clone();
         next.progress.state_since_ms.get_or_insert(now_ms);
         if stored.needs_reports() {
-            let window = self.readings.update(nodes, &stored.audience(), now_ms);
+            self.record_histories(nodes);
             if stored.stage_state() == StageState::Running {
-                self.judge_stage(&mut next, nodes, &window, now_ms);
+                self.judge_stage(&mut next, nodes, now_ms);
             } else if stored.state == State::Preparing {
                 self.prepare(&mut next, nodes, now_ms, now.unix_ms);
             }
@@ -76,6 +80,27 @@ impl Controller {
         anchor.elapsed_ms(now).max(stored_ms)
     }
 
+    fn record_histories(&mut self, nodes: &[Node]) {
+        for node in nodes {
+            let Some(report) = &node.report else { continue };
+            let unchanged = report.traffic.iter().filter(|_| !report.has_applied);
+            for interval in report.history.iter().chain(unchanged) {
+                self.histories
+                    .entry(node.name.clone())
+                    .or_default()
+                    .push(interval.clone());
+            }
+        }
+    }
+
+    /// The usual traffic of each node without the change.
+    fn usual(&self) -> BTreeMap<NodeName, Vec<(Flow, Usual)>> {
+        self.histories
+            .iter()
+            .map(|(name, it)| (name.clone(), it.usual()))
+            .collect()
+    }
+
     /// Starts the current stage once its nodes have been measured.
     fn prepare(&mut self, next: &mut Rollout, nodes: &[Node], now_ms: u64, unix_ms: u64) {
         let measured_ms = now_ms.saturating_sub(self.anchor.map_or(0, |it| it.elapsed_ms));
@@ -83,13 +108,12 @@ impl Controller {
             return;
         }
         let usable = nodes.iter().filter(|node| node.usable_report().is_some());
+        let (usual, earlier) = (self.usual(), &self.baseline(next).nodes);
         let candidates = Vec::from_iter(usable.map(|node| {
-            let recent = self.readings.recent(&node.name);
-            Candidate {
-                node,
-                requests: recent.requests_to(&next.change.hosts),
-                error_share: recent.total.errors as f64 / recent.total.requests.max(1) as f64,
-            }
+            let flows = usual
+                .get(&node.name)
+                .or_else(|| Some(&earlier.get(&node.name)?.flows));
+            Candidate::new(node, flows.map_or(&[], Vec::as_slice), next.change.scope())
         }));
         if candidates.is_empty() {
             next.reason = "no node can take the change: all are pinned or not responding".into();
@@ -108,7 +132,7 @@ impl Controller {
         next.progress.is_everywhere = stage.is_all;
 
         let baseline = self.take_baseline(next, nodes, now_ms);
-        next.progress.baseline = baseline.bounded();
+        next.progress.baseline = baseline.bounded(next.change.scope());
         self.proposed = Some(baseline);
         match next.progress.is_promoted {
             true => next.advance(StageState::Promoted),
@@ -131,12 +155,9 @@ impl Controller {
                 known.incarnation = report.incarnation;
                 baseline.nodes.insert(node.name.clone(), known);
             } else if added.contains(&node.name) {
-                let recent = self.readings.recent(&node.name);
-                let usual = usual_traffic(&report.traffic, &recent);
-                let known = NodeBaseline::new(report, &usual);
+                let usual = self.histories.get(&node.name).map(History::usual);
+                let known = NodeBaseline::new(report, usual.unwrap_or_default());
                 baseline.nodes.insert(node.name.clone(), known);
-                baseline.recent.add(&recent);
-                baseline.usual.add(&usual);
                 reports.push(report);
             }
         }
@@ -150,23 +171,32 @@ impl Controller {
         let stored = &rollout.progress.baseline;
         let judged = self.judge.as_ref().map(Judge::baseline);
         let mut known = self.proposed.iter().chain(judged);
-        let is_same =
-            |it: &&Baseline| it.taken_at_ms == stored.taken_at_ms && it.nodes == stored.nodes;
+        let is_same = |it: &&Baseline| {
+            it.taken_at_ms == stored.taken_at_ms && it.nodes.keys().eq(stored.nodes.keys())
+        };
         known.find(is_same).unwrap_or(stored)
     }
 
-    fn judge_stage(&mut self, next: &mut Rollout, nodes: &[Node], window: &Window, now_ms: u64) {
+    fn judge_stage(&mut self, next: &mut Rollout, nodes: &[Node], now_ms: u64) {
         let judge = match self.judge.take() {
             Some(judge) if judge.stage() == next.stage => judge,
-            _ => Judge::new(next.stage, self.baseline(next).clone(), now_ms),
+            _ => Judge::new(
+                next.stage,
+                self.baseline(next).clone(),
+                self.usual(),
+                now_ms,
+            ),
         };
-        match self.judge.insert(judge).judge(next, nodes, window, now_ms) {
+        match self.judge.insert(judge).judge(next, nodes, now_ms) {
             Verdict::Failed(reason) => {
                 next.close_stage(StageState::Failed);
                 next.enter(State::Reverted, reason);
             }
             _ if next.state == State::Paused => {}
-            Verdict::Passed => next.advance(StageState::Passed),
+            Verdict::Passed(evidence) => {
+                next.stages[next.stage].evidence = evidence;
+                next.advance(StageState::Passed);
+            }
             Verdict::Pending(reason) => next.reason = reason,
             Verdict::TimedOut(reason) => {
                 next.reason = reason;

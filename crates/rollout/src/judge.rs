@@ -1,70 +1,107 @@
 //! Decides whether a stage has passed, has failed or needs more time.
 //!
-//! A stage fails as soon as one signal is clear. It passes only after its bake time, with enough
-//! requests and with no signal in doubt.
+//! A stage passes when each affected resource has shown the successes that its baseline predicts.
+//! It fails as soon as a shortfall is clear, and weaker evidence extends it.
 
 mod endpoints;
 mod finding;
 mod nodes;
+mod outcome;
+mod proof;
 mod requests;
+mod silence;
+mod span;
 mod statistics;
+mod table;
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use model::NodeName;
 
 use crate::baseline::Baseline;
-use crate::evidence::{Window, Windows};
+use crate::evidence::{Latest, Window};
+use crate::history::Usual;
 use crate::observation::Node;
+use crate::policy::fraction;
 use crate::record::Rollout;
-use crate::stage::Reference;
-use crate::text::{Quoted, names};
-use crate::traffic::Traffic;
+use crate::series::Flow;
+use crate::stage::{Reference, Stage};
 use finding::{Finding, Severity};
 use nodes::{APPLY_TIMEOUT_MS, NodeWatch};
+use proof::Proof;
 use requests::Comparison;
+use silence::Addresses;
+use span::{Bursts, Span};
+use table::{References, Row};
 
-/// How long high latency or unhealthy endpoints must last, unless the bake time is shorter. New
-/// connections and first health checks cause both for a moment.
+/// How long silence or unhealthy endpoints must last. A client's pause, new connections and first
+/// health checks cause them for a moment.
 const PERSISTENCE_MS: u64 = 5000;
-/// Errors must show in two observations. Nodes are not read at the same instant, so the start of a
-/// shared outage can show on one side first.
+/// Bad outcomes must show in two observations. Nodes are not read at the same instant, so the start
+/// of a shared outage can show on one side first.
 const SECOND_LOOK_MS: u64 = 1;
 /// How long a new leader watches a stage before it lets it pass, unless the bake time is shorter.
-const WATCH_MIN_MS: u64 = 3000;
-/// How long a weak hint delays a stage beyond its bake time. Requests that hang are counted only
-/// when they time out, by default after 15 s.
-const HINT_DELAY_MS: u64 = 10_000;
+const WATCH_MIN_MS: u64 = 5000;
+/// "Recent" traffic covers between one and two of these periods.
+const PERIOD_MS: u64 = 10_000;
 
 /// The state of a stage after one more observation. Each text is the reason.
 pub(crate) enum Verdict {
-    Passed,
+    Passed(String),
     Failed(String),
     Pending(String),
-    /// The evidence is still insufficient, and the policy allows no more time.
+    /// Nothing speaks against the change, but it cannot be judged in the time that it has.
     TimedOut(String),
 }
 
 /// One leader's evidence about one stage.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Judge {
     stage: usize,
     baseline: Baseline,
+    /// The usual traffic of the unchanged nodes.
+    unchanged: BTreeMap<NodeName, Vec<(Flow, Usual)>>,
     since_ms: u64,
-    windows: Windows,
+    whole: Span,
+    /// The last seconds alone, so that a long healthy past does not hide a late failure.
+    recent: Span,
+    /// What becomes `recent` next.
+    period: Span,
+    latest: Latest,
     nodes: NodeWatch,
-    errors: Persistence,
-    slow: Persistence,
+    outcomes: Persistence,
+    silence: Persistence,
     unhealthy: Persistence,
 }
 
+/// What the traffic of a stage shows.
+#[derive(Default)]
+struct Assessment {
+    outcomes: Vec<Finding>,
+    silence: Vec<Finding>,
+    lack: Option<Finding>,
+    evidence: String,
+    total: Row,
+}
+
 impl Judge {
-    pub(crate) fn new(stage: usize, baseline: Baseline, now_ms: u64) -> Self {
+    /// `usual` is the traffic of all nodes without the change, as far as this leader knows it.
+    pub(crate) fn new(
+        stage: usize,
+        mut baseline: Baseline,
+        mut usual: BTreeMap<NodeName, Vec<(Flow, Usual)>>,
+        now_ms: u64,
+    ) -> Self {
+        for (name, node) in &mut baseline.nodes {
+            node.complete(usual.remove(name).unwrap_or_default());
+        }
         Self {
             stage,
             baseline,
+            unchanged: usual,
             since_ms: now_ms,
-            windows: Windows::default(),
-            nodes: NodeWatch::default(),
-            errors: Persistence::default(),
-            slow: Persistence::default(),
-            unhealthy: Persistence::default(),
+            ..Self::default()
         }
     }
 
@@ -77,24 +114,32 @@ impl Judge {
     }
 
     /// Judges the running stage of `rollout`, and updates its figures.
-    pub(crate) fn judge(
-        &mut self,
-        rollout: &mut Rollout,
-        nodes: &[Node],
-        window: &Window,
-        now_ms: u64,
-    ) -> Verdict {
-        self.windows.add(window, now_ms);
+    pub(crate) fn judge(&mut self, rollout: &mut Rollout, nodes: &[Node], now_ms: u64) -> Verdict {
+        let latest = self.observe(rollout, nodes, now_ms);
+        let traffic = self.assess(rollout, nodes, &latest);
         let status = self.nodes.check(rollout, nodes, now_ms);
         let is_ready = status.finding.is_none();
-        let findings = status.finding.into_iter();
-        let worst = Finding::worst(findings.chain(self.findings(rollout, nodes, now_ms)));
+        let unhealthy = endpoints::check(rollout, &self.baseline, nodes);
+        let checks = Finding::worst(nodes::checks(nodes));
+        // Nodes and their checks have timeouts of their own, which end in a better reason.
+        let grace_ms = if is_ready && checks.is_none() {
+            0
+        } else {
+            APPLY_TIMEOUT_MS
+        };
+        let findings = [
+            status.finding,
+            checks,
+            self.outcomes
+                .filter(Finding::worst(traffic.outcomes), SECOND_LOOK_MS, now_ms),
+            self.silence
+                .filter(Finding::worst(traffic.silence), PERSISTENCE_MS, now_ms),
+            self.unhealthy.filter(unhealthy, PERSISTENCE_MS, now_ms),
+            traffic.lack,
+        ];
 
-        let (compared_with, reference) = self.reference();
         let stage = &mut rollout.stages[self.stage];
-        stage.figures = self.windows.whole.changed.total.into();
-        stage.reference = reference.total.into();
-        stage.compared_with = compared_with;
+        show_figures(stage, &traffic.total);
         stage.applied = status.applied;
         if let Some(note) = status.note {
             stage.note = note;
@@ -106,102 +151,144 @@ impl Judge {
         stage.baked_ms = baked_ms.min(stage.bake_ms);
         let bake_ms = stage.bake_ms;
 
-        let hint_delay_ms = HINT_DELAY_MS.min(rollout.policy.traffic_timeout_ms);
-        let obstacle = match worst {
-            Some(it) if it.severity == Severity::Failure => return Verdict::Failed(it.reason),
-            Some(it) if it.severity == Severity::Doubt => Some(it.reason),
-            Some(hint) if baked_ms < bake_ms.saturating_add(hint_delay_ms) => {
-                let reason = self.shortage(rollout);
-                return Verdict::Pending(reason.unwrap_or(hint.reason));
-            }
-            _ => self.shortage(rollout),
-        };
         let watched_ms = now_ms.saturating_sub(self.since_ms);
-        let Some(reason) = obstacle else {
-            return match baked_ms >= bake_ms && watched_ms >= WATCH_MIN_MS.min(bake_ms) {
-                true => Verdict::Passed,
+        let is_baked = baked_ms >= bake_ms && watched_ms >= WATCH_MIN_MS.min(bake_ms);
+        let timeout_ms = bake_ms.saturating_add(rollout.policy.traffic_timeout_ms);
+        let is_overdue = rollout.time_in_state(now_ms) >= timeout_ms.saturating_add(grace_ms)
+            && watched_ms >= bake_ms;
+        let Some(Finding { severity, reason }) = Finding::worst(findings.into_iter().flatten())
+        else {
+            return match is_baked {
+                true => Verdict::Passed(traffic.evidence),
                 false => Verdict::Pending(String::new()),
             };
         };
-        // Nodes have timeouts of their own, which end in a better reason.
-        let grace_ms = if is_ready { 0 } else { APPLY_TIMEOUT_MS };
-        let timeout_ms = bake_ms.saturating_add(rollout.policy.traffic_timeout_ms);
-        let is_overdue = rollout.time_in_state(now_ms) >= timeout_ms.saturating_add(grace_ms);
-        match is_overdue && watched_ms >= bake_ms {
-            true => Verdict::TimedOut(reason),
-            false if is_ready && baked_ms < bake_ms => Verdict::Pending(String::new()),
-            false => Verdict::Pending(reason),
+        match severity {
+            Severity::Failure => Verdict::Failed(reason),
+            Severity::Doubt if is_overdue && self.has_doubted(now_ms) => Verdict::Failed(reason),
+            Severity::Blocked if is_overdue => Verdict::TimedOut(reason),
+            Severity::Hint if is_overdue && is_baked => Verdict::Passed(traffic.evidence),
+            _ if is_ready && baked_ms < bake_ms => Verdict::Pending(String::new()),
+            _ => Verdict::Pending(reason),
         }
     }
 
-    /// What the traffic and the endpoints show.
-    fn findings(&mut self, rollout: &Rollout, nodes: &[Node], now_ms: u64) -> Vec<Finding> {
-        let thresholds = rollout.policy.thresholds;
-        let staged = names(self.baseline.nodes.keys());
-        let compare = |window| Comparison {
-            window,
-            baseline: &self.baseline,
-            thresholds,
-            staged: &staged,
-        };
-        let (whole, recent) = (compare(&self.windows.whole), compare(&self.windows.recent));
-        // A short window is often in doubt by chance, so it counts only when it is clear.
-        let is_clear = |finding: &Finding| finding.severity == Severity::Failure;
-        let worse = |whole: Option<Finding>, recent: Option<Finding>| {
-            Finding::worst(whole.into_iter().chain(recent.filter(is_clear)))
-        };
-        let errors = worse(whole.errors(), recent.errors());
-        let slow = worse(whole.latency(), recent.latency());
-        let unhealthy = endpoints::check(rollout, &self.baseline, nodes);
-        let persistence_ms = PERSISTENCE_MS.min(rollout.stages[self.stage].bake_ms);
-        let findings = [
-            self.errors.filter(errors, SECOND_LOOK_MS, now_ms),
-            self.slow.filter(slow, persistence_ms, now_ms),
-            self.unhealthy.filter(unhealthy, persistence_ms, now_ms),
-        ];
-        findings.into_iter().flatten().collect()
+    /// Whether a doubt has lasted, so that the last moment of a stage does not decide it.
+    fn has_doubted(&self, now_ms: u64) -> bool {
+        let all = [&self.outcomes, &self.silence, &self.unhealthy];
+        all.iter()
+            .filter_map(|it| it.doubted_since_ms)
+            .any(|ms| now_ms.saturating_sub(ms) >= PERSISTENCE_MS)
     }
 
-    /// The traffic to show beside the stage's own.
-    fn reference(&self) -> (Reference, &Traffic) {
-        let candidates = [
-            (Reference::UnchangedNodes, &self.windows.whole.unchanged),
-            (Reference::Before, &self.baseline.recent),
-            (Reference::Before, &self.baseline.usual),
-        ];
-        let found = candidates.into_iter().find(|(_, it)| it.total.requests > 0);
-        found.unwrap_or((Reference::None, &self.baseline.recent))
+    fn references<'a>(&'a self, rollout: &'a Rollout) -> References<'a> {
+        References {
+            scope: rollout.change.scope(),
+            staged: &self.baseline,
+            unchanged: &self.unchanged,
+        }
     }
 
-    /// The reason why the stage has too little traffic to pass, if it has.
-    fn shortage(&self, rollout: &Rollout) -> Option<String> {
-        let hosts = &rollout.change.hosts;
-        let requests = self.windows.whole.changed.requests_to(hosts);
-        let needed = rollout.policy.min_requests;
-        let target = match hosts.first() {
-            None => String::new(),
-            Some(host) if hosts.len() == 1 => format!(" to virtual host {}", Quoted(host)),
-            Some(_) => " to the changed virtual hosts".to_owned(),
-        };
-        let staged = names(rollout.staged_nodes());
-        (requests < needed).then(|| {
-            format!(
-                "too little traffic to judge: {requests} of {needed} requests{target} on {staged}"
-            )
-        })
+    /// Adds the traffic since the last step, and returns the bad outcomes of the last seconds.
+    fn observe(&mut self, rollout: &Rollout, nodes: &[Node], now_ms: u64) -> Bursts {
+        let window = Window::observe(nodes, &rollout.audience());
+        let slow_ms = rollout.policy.thresholds.latency_floor_ms;
+        let latest = self.latest.slide(&window, now_ms);
+        let latest = Bursts::of(self.references(rollout).tables(&latest), slow_ms);
+        if self.period.window.span_ms() >= PERIOD_MS {
+            self.recent = mem::take(&mut self.period);
+        }
+        for span in [&mut self.whole, &mut self.recent, &mut self.period] {
+            span.extend(&window, &latest, slow_ms);
+        }
+        latest
     }
+
+    fn assess(&self, rollout: &Rollout, nodes: &[Node], latest: &Bursts) -> Assessment {
+        let (scope, thresholds) = (rollout.change.scope(), rollout.policy.thresholds);
+        let references = self.references(rollout);
+        let addresses = Addresses::new(&self.baseline, nodes);
+        let whole = references
+            .tables(&self.whole.window)
+            .take(1)
+            .map(|it| (it, &self.whole));
+        let recent = references
+            .tables(&self.recent.window)
+            .map(|it| (it, &self.recent));
+        let mut found = Assessment::default();
+        for (index, (table, span)) in whole.chain(recent).enumerate() {
+            let (table, is_whole) = (&table, index == 0);
+            // A part is often in doubt by chance, so it counts only when it is clear.
+            let counts = |it: &Finding| is_whole || it.severity == Severity::Failure;
+            let tables = table.node.map_or(1, |_| span.window.changed.len());
+            let comparison = Comparison {
+                table,
+                worst: &span.worst,
+                latest,
+                scope,
+                thresholds,
+                tables,
+            };
+            found
+                .outcomes
+                .extend(comparison.findings().into_iter().filter(counts));
+            if fraction(thresholds.slow_requests) < 1.0 {
+                found.silence.extend(
+                    silence::hanging(table, scope, thresholds)
+                        .into_iter()
+                        .filter(counts),
+                );
+            }
+            if fraction(thresholds.errors) < 1.0 {
+                let is_trial =
+                    (is_whole || table.node.is_some()) && rollout.stages[self.stage].is_trial;
+                found.silence.extend(
+                    silence::lost(table, &addresses, scope, is_trial)
+                        .into_iter()
+                        .filter(|it| is_trial || counts(it)),
+                );
+            }
+            if is_whole {
+                let proof = Proof {
+                    rollout,
+                    table,
+                    nodes,
+                };
+                (found.lack, found.evidence) = (proof.lack(), proof.describe());
+                found.total = table.sum(|_, _| true);
+            }
+        }
+        found
+    }
+}
+
+fn show_figures(stage: &mut Stage, total: &Row) {
+    let references = [
+        (Reference::UnchangedNodes, total.unchanged.now),
+        (Reference::Before, total.staged.before),
+    ];
+    let (origin, reference) = references
+        .into_iter()
+        .find(|(_, it)| it.requests > 0)
+        .unwrap_or_default();
+    stage.figures = total.staged.now.into();
+    stage.reference = reference.into();
+    stage.compared_with = origin;
 }
 
 /// Holds a failure back as a doubt until it has lasted.
 #[derive(Debug, Default)]
 struct Persistence {
     since_ms: Option<u64>,
+    doubted_since_ms: Option<u64>,
 }
 
 impl Persistence {
     fn filter(&mut self, finding: Option<Finding>, needed_ms: u64, now_ms: u64) -> Option<Finding> {
         let since_ms = self.since_ms.take().unwrap_or(now_ms);
+        let doubted_since_ms = self.doubted_since_ms.take().unwrap_or(now_ms);
         let mut finding = finding?;
+        self.doubted_since_ms = (finding.severity >= Severity::Doubt).then_some(doubted_since_ms);
         if finding.severity == Severity::Failure {
             self.since_ms = Some(since_ms);
             if now_ms.saturating_sub(since_ms) < needed_ms {

@@ -25,12 +25,17 @@ impl Latency {
         *self = self.combine(*other, u64::saturating_add);
     }
 
-    pub(crate) fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {
+    pub(crate) fn combine(self, other: Self, operation: impl Fn(u64, u64) -> u64) -> Self {
         Self(std::array::from_fn(|at| operation(self.0[at], other.0[at])))
     }
 
     pub(crate) fn count(&self) -> u64 {
         self.slower_than(0)
+    }
+
+    /// The requests that took long enough to show in a gauge of old requests.
+    pub(crate) fn old(&self) -> u64 {
+        self.slower_than(2500)
     }
 
     /// The requests that certainly took longer than `limit_ms`.

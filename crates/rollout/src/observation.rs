@@ -2,12 +2,13 @@
 //!
 //! An agent's report is untrusted: any number in it may be wrong, and any text may be long.
 
+use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
 use model::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::traffic::Traffic;
+use crate::traffic::Interval;
 
 /// A node of the mesh, whether or not it responds.
 #[derive(Debug, Clone)]
@@ -48,10 +49,30 @@ pub struct Report {
     pub failure: Option<String>,
     /// The refused resources and failed listeners, each with its reason.
     pub refused: BTreeMap<String, String>,
-    /// The traffic since the process started.
-    pub traffic: Traffic,
+    /// The traffic since the previous report, if the node ran one version all that time.
+    pub traffic: Option<Interval>,
+    /// Its last minutes without the change, oldest first. Only the first report has them.
+    pub history: Vec<Interval>,
+    /// The address of each listener, if all are known.
+    pub listeners: Option<BTreeMap<String, SocketAddr>>,
+    /// Its own checks of the staged version.
+    pub checks: Checks,
     /// The endpoints of each cluster.
     pub clusters: BTreeMap<String, Endpoints>,
+}
+
+/// The result of a node's own checks.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Checks {
+    /// The node runs 0.2, or was not asked.
+    #[default]
+    Unavailable,
+    /// There is no result yet.
+    Running,
+    /// A phrase for each kind of check.
+    Passed(Vec<String>),
+    /// What the change has broken.
+    Failed(String),
 }
 
 /// The endpoints of one cluster, as one node sees them.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use model::NodeName;
 
+use crate::coverage::Candidate;
 use crate::observation::Node;
 use crate::policy::{Selector, StageSize};
 use crate::record::Rollout;
@@ -15,15 +16,8 @@ use crate::text::Plain;
 const BUSY_DIVISOR: u64 = 4;
 /// A node that fails this much more often than the best one could not show that it got worse.
 const FAILING_MARGIN: f64 = 0.25;
-
-/// A node that can be given the change now.
-pub(crate) struct Candidate<'a> {
-    pub(crate) node: &'a Node,
-    /// Its recent requests that the change may affect.
-    pub(crate) requests: u64,
-    /// The share of its recent requests that failed.
-    pub(crate) error_share: f64,
-}
+/// Stages of one node are added for untried parts of a change until there are this many stages.
+const TRIALS_MAX: usize = 6;
 
 /// Plans the current stage and all later ones. `nodes` includes those that do not respond.
 pub(crate) fn plan(
@@ -33,12 +27,22 @@ pub(crate) fn plan(
 ) -> Vec<Stage> {
     let policy = &rollout.policy;
     let mut staged: BTreeSet<&NodeName> = rollout.staged_nodes().collect();
-    let ranked = rank(candidates, &rollout.change.selectors);
+    let candidates = rank(candidates, &rollout.change.selectors);
+    let ranked = Vec::from_iter(candidates.iter().map(|it| it.node));
     let previous = rollout.stages.iter().take(rollout.stage).next_back();
-    let first_rule = previous.map_or(0, |stage| stage.rule + 1);
+    let mut next_rule = previous.map_or(0, |stage| stage.rule + 1);
     let mut stages = Vec::new();
-    for (index, rule) in policy.stages.iter().enumerate().skip(first_rule) {
-        let (mut name, mut added) = choose(&rule.size, &ranked, &staged);
+    loop {
+        let untried = next_trial(&candidates, &staged);
+        let is_inserted = next_rule > 0 && rollout.stage + stages.len() < TRIALS_MAX;
+        let (mut name, mut added) = match (untried, policy.stages.get(next_rule)) {
+            (Some(node), _) if is_inserted => ("one more node".to_owned(), BTreeSet::from([node])),
+            (_, Some(rule)) => {
+                next_rule += 1;
+                choose(&rule.size, &ranked, &staged)
+            }
+            (_, None) => break,
+        };
         // Skipping a first stage whose nodes are missing would skip the protection altogether.
         if added.is_empty() && staged.is_empty() {
             (name, added) = choose(&StageSize::Count(1), &ranked, &staged);
@@ -49,11 +53,17 @@ pub(crate) fn plan(
             break;
         }
         if !added.is_empty() {
+            let rule = next_rule - 1;
             stages.push(Stage {
                 name,
                 nodes: added.iter().copied().cloned().collect(),
-                bake_ms: rule.bake_ms.unwrap_or(policy.bake_ms),
-                rule: index,
+                bake_ms: policy
+                    .stages
+                    .get(rule)
+                    .and_then(|it| it.bake_ms)
+                    .unwrap_or(policy.bake_ms),
+                is_trial: untried.is_some(),
+                rule,
                 ..Stage::default()
             });
             staged.extend(added);
@@ -65,6 +75,7 @@ pub(crate) fn plan(
         name: "all nodes".to_owned(),
         nodes: rest.into_iter().cloned().collect(),
         is_all: true,
+        is_trial: next_trial(&candidates, &staged).is_some(),
         bake_ms: policy.bake_ms,
         rule: policy.stages.len(),
         ..Stage::default()
@@ -72,28 +83,42 @@ pub(crate) fn plan(
     stages
 }
 
-/// Orders nodes by how much they would reveal: affected ones first, then those with successful
-/// traffic. A follower goes before the leader, which is needed to revert the change.
-fn rank<'a>(mut candidates: Vec<Candidate<'a>>, affected: &[Selector]) -> Vec<&'a Node> {
+/// The node with the most parts of the change that no staged node has.
+fn next_trial<'a>(ranked: &[Candidate<'a>], staged: &BTreeSet<&NodeName>) -> Option<&'a NodeName> {
+    let done = ranked.iter().filter(|it| staged.contains(&it.node.name));
+    let tried = BTreeSet::from_iter(done.flat_map(|it| it.parts.iter().copied()));
+    let untried = |it: &Candidate<'a>| it.regular.difference(&tried).count();
+    let best = ranked.iter().min_by_key(|it| Reverse(untried(it)))?;
+    (untried(best) > 0).then_some(&best.node.name)
+}
+
+/// Orders nodes by how much they would reveal: affected ones with successful traffic first. A
+/// follower goes before the leader, which is needed to revert the change.
+fn rank<'a>(mut candidates: Vec<Candidate<'a>>, selectors: &[Selector]) -> Vec<Candidate<'a>> {
     let busiest = candidates.iter().map(|it| it.requests).max().unwrap_or(0);
     let serving = candidates.iter().filter(|it| it.requests > 0);
     let best_share = serving.map(|it| it.error_share).fold(1.0, f64::min);
-    candidates.sort_by_cached_key(
-        |&Candidate {
-             node,
-             requests,
-             error_share,
-         }| {
-            let is_telling = requests > 0 && error_share <= best_share + FAILING_MARGIN;
-            let matches = affected.iter().filter(|it| it.selects(node)).count();
-            let is_busy = requests > 0 && requests >= busiest / BUSY_DIVISOR;
-            let report = node.report.as_ref();
-            let has_served = report.is_some_and(|it| it.traffic.total.requests > 0);
-            let value = (matches, is_telling, is_busy, has_served, !node.is_leader);
-            (Reverse(value), &node.name)
-        },
-    );
-    candidates.into_iter().map(|it| it.node).collect()
+    candidates.sort_by_cached_key(|it| {
+        let (node, requests) = (it.node, it.requests);
+        // A record of 0.2 has only the selectors.
+        let is_affected = [
+            !it.parts.is_empty(),
+            selectors.iter().any(|it| it.selects(node)),
+            it.serves,
+        ];
+        let is_telling = requests > 0 && it.error_share <= best_share + FAILING_MARGIN;
+        let is_busy = requests > 0 && requests >= busiest / BUSY_DIVISOR;
+        let value = (
+            is_affected,
+            is_telling,
+            it.parts.len(),
+            is_busy,
+            it.is_used,
+            !node.is_leader,
+        );
+        (Reverse(value), &node.name)
+    });
+    candidates
 }
 
 /// The name of a stage, and the nodes that it adds to `staged`.

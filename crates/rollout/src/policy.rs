@@ -19,6 +19,9 @@ pub struct Policy {
     pub bake_ms: u64,
     /// The requests that a stage must serve before it can pass.
     pub min_requests: u64,
+    /// Whether a stage with fewer passes by its nodes' own checks. Not so in a record of 0.2.
+    #[serde(default)]
+    pub passes_idle: bool,
     /// How long after its bake time a stage waits for enough evidence.
     pub traffic_timeout_ms: u64,
     /// What follows that timeout.
@@ -38,6 +41,7 @@ impl Default for Policy {
             stages: vec![rule(StageSize::Count(1)), rule(StageSize::Zones(1))],
             bake_ms: 10_000,
             min_requests: 20,
+            passes_idle: true,
             traffic_timeout_ms: 30_000,
             on_low_traffic: LowTraffic::Pause,
             thresholds: Thresholds::default(),
@@ -106,7 +110,7 @@ pub enum LowTraffic {
 pub struct Thresholds {
     /// The rise in the share of failed requests.
     pub errors: u32,
-    /// The rise in the share of 4xx responses.
+    /// The rise in the share of 4xx responses, and of other outcomes that clients may cause.
     pub client_errors: u32,
     /// The rise in the share of slow requests.
     pub slow_requests: u32,

@@ -3,6 +3,9 @@
 //! Evidence is the log-likelihood ratio of a G-test. Chance reaches a value of `x` with a
 //! probability of about `e^-x` or less.
 
+use std::iter::Sum;
+use std::ops::{Add, Sub};
+
 /// A number of bad requests among a total.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Rate {
@@ -15,6 +18,13 @@ impl Rate {
         Self {
             bad: bad.min(total) as f64,
             total: total as f64,
+        }
+    }
+
+    pub(crate) fn of_share(share: f64, total: f64) -> Self {
+        Self {
+            bad: share * total,
+            total,
         }
     }
 
@@ -34,13 +44,21 @@ impl Rate {
         }
     }
 
+    /// The evidence that this share exceeds a fixed one.
+    pub(crate) fn above(self, share: f64) -> f64 {
+        match self.share() > share {
+            true => {
+                self.log_likelihood()
+                    - self.bad * share.ln()
+                    - (self.total - self.bad) * (1.0 - share).ln()
+            }
+            false => 0.0,
+        }
+    }
+
     /// The evidence that the two shares differ.
-    pub(crate) fn difference(self, other: Self) -> f64 {
-        let pooled = Self {
-            bad: self.bad + other.bad,
-            total: self.total + other.total,
-        };
-        self.log_likelihood() + other.log_likelihood() - pooled.log_likelihood()
+    fn difference(self, other: Self) -> f64 {
+        self.log_likelihood() + other.log_likelihood() - (self + other).log_likelihood()
     }
 
     fn log_likelihood(self) -> f64 {
@@ -49,5 +67,33 @@ impl Rate {
             false => 0.0,
         };
         term(self.bad) + term(self.total - self.bad)
+    }
+}
+
+impl Add for Rate {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            bad: self.bad + other.bad,
+            total: self.total + other.total,
+        }
+    }
+}
+
+impl Sub for Rate {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self {
+            bad: self.bad - other.bad,
+            total: self.total - other.total,
+        }
+    }
+}
+
+impl Sum for Rate {
+    fn sum<I: Iterator<Item = Self>>(rates: I) -> Self {
+        rates.fold(Self::default(), Add::add)
     }
 }

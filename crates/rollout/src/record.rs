@@ -1,6 +1,6 @@
 //! The stored state of a roll-out, and its transitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use model::NodeName;
@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::baseline::Baseline;
 use crate::clock::Checkpoint;
 use crate::policy::{Policy, Selector};
+use crate::scope::{Accepted, Affected, Scope};
+use crate::series::Series;
 use crate::stage::{Stage, StageState};
 use crate::text::{Plain, duration, names};
 
@@ -52,6 +54,9 @@ pub struct Rollout {
     /// commit it. An operator may then keep the change.
     #[serde(default)]
     pub revert_error: Option<String>,
+    /// The newest version that overtook the change, by the number of stages that had started.
+    #[serde(default)]
+    pub overtaken_by: BTreeMap<usize, u64>,
     #[serde(default)]
     pub(crate) progress: Progress,
 }
@@ -88,6 +93,31 @@ pub struct Change {
     /// The virtual hosts that it affects; empty if it may affect any traffic. Only requests to
     /// these count towards the policy's minimum.
     pub hosts: BTreeSet<String>,
+    /// The traffic that it can affect; `None` if that may be any.
+    pub affected: Option<Vec<Affected>>,
+    /// The damage that its author intends.
+    pub accepted: Vec<Accepted>,
+}
+
+impl Change {
+    /// Whether the author intends to turn away clients of the listener.
+    pub fn closes_listener(&self, name: &str) -> bool {
+        self.scope().closes(&Series::Listener(name.to_owned()))
+    }
+
+    /// Whether the author intends requests to the cluster with this key to fail.
+    pub fn empties_cluster(&self, key: &str) -> bool {
+        let cluster = Series::of_cluster(key);
+        let mut failing = self.accepted.iter().filter(|it| it.status >= Some(500));
+        failing.any(|it| match (&it.was, &cluster) {
+            (Series::Call { service, .. }, Series::Service(name)) => service == name,
+            (was, _) => *was == cluster,
+        })
+    }
+
+    pub(crate) fn scope(&self) -> Scope<'_> {
+        Scope::new(self.affected.as_deref(), &self.accepted)
+    }
 }
 
 /// The progress or result of a roll-out.
@@ -171,6 +201,7 @@ impl Rollout {
             actions: Vec::new(),
             reverted_in: None,
             revert_error: None,
+            overtaken_by: BTreeMap::new(),
             progress: Progress {
                 checkpoint: Checkpoint {
                     elapsed_ms: 0,

@@ -36,6 +36,10 @@ pub struct Stage {
     pub compared_with: Reference,
     /// Something that did not fail the stage, but that an operator should know.
     pub note: String,
+    /// How it was judged, if it has passed.
+    pub evidence: String,
+    /// Whether some part of the change meets its first node here.
+    pub(crate) is_trial: bool,
     /// The position of its rule in the policy.
     pub(crate) rule: usize,
     /// When its nodes had applied the change, in the roll-out's own time.
@@ -128,7 +132,7 @@ impl From<Counts> for Figures {
         Self {
             requests: counts.requests,
             errors: counts.errors,
-            client_errors: counts.client_errors,
+            client_errors: counts.client_errors.saturating_sub(counts.abandoned),
             p90_ms: counts.latency.p90_ms(),
         }
     }

@@ -1,169 +1,146 @@
-//! Request counters, in total and by listener, virtual host and route.
+//! What nodes count for each flow, and over which time.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::latency::Latency;
-use crate::text::Quoted;
+use crate::series::Flow;
 
-/// A sum keeps this many series. Further ones count only towards its total.
-const SERIES_MAX: usize = 20_000;
+/// An interval keeps this many flows, and ignores further ones.
+const FLOWS_MAX: usize = 20_000;
 
-/// The counters of one series.
+/// The counters of one flow, or of several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// Finished requests and TCP connections.
+    /// Finished requests, and attempted connections, UDP datagrams or handshakes.
     pub requests: u64,
-    /// 5xx responses, gRPC errors and failed TCP connections.
+    /// 5xx responses, gRPC errors, responses that were cut short, and failed attempts.
+    #[serde(skip_serializing_if = "is_zero")]
     pub errors: u64,
-    /// 4xx responses.
+    /// The `errors` whose response had started.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub cut_short: u64,
+    /// 4xx responses, abandoned requests and rejected connections.
+    #[serde(skip_serializing_if = "is_zero")]
     pub client_errors: u64,
-    /// The durations of the requests.
+    /// The `client_errors` whose client left before the response.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub abandoned: u64,
+    /// The `client_errors` that an Authorization denied.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub denied: u64,
+    /// 3xx responses other than 304.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub redirects: u64,
+    /// Established TCP connections, and forwarded UDP datagrams.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub sessions: u64,
+    /// The `sessions` that are datagrams.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub datagrams: u64,
+    /// The `sessions` on which the upstream has sent data.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub replied: u64,
+    /// The connections and tunnels that a timeout closed.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub expired: u64,
+    /// A gauge: the requests that have waited for their response for seconds.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub waiting: u64,
+    /// A gauge: the equally old requests whose response has started.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub streaming: u64,
+    /// The durations of the HTTP requests.
     pub latency: Latency,
 }
 
 impl Counts {
-    pub(crate) fn add(&mut self, other: &Self) {
+    /// Adds the counts of another flow or node.
+    pub fn add(&mut self, other: &Self) {
         *self = self.combine(other, u64::saturating_add);
     }
 
-    fn combine(&self, other: &Self, operation: fn(u64, u64) -> u64) -> Self {
+    pub(crate) fn sum<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut sum = Self::default();
+        all.into_iter().for_each(|it| sum.add(it));
+        sum
+    }
+
+    pub(crate) fn without(&self, part: &Self) -> Self {
+        self.combine(part, u64::saturating_sub)
+    }
+
+    pub(crate) fn scaled(&self, factor: f64) -> Self {
+        self.combine(self, |count, _| (count as f64 * factor).round() as u64)
+    }
+
+    /// Errors and client errors.
+    pub(crate) fn failures(&self) -> u64 {
+        self.errors.saturating_add(self.client_errors)
+    }
+
+    /// Successes and redirects.
+    pub(crate) fn served(&self) -> u64 {
+        self.requests.saturating_sub(self.failures())
+    }
+
+    pub(crate) fn successes(&self) -> u64 {
+        self.served().saturating_sub(self.redirects)
+    }
+
+    fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             requests: operation(self.requests, other.requests),
             errors: operation(self.errors, other.errors),
+            cut_short: operation(self.cut_short, other.cut_short),
             client_errors: operation(self.client_errors, other.client_errors),
+            abandoned: operation(self.abandoned, other.abandoned),
+            denied: operation(self.denied, other.denied),
+            redirects: operation(self.redirects, other.redirects),
+            sessions: operation(self.sessions, other.sessions),
+            datagrams: operation(self.datagrams, other.datagrams),
+            replied: operation(self.replied, other.replied),
+            expired: operation(self.expired, other.expired),
+            waiting: operation(self.waiting, other.waiting),
+            streaming: operation(self.streaming, other.streaming),
             latency: self.latency.combine(other.latency, operation),
         }
     }
 }
 
-/// A part of the traffic that is judged separately.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Series {
-    /// The traffic of a listener.
-    Listener(String),
-    /// The traffic of a virtual host.
-    Host(String),
-    /// The traffic of a route.
-    Route {
-        /// The route's virtual host.
-        host: String,
-        /// What identifies the route across versions: its name or its match, not its position.
-        route: String,
-    },
+/// One node's traffic over a span of time, with the gauges at its end.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Interval {
+    /// Its length.
+    pub span_ms: u64,
+    /// The flows that have traffic.
+    pub flows: BTreeMap<Flow, Counts>,
 }
 
-impl Series {
-    /// The virtual host, if this is a route.
-    pub(crate) fn parent(&self) -> Option<&str> {
-        match self {
-            Self::Route { host, .. } => Some(host),
-            Self::Listener(_) | Self::Host(_) => None,
+impl Interval {
+    /// Adds to the counts of a flow.
+    pub fn count(&mut self, flow: &Flow, counts: &Counts) {
+        if let Some(sum) = self.flows.get_mut(flow) {
+            sum.add(counts);
+        } else if self.flows.len() < FLOWS_MAX && *counts != Counts::default() {
+            self.flows.insert(flow.clone(), *counts);
         }
     }
 
-    pub(crate) fn name_bytes(&self) -> usize {
-        match self {
-            Self::Route { host, route } => host.len() + route.len(),
-            Self::Listener(name) | Self::Host(name) => name.len(),
+    /// Appends the interval that follows this one.
+    pub(crate) fn extend(&mut self, next: &Self) {
+        self.span_ms = self.span_ms.saturating_add(next.span_ms);
+        for counts in self.flows.values_mut() {
+            (counts.waiting, counts.streaming) = (0, 0);
+        }
+        for (flow, counts) in &next.flows {
+            self.count(flow, counts);
         }
     }
 }
 
-impl fmt::Display for Series {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            // No resource has these names, so they would mean nothing to the reader.
-            Self::Listener(name) | Self::Host(name) if name == "_service-port" => {
-                f.write_str("local service instances")
-            }
-            Self::Listener(name) if name == "_service-calls" => f.write_str("services"),
-            Self::Host(name) if name == "_other" => f.write_str("other virtual hosts"),
-            Self::Host(name) if name.contains("service:") => {
-                write!(f, "service {}", Quoted(&name.replacen("service:", "", 1)))
-            }
-            Self::Listener(name) => write!(f, "listener {}", Quoted(name)),
-            Self::Host(name) => write!(f, "virtual host {}", Quoted(name)),
-            Self::Route { host, route } => write!(f, "route {} of {}", Quoted(route), Quoted(host)),
-        }
-    }
-}
-
-/// The traffic of one or more nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Traffic {
-    /// All of it, including requests that matched no route.
-    pub total: Counts,
-    /// The series that have traffic.
-    #[serde(with = "pairs")]
-    pub series: BTreeMap<Series, Counts>,
-}
-
-impl Traffic {
-    /// The counters of a series, or the total for `None`.
-    pub(crate) fn get(&self, series: Option<&Series>) -> Counts {
-        match series {
-            Some(series) => self.series.get(series).copied().unwrap_or_default(),
-            None => self.total,
-        }
-    }
-
-    /// The requests to these virtual hosts, or all requests if there are none.
-    pub(crate) fn requests_to(&self, hosts: &BTreeSet<String>) -> u64 {
-        if hosts.is_empty() {
-            return self.total.requests;
-        }
-        let requests = |host: &String| self.get(Some(&Series::Host(host.clone()))).requests;
-        hosts.iter().map(requests).fold(0, u64::saturating_add)
-    }
-
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.total.add(&other.total);
-        for (series, counts) in &other.series {
-            if let Some(sum) = self.series.get_mut(series) {
-                sum.add(counts);
-            } else if self.series.len() < SERIES_MAX {
-                self.series.insert(series.clone(), *counts);
-            }
-        }
-    }
-
-    /// The traffic since an earlier reading of the same process.
-    pub(crate) fn since(&self, earlier: &Self) -> Self {
-        let total = self.total.combine(&earlier.total, u64::saturating_sub);
-        let difference = |(series, counts): (&Series, &Counts)| {
-            let counts = counts.combine(&earlier.get(Some(series)), u64::saturating_sub);
-            // Reports are bounded, so a series can enter one with its whole past.
-            let is_new = !earlier.series.contains_key(series);
-            let is_plausible = !is_new || counts.requests <= total.requests.saturating_mul(2);
-            (counts.requests > 0 && is_plausible).then(|| (series.clone(), counts))
-        };
-        let series = self.series.iter().filter_map(difference).collect();
-        Self { total, series }
-    }
-}
-
-/// JSON has only strings as keys, so the series are stored as a list.
-mod pairs {
-    use serde::{Deserializer, Serializer};
-
-    use super::{BTreeMap, Counts, Deserialize, Series};
-
-    pub(super) fn serialize<S: Serializer>(
-        series: &BTreeMap<Series, Counts>,
-        out: S,
-    ) -> Result<S::Ok, S::Error> {
-        out.collect_seq(series)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
-        input: D,
-    ) -> Result<BTreeMap<Series, Counts>, D::Error> {
-        Vec::<(Series, Counts)>::deserialize(input).map(BTreeMap::from_iter)
-    }
+pub(crate) fn is_zero(count: &u64) -> bool {
+    *count == 0
 }

@@ -140,7 +140,19 @@ fn bad_changes_stop_at_one_node_and_revert_themselves() {
         )
     };
     let good = "domains: [shop.test], routes: [{to: blue}]";
-    mesh.apply(&documents(&[LISTENER, &host(good), &cluster("blue", 8000)]));
+    // With a sample, most of these changes would be refused before their first stage.
+    let defaults = "{kind: Defaults, traffic_sample: false}";
+    mesh.apply(&documents(&[
+        defaults,
+        LISTENER,
+        &host(good),
+        &cluster("blue", 8000),
+    ]));
+    replay(
+        &mesh,
+        &LISTENER.replace("8080", "8008"),
+        "listener `web` lost its traffic",
+    );
 
     let to_dead = host("domains: [shop.test], routes: [{to: dead}]");
     replay(
@@ -242,6 +254,24 @@ fn a_rollout_by_policy_survives_restarts_and_the_loss_of_its_leader() {
 }
 
 #[test]
+fn an_idle_change_completes_and_says_how_it_was_judged() {
+    let mesh = Mesh::start(1);
+    mesh.apply("{kind: RolloutPolicy, bake: 500ms}");
+    let change = documents(&[LISTENER, &responding("blue")]);
+    let applied = mesh.try_apply(&change, &["--rollout"]).ok();
+    let evidence = "judged by checks alone, because what changed is idle: 1 listener is open";
+    assert!(applied.stderr.contains(evidence), "{}", applied.stderr);
+    let completed = in_state(&mesh, "completed");
+    assert!(
+        completed["stages"][0]["detail"]
+            .as_str()
+            .unwrap()
+            .contains(evidence),
+        "{completed}"
+    );
+}
+
+#[test]
 fn an_unconfirmed_change_is_reverted_by_the_next_leader() {
     let mut mesh = Mesh::start(3);
     mesh.apply(&documents(&[LISTENER, &responding("blue")]));
@@ -278,7 +308,8 @@ fn an_unconfirmed_change_is_reverted_by_the_next_leader() {
 fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
     let mut mesh = SecureMesh::start(1);
     let [staged, waiting] = [(); 2].map(|()| mesh.add_agent(&[]));
-    let policy = "{kind: RolloutPolicy, bake: 500ms, traffic_timeout: 1s, stages: [{nodes: [n2]}]}";
+    let policy = "{kind: RolloutPolicy, bake: 500ms, min_requests: 20, traffic_timeout: 1s, \
+                  stages: [{nodes: [n2]}]}";
     let private = |node: &str| {
         format!("{{kind: Cluster, name: private, nodes: [{node}], endpoints: ['127.0.0.1:1']}}")
     };

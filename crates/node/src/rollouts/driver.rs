@@ -63,7 +63,7 @@ impl Driver {
         let mut memory = Memory {
             started: Instant::now(),
             controller: Controller::default(),
-            observer: Observer::default(),
+            observer: Observer::new(record::all(&self.records.local_image())),
         };
         let mut logged_error = None;
         while self.term() == Some(term) {
@@ -78,7 +78,7 @@ impl Driver {
                 let next;
                 (memory, next) = self.step(memory, &image, &current).await;
                 match next {
-                    Some(next) => self.store(&image, &current, &next).await,
+                    Some(next) => self.store(&current, &next).await,
                     None => Ok(false),
                 }
             };
@@ -128,13 +128,8 @@ impl Driver {
     }
 
     /// Returns whether a revert is due.
-    async fn store(
-        &self,
-        image: &Image,
-        current: &Current,
-        next: &Rollout,
-    ) -> Result<bool, Status> {
-        let change = record::store(current.unchanged(), image, next);
+    async fn store(&self, current: &Current, next: &Rollout) -> Result<bool, Status> {
+        let change = record::store_step(&self.records.local_image(), current, next);
         let is_stored = self.records.commit(change).await?;
         if is_stored {
             log_transition(&current.rollout, next);
@@ -160,7 +155,7 @@ impl Driver {
             // It may never succeed, so operators must see the error and be able to give up.
             let mut failing = Rollout::clone(&current.rollout);
             failing.revert_error = Some(status.message().to_owned());
-            self.store(image, current, &failing).await?;
+            self.store(current, &failing).await?;
         }
         let reverted_in = result?;
         if let Some(revision) = reverted_in {

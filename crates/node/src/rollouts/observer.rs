@@ -4,14 +4,17 @@
 //! mesh provides only for a sample of its nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use control_api::v1;
-use mesh_gossip::{Liveness, Peers};
-use mesh_report::report::{Report, ReportRequest, XdsReport};
+use mesh_gossip::{LISTENERS_MAX, Liveness, Peers};
+use mesh_report::report::{
+    ChangeChecks, CheckFinding, Report, ReportRequest, WINDOW_MAX, XdsReport,
+};
 use model::{ConfigRevision, NodeId, NodeName};
 use proxy_config::ConfigSet;
-use rollout::{Endpoints, Node, Rollout};
+use rollout::{Change, Checks, Endpoints, Interval, Node, Rollout};
 use tokio::sync::watch;
 
 use crate::base::state::hold;
@@ -19,7 +22,7 @@ use crate::base::state::info::NodeInfo;
 use crate::config::cache::{CachedConfig, ConfigCache};
 use crate::mesh::reports::Reporters;
 use crate::observe::status::handle::StatusHandle;
-use crate::rollouts::traffic::Totals;
+use crate::rollouts::traffic::interval;
 
 /// The most nodes with the new version, and without it, whose reports one step fetches.
 const STAGED_SAMPLE_MAX: usize = 32;
@@ -40,6 +43,8 @@ pub(super) struct Observer {
     nodes: BTreeMap<NodeName, Track>,
     /// The config before the roll-out, unless that had reached all nodes when this was created.
     previous: Option<ConfigSet>,
+    /// The earlier roll-outs that were undone.
+    undone: Vec<Rollout>,
 }
 
 #[derive(Default)]
@@ -49,7 +54,6 @@ struct Track {
     is_clean_start: bool,
     /// The worker panics that this process had before it applied the version.
     earlier_panics: Option<u64>,
-    traffic: Totals,
     /// The last report; `None` while the node is not in the sample.
     last: Option<Report>,
     has_reported: bool,
@@ -72,20 +76,39 @@ struct Gossiped {
 }
 
 impl Observer {
+    pub(super) fn new(rollouts: impl Iterator<Item = Rollout>) -> Self {
+        Self {
+            undone: rollouts.filter(Rollout::is_undone).collect(),
+            ..Self::default()
+        }
+    }
+
     /// Reads gossip, then fetches reports. In this order, a report is never of an older process
     /// than the generation that it is paired with.
     pub(super) async fn sample(&self, sources: &Sources, rollout: &Rollout) -> Sample {
-        let nodes = gossiped(sources, rollout.change.version);
+        let nodes = gossiped(sources, rollout);
         let requested = self.choose(&nodes, rollout);
+        let staged = |name: &NodeName| (name.clone(), ConfigRevision(rollout.first_revision(name)));
         let request = ReportRequest {
             counters: true,
             availability: true,
             vitals: true,
             xds: true,
+            checks: requested.iter().map(staged).collect(),
             ..ReportRequest::default()
         };
-        let names = Vec::from_iter(requested.iter().cloned());
-        let reports = sources.reporters.named(&names, &request).await.reports;
+        let first_request = ReportRequest {
+            history: true,
+            recent_secs: Some(WINDOW_MAX.as_secs()),
+            ..request.clone()
+        };
+        let has_reported = |name: &NodeName| self.nodes.get(name).is_some_and(|it| it.has_reported);
+        let (known, new): (Vec<_>, Vec<_>) = requested.iter().cloned().partition(has_reported);
+        let (known, new) = tokio::join!(
+            sources.reporters.named(&known, &request),
+            sources.reporters.named(&new, &first_request)
+        );
+        let reports = known.reports.into_iter().chain(new.reports).collect();
         Sample {
             nodes,
             requested,
@@ -101,10 +124,11 @@ impl Observer {
         let in_stage = BTreeSet::from_iter(stage.into_iter().flat_map(|it| &it.nodes));
         let mut live = Vec::from_iter(nodes.iter().filter(|it| it.is_live()));
         live.sort_by_cached_key(|it| {
-            let (name, selectors) = (&it.node.name, &rollout.change.selectors);
+            let name = &it.node.name;
             let track = self.nodes.get(name);
             let has_restarted = track.is_some_and(|track| track.generation != it.generation);
-            let is_affected = selectors.iter().any(|selector| selector.selects(&it.node));
+            let mut affected = rollout.change.affected.iter().flatten();
+            let is_affected = affected.any(|part| !part.is_indirect && part.is_on(&it.node));
             let was_sampled = track.is_some_and(|track| track.last.is_some());
             let is_wanted = [
                 it.status.role() != v1::Role::Agent,
@@ -132,15 +156,18 @@ impl Observer {
         if let Some(previous) = &config.previous {
             self.previous = Some(previous.set.clone());
         }
-        let versions = Versions {
-            staged: ConfigRevision(rollout.change.version),
-            before: self.previous.as_ref(),
-            after: &config.set,
-        };
         let mut known = std::mem::take(&mut self.nodes);
         let mut nodes = Vec::new();
         for gossiped in sample.nodes {
             let name = gossiped.node.name.clone();
+            let versions = Versions {
+                change: &rollout.change,
+                staged: ConfigRevision(rollout.first_revision(&name)),
+                is_given: rollout.runs(&name),
+                before: self.previous.as_ref().unwrap_or(&config.set),
+                after: &config.set,
+                undone: &self.undone,
+            };
             let mut track = known.remove(&name).unwrap_or_else(|| Track {
                 generation: gossiped.generation,
                 ..Track::default()
@@ -151,7 +178,7 @@ impl Observer {
                 None => {
                     // The next report must not add what the node counts until then.
                     track.last = None;
-                    Some(track.summary(&gossiped, versions.staged))
+                    Some(track.summary(&gossiped, &versions))
                 }
             };
             nodes.push(Node {
@@ -164,11 +191,41 @@ impl Observer {
     }
 }
 
-/// The two configs of a roll-out.
+/// The versions of a roll-out on one node.
 struct Versions<'a> {
+    change: &'a Change,
+    /// The node's first revision with the change.
     staged: ConfigRevision,
-    before: Option<&'a ConfigSet>,
+    /// Whether the node's stage has started.
+    is_given: bool,
+    before: &'a ConfigSet,
     after: &'a ConfigSet,
+    undone: &'a [Rollout],
+}
+
+impl Versions<'_> {
+    fn has_change(&self, revision: ConfigRevision) -> bool {
+        self.is_given && revision >= self.staged
+    }
+
+    /// The node's traffic before the change, except under versions that were undone.
+    fn history(&self, node: &NodeName, report: &Report) -> Vec<Interval> {
+        // A node of 0.2 has only the sum of its last minute.
+        if report.history.is_empty() && !self.has_change(report.config_revision) {
+            return vec![interval(&report.recent, self.before)];
+        }
+        let undone = Vec::from_iter(self.undone.iter().filter(|it| it.runs(node)));
+        let usable = report.history.iter().filter(|it| {
+            let was_active = |bad: &&Rollout| {
+                it.last_revision.0 >= bad.change.version
+                    && Some(it.first_revision.0) < bad.reverted_in
+            };
+            !self.has_change(it.last_revision) && !undone.iter().any(was_active)
+        });
+        usable
+            .map(|it| interval(&it.counters, self.before))
+            .collect()
+    }
 }
 
 impl Track {
@@ -178,21 +235,23 @@ impl Track {
         report: Report,
         versions: &Versions<'_>,
     ) -> rollout::Report {
-        let is_staged = |report: &Report| report.config_revision >= versions.staged;
-        let has_applied = is_staged(&report);
-        match self.last.take() {
-            Some(last) => match report.traffic_since(&last) {
-                Some(counted) if has_applied != is_staged(&last) => {
-                    self.traffic.add(&counted, None)
-                }
-                Some(counted) if has_applied => self.traffic.add(&counted, Some(versions.after)),
-                Some(counted) => self.traffic.add(&counted, versions.before),
-                None => self.earlier_panics = Some(0),
-            },
-            // The past is a baseline for a node that is idle now.
-            None if !self.has_reported => self.traffic.add(&report.counters, None),
-            None => {}
+        let has_applied = versions.has_change(report.config_revision);
+        let config = if has_applied {
+            versions.after
+        } else {
+            versions.before
+        };
+        let last = self.last.take();
+        if last
+            .as_ref()
+            .is_some_and(|it| it.incarnation != report.incarnation)
+        {
+            self.earlier_panics = Some(0);
         }
+        // Traffic across a restart or the switch of versions belongs to neither side.
+        let last = last.filter(|it| versions.has_change(it.config_revision) == has_applied);
+        let counted = last.and_then(|it| report.traffic_since(&it));
+        let history = (!self.has_reported).then(|| versions.history(&node.node.name, &report));
         let vitals = report.vitals.unwrap_or_default();
         (self.generation, self.is_clean_start) = (node.generation, vitals.is_clean_start);
         if !has_applied || self.earlier_panics.is_none() {
@@ -207,12 +266,16 @@ impl Track {
             let (healthy, total) = (it.healthy, it.endpoints);
             (cluster.clone(), Endpoints { healthy, total })
         });
-        let mut summary = self.summary(node, versions.staged);
+        let mut summary = self.summary(node, versions);
         (summary.refused).extend(report.xds.iter().flat_map(xds_refusals));
         let observed = rollout::Report {
             has_applied,
             failure: summary.failure.or_else(|| failure.map(str::to_owned)),
             clusters: clusters.collect(),
+            traffic: counted.map(|it| interval(&it, config)),
+            history: history.unwrap_or_default(),
+            listeners: listeners(&node.status, report.config_revision),
+            checks: checks(report.checks.as_ref(), versions.change),
             ..summary
         };
         (self.last, self.has_reported) = (Some(report), true);
@@ -220,7 +283,7 @@ impl Track {
     }
 
     /// What gossip and the earlier reports show.
-    fn summary(&self, node: &Gossiped, version: ConfigRevision) -> rollout::Report {
+    fn summary(&self, node: &Gossiped, versions: &Versions<'_>) -> rollout::Report {
         let status = &node.status;
         let resources = status
             .refused
@@ -229,15 +292,14 @@ impl Track {
         let resources = resources.map(|it| (it.resource.clone(), it.fault.clone()));
         let listeners = status.listeners.iter().filter(|it| !it.fault.is_empty());
         let listeners = listeners.map(|it| (format!("Listener/{}", it.name), it.fault.clone()));
-        let failure = held(status).filter(|reason| is_caused_by(reason, version.0));
+        let failure = held(status).filter(|reason| is_caused_by(reason, versions.staged.0));
         rollout::Report {
             incarnation: self.generation,
             is_clean_start: self.is_clean_start,
-            has_applied: status.config_revision >= version.0,
+            has_applied: versions.has_change(ConfigRevision(status.config_revision)),
             failure: failure.map(str::to_owned),
             refused: resources.chain(listeners).collect(),
-            traffic: self.traffic.traffic(),
-            clusters: BTreeMap::new(),
+            ..rollout::Report::default()
         }
     }
 }
@@ -252,13 +314,14 @@ impl Gossiped {
 }
 
 /// One entry for each node name. Of a replaced node and its successor, that is the live one.
-fn gossiped(sources: &Sources, version: u64) -> Vec<Gossiped> {
+fn gossiped(sources: &Sources, rollout: &Rollout) -> Vec<Gossiped> {
     let peers = sources.peers.borrow().clone();
     let mut nodes = BTreeMap::<NodeName, Gossiped>::new();
     for status in sources.status.mesh_status().nodes {
         let Ok(name) = status.name.parse::<NodeName>() else {
             continue;
         };
+        let version = rollout.first_revision(&name);
         let peer = peers.peer(NodeId(status.id));
         let mut labels = BTreeMap::from_iter(status.labels.clone());
         if !status.zone.is_empty() {
@@ -286,6 +349,37 @@ fn gossiped(sources: &Sources, version: u64) -> Vec<Gossiped> {
         }
     }
     nodes.into_values().collect()
+}
+
+/// The addresses of a node's listeners at `revision`, unless gossip lags or lists only some.
+fn listeners(
+    status: &v1::NodeStatus,
+    revision: ConfigRevision,
+) -> Option<BTreeMap<String, SocketAddr>> {
+    if status.config_revision != revision.0 || status.listeners.len() >= LISTENERS_MAX {
+        return None;
+    }
+    status
+        .listeners
+        .iter()
+        .map(|it| Some((it.name.clone(), it.bind.parse().ok()?)))
+        .collect()
+}
+
+/// The verdict of a node's checks, without the failures that the author has accepted.
+fn checks(checks: Option<&ChangeChecks>, change: &Change) -> Checks {
+    let Some(checks) = checks else {
+        return Checks::Unavailable;
+    };
+    let is_accepted = |it: &CheckFinding| {
+        it.listener.iter().any(|name| change.closes_listener(name))
+            || it.cluster.iter().any(|key| change.empties_cluster(key))
+    };
+    match checks.failed.iter().find(|it| !is_accepted(it)) {
+        Some(failed) => Checks::Failed(failed.message.clone()),
+        None if checks.is_finished => Checks::Passed(checks.phrases()),
+        None => Checks::Running,
+    }
 }
 
 /// What a node's xDS clients reject or cannot be served. A NACK is identified by its error and not

@@ -4,14 +4,15 @@ use std::time::SystemTime;
 
 use control_api::change::rollouts_server::Rollouts;
 use control_api::change::{self as pb, RolloutState, SteerAction};
-use model::NodeName;
+use model::{ConfigRevision, NodeName};
 use rollout::{Command, Reference, Rollout, Stage, StageState, State};
 use store_api::verdict::Proposed;
 use store_mvcc::Image;
 use store_server::{StoreServer, caller_of};
 use tonic::{Request, Response, Status};
 
-use crate::config::history::{self, Author, Undo};
+use crate::config::history::{self, Access, Author, Undo};
+use crate::config::staging::gate;
 use crate::config::staging::record::{self, Current};
 use crate::observe::status::handle::StatusHandle;
 use crate::trust::records::Records;
@@ -33,12 +34,15 @@ impl Rollouts for RolloutService {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let image = self.records.local_image();
-        history::check_read(&image, &caller_of(&request))?;
+        let access = Access::new(&image, &caller_of(&request));
+        access.check_reader()?;
         let pb::StatusRequest { version, limit } = request.into_inner();
+        let seen = |rollout| view(&access, rollout);
+        let all = || record::all(&image).filter_map(seen);
         let rollouts = match (version, limit) {
-            (0, 0) => record::all(&image).collect(),
-            (0, limit) => record::all(&image).take(limit as usize).collect(),
-            (version, _) => Vec::from_iter(record::find(&image, version)),
+            (0, 0) => all().collect(),
+            (0, limit) => all().take(limit as usize).collect(),
+            (version, _) => Vec::from_iter(record::find(&image, version).and_then(seen)),
         };
         Ok(Response::new(pb::StatusResponse {
             rollouts: rollouts.iter().map(|it| self.describe(it)).collect(),
@@ -58,9 +62,11 @@ impl Rollouts for RolloutService {
         for _ in 0..ATTEMPTS_MAX {
             let image = self.server.linearizable_image(deadline).await;
             let image = image.map_err(|it| Proposed::No.mark(it))?;
-            let decision = history::check_write(&image, &caller).and_then(|()| {
-                let current = active(&image, version)?;
-                Ok((apply(&current, command, &author)?, current))
+            let access = Access::new(&image, &caller);
+            let decision = access.check_writer().and_then(|()| {
+                let current = active(&image, &access, version)?;
+                authorize(&image, &access, &current, command)?;
+                Ok((apply(&current, command, &author, &access)?, current))
             });
             let (mut next, current) = decision.map_err(|it| Proposed::No.mark(it))?;
             // A further attempt must not steer the next roll-out.
@@ -82,7 +88,7 @@ impl Rollouts for RolloutService {
             if is_done {
                 let (action, summary) = (action_name(steer.action()), next.summary());
                 tracing::info!(version, action, %author, summary, "an operator steered a roll-out");
-                let rollout = Some(self.describe(&next));
+                let rollout = view(&access, next).map(|it| self.describe(&it));
                 return Ok(Response::new(pb::SteerResponse { rollout }));
             }
         }
@@ -149,17 +155,55 @@ fn action_name(action: SteerAction) -> String {
     name.to_lowercase()
 }
 
+/// What the caller sees of `rollout`; `None` if it changes nothing that the caller may read.
+fn view(access: &Access<'_>, mut rollout: Rollout) -> Option<Rollout> {
+    if access.reads_all() {
+        return Some(rollout);
+    }
+    let keys = access.keys_of(ConfigRevision(rollout.change.version));
+    let readable = keys.iter().filter(|key| access.may_read(key)).count();
+    if readable < keys.len() {
+        rollout.change.message.clear();
+    }
+    let stages = rollout.stages.iter_mut();
+    let texts = stages.flat_map(|stage| [&mut stage.note, &mut stage.evidence]);
+    for text in texts
+        .chain([&mut rollout.reason])
+        .chain(&mut rollout.revert_error)
+    {
+        *text = access.redact(text);
+    }
+    (readable > 0).then_some(rollout)
+}
+
+fn authorize(
+    image: &Image,
+    access: &Access<'_>,
+    current: &Current,
+    command: Command,
+) -> Result<(), Status> {
+    access.check_steer(current.version())?;
+    // Confirming a version whose revert fails sends it to all nodes.
+    let skips_verdict = matches!(command, Command::Promote | Command::PromoteAll)
+        || (command == Command::Confirm && current.rollout.revert_error.is_some());
+    if skips_verdict && (current.rollout.policy.stage_by_default || gate::stages_by_default(image))
+    {
+        access.check_all("skipping a stage under the RolloutPolicy's stage_by_default")?;
+    }
+    Ok(())
+}
+
 /// The active roll-out, which must be that of `version` unless that is 0.
-fn active(image: &Image, version: u64) -> Result<Current, Status> {
+fn active(image: &Image, access: &Access<'_>, version: u64) -> Result<Current, Status> {
     let current = record::current(image).filter(|it| version == 0 || it.version().0 == version);
     current.ok_or_else(|| {
         // An operator who is too late needs to know how it ended.
         let text = match version {
-            0 => match record::all(image).next() {
+            0 => match record::all(image).find_map(|it| view(access, it)) {
                 Some(last) => format!("no roll-out is active; the last one: {}", last.summary()),
                 None => "no roll-out is active, and no change awaits confirmation".to_owned(),
             },
-            _ => match record::find(image, version) {
+            _ => match record::find(image, version).and_then(|it| view(access, it)) {
                 Some(ended) => format!("that roll-out has finished: {}", ended.summary()),
                 None => format!("version {version} is not being rolled out"),
             },
@@ -168,10 +212,18 @@ fn active(image: &Image, version: u64) -> Result<Current, Status> {
     })
 }
 
-fn apply(current: &Current, command: Command, author: &Author) -> Result<Rollout, Status> {
+fn apply(
+    current: &Current,
+    command: Command,
+    author: &Author,
+    access: &Access<'_>,
+) -> Result<Rollout, Status> {
     let now = record::unix_ms(SystemTime::now());
     let next = current.rollout.command(command, &author.to_string(), now);
-    next.map_err(|error| Status::failed_precondition(format!("skein: {error}")))
+    next.map_err(|error| {
+        let text = access.redact(&error.to_string());
+        Status::failed_precondition(format!("skein: {text}"))
+    })
 }
 
 fn state(rollout: &Rollout) -> RolloutState {
@@ -226,6 +278,7 @@ fn detail(stage: &Stage) -> String {
     if stage.compared_with != Reference::None {
         parts.push(format!("{}: {}", stage.compared_with, stage.reference));
     }
-    parts.extend(Some(stage.note.clone()).filter(|note| !note.is_empty()));
+    let remarks = [&stage.note, &stage.evidence].into_iter();
+    parts.extend(remarks.filter(|it| !it.is_empty()).cloned());
     parts.join("; ")
 }

@@ -1,194 +1,141 @@
-//! Turns a node's counters into the series that a stage is judged by.
-//!
-//! Counters name an unnamed route by its index, which means another route once a version inserts
-//! one. So each difference between two reports is labelled by the config that the node ran.
+//! Turns a node's counters into the flows that a stage is judged by.
 
-use std::collections::BTreeMap;
+use mesh_report::report::{self, Counters, LATENCY_BOUNDS_MICROS, Traffic};
+use proxy_config::ConfigSet;
+use rollout::{Counts, Flow, Interval, Latency, Series};
 
-use mesh_report::report::{self, Counters, FlowKey, LATENCY_BOUNDS_MICROS};
-use proxy_config::compiled::ResourceName;
-use proxy_config::resource::{MatchSpec, Spec};
-use proxy_config::{ConfigSet, DEFAULT_NAMESPACE, Kind, ResourceId};
-use rollout::{Counts, Latency, Series, Traffic};
+use crate::config::staging::series;
 
-/// The series of one node. Traffic of further ones counts only in the total.
-const SERIES_MAX: usize = 20_000;
+/// A request that is in flight for longer than this is old. It is one of the histogram's bounds.
+const OLD_MICROS: u64 = 2_500_000;
 
-/// One node's traffic since it was first observed.
-#[derive(Default)]
-pub(super) struct Totals {
-    total: report::Traffic,
-    series: BTreeMap<Series, report::Traffic>,
-}
-
-impl Totals {
-    /// Adds what the node counted while it ran `config`; `None` if that is not known.
-    pub(super) fn add(&mut self, counted: &Counters, config: Option<&ConfigSet>) {
-        self.total.add(&counted.total);
-        for flow in &counted.flows {
-            let FlowKey { listener, host, .. } = &flow.key;
-            let series = [
-                Some(Series::Listener(listener.to_string())),
-                host.as_ref().map(|host| Series::Host(host.to_string())),
-                config.and_then(|config| route_series(&flow.key, config)),
-            ];
-            for series in series.into_iter().flatten() {
-                if self.series.len() < SERIES_MAX || self.series.contains_key(&series) {
-                    self.series.entry(series).or_default().add(&flow.traffic);
-                }
-            }
+/// What a node counted while it ran `config`.
+pub(super) fn interval(counted: &Counters, config: &ConfigSet) -> Interval {
+    let mut interval = Interval {
+        span_ms: counted.span_ms,
+        ..Interval::default()
+    };
+    for report::Flow { key, traffic, .. } in &counted.flows {
+        let Some(flow) = series::flow(config, key) else {
+            continue;
+        };
+        interval.count(&flow, &counts(traffic, counted.has_outcomes));
+        let errors = traffic.outcomes.failed_handshakes;
+        let requests = traffic.outcomes.handshakes.saturating_add(errors);
+        let handshakes = Flow::at(Series::Handshakes(key.listener.to_string()));
+        interval.count(
+            &handshakes,
+            &Counts {
+                requests,
+                errors,
+                ..Counts::default()
+            },
+        );
+    }
+    for call in &counted.calls {
+        let (caller, service) = (call.caller.to_string(), call.service.to_string());
+        let counts = Counts {
+            denied: call.denied,
+            ..counts(&call.traffic, counted.has_outcomes)
+        };
+        interval.count(&Flow::at(Series::Call { caller, service }), &counts);
+    }
+    for in_flight in &counted.in_flight {
+        if let Some(flow) = series::flow(config, &in_flight.key) {
+            let (waiting, streaming) = (old(&in_flight.waiting), old(&in_flight.streaming));
+            interval.count(
+                &flow,
+                &Counts {
+                    waiting,
+                    streaming,
+                    ..Counts::default()
+                },
+            );
         }
     }
-
-    pub(super) fn traffic(&self) -> Traffic {
-        let series = self.series.iter();
-        Traffic {
-            total: counts(&self.total),
-            series: series.map(|(key, it)| (key.clone(), counts(it))).collect(),
-        }
-    }
+    interval
 }
 
-fn counts(traffic: &report::Traffic) -> Counts {
+fn old(ages: &report::Latency) -> u64 {
+    let first = LATENCY_BOUNDS_MICROS.partition_point(|bound| *bound <= OLD_MICROS);
+    sum(&ages.0[first..])
+}
+
+fn sum(counts: &[u64]) -> u64 {
+    counts.iter().copied().fold(0, u64::saturating_add)
+}
+
+/// A node of 0.2 reports no outcomes.
+fn counts(traffic: &Traffic, has_outcomes: bool) -> Counts {
     let bounds = LATENCY_BOUNDS_MICROS.map(|micros| micros as f64 / 1000.0);
     let bounds = bounds.into_iter().chain([f64::INFINITY]);
+    let latency = Latency::from_buckets(bounds.zip(traffic.latency.0));
+    if !has_outcomes {
+        return Counts {
+            requests: traffic.requests,
+            errors: traffic.errors,
+            client_errors: traffic.client_errors,
+            latency,
+            ..Counts::default()
+        };
+    }
+    let it = &traffic.outcomes;
+    // One UDP session can last for ever, so each datagram counts as one.
+    let requests = match it.datagrams {
+        0 => sum(&[it.total(), it.rejected_connections]),
+        datagrams => datagrams.max(sum(&[it.errors, it.client_errors])),
+    };
     Counts {
-        requests: traffic.requests,
-        errors: traffic.errors,
-        client_errors: traffic.client_errors,
-        latency: Latency::from_buckets(bounds.zip(traffic.latency.0)),
-    }
-}
-
-fn route_series(key: &FlowKey, config: &ConfigSet) -> Option<Series> {
-    let (host, label) = (key.host.as_deref()?, key.route.as_deref()?);
-    let (namespace, name) = host.split_once('/').unwrap_or((DEFAULT_NAMESPACE, host));
-    let id = ResourceId {
-        kind: Kind::VirtualHost,
-        name: ResourceName {
-            namespace: namespace.into(),
-            name: name.into(),
-        },
-    };
-    let Spec::VirtualHost(spec) = &config.resource(&id)?.spec else {
-        return None;
-    };
-    let mut names = spec.routes.iter().filter_map(|route| route.name.as_ref());
-    let route = match names.any(|name| name.as_str() == label) {
-        true => label.to_owned(),
-        false => describe(&spec.routes.get(label.parse::<usize>().ok()?)?.matches),
-    };
-    let host = host.to_owned();
-    Some(Series::Route { host, route })
-}
-
-/// What a route matches. The values of headers and parameters are left out, because the text is
-/// logged and they may be credentials.
-fn describe(matches: &MatchSpec) -> String {
-    let fields = serde_json::to_value(matches).unwrap_or_default();
-    let mut parts = Vec::new();
-    for (field, value) in fields.as_object().into_iter().flatten() {
-        let items = value
-            .as_array()
-            .map_or_else(|| std::slice::from_ref(value), Vec::as_slice);
-        let words = items
-            .iter()
-            .filter_map(|item| item.get("name").unwrap_or(item).as_str());
-        parts.push(format!("{field} {}", words.collect::<Vec<_>>().join("|")));
-    }
-    match parts.is_empty() {
-        true => "any path".to_owned(),
-        false => parts.join(", "),
+        requests,
+        errors: sum(&[it.errors, it.cut_short]),
+        cut_short: it.cut_short,
+        client_errors: sum(&[it.client_errors, it.abandoned, it.rejected_connections]),
+        abandoned: it.abandoned,
+        denied: it.remote_denials,
+        redirects: it.redirects,
+        sessions: it.sessions.max(it.datagrams),
+        datagrams: it.datagrams,
+        replied: it.replied.max(it.datagram_replies),
+        expired: it.expired,
+        latency,
+        ..Counts::default()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use mesh_report::report::Flow;
+    use mesh_report::report::InFlight;
     use proxy_config::parse_documents;
 
     use super::*;
 
-    fn config(routes: &str) -> ConfigSet {
-        let host = format!("{{kind: VirtualHost, name: shop, domains: ['*'], routes: [{routes}]}}");
-        ConfigSet::from_iter(parse_documents("test", &host).unwrap())
-    }
-
-    fn counted(route: &str, requests: u64) -> Counters {
-        let traffic = report::Traffic {
-            requests,
-            ..Default::default()
+    #[test]
+    fn handshakes_and_old_requests_are_counted_apart_from_responses() {
+        let listener = "{kind: Listener, name: web, bind: ':80', protocol: http}";
+        let config = ConfigSet::from_iter(parse_documents("test", listener).unwrap());
+        let mut flow = report::Flow::default();
+        flow.key.listener = "web".into();
+        (flow.traffic.requests, flow.traffic.client_errors) = (3, 3);
+        (
+            flow.traffic.outcomes.handshakes,
+            flow.traffic.outcomes.failed_handshakes,
+        ) = (1, 3);
+        let mut in_flight = InFlight {
+            key: flow.key.clone(),
+            ..InFlight::default()
         };
-        let key = FlowKey {
-            listener: "web".into(),
-            host: Some("shop".into()),
-            route: Some(route.into()),
-            cluster: None,
-        };
-        Counters {
-            total: traffic,
-            flows: vec![Flow {
-                key,
-                series: 1,
-                traffic,
-            }],
+        in_flight.waiting.0[10..12].copy_from_slice(&[5, 2]);
+        let counted = Counters {
+            flows: vec![flow],
+            in_flight: vec![in_flight],
+            has_outcomes: true,
             ..Counters::default()
-        }
-    }
+        };
 
-    #[test]
-    fn a_reason_shows_no_internal_name() {
-        for (series, shown) in [
-            (
-                Series::Listener(report::SERVICE_PORT.into()),
-                "local service instances",
-            ),
-            (
-                Series::Host(report::SERVICE_PORT.into()),
-                "local service instances",
-            ),
-            (Series::Listener(FlowKey::SERVICE_CALLS.into()), "services"),
-            (Series::Host(report::OVERFLOW.into()), "other virtual hosts"),
-            (
-                Series::Host("shop/service:cart".into()),
-                "service shop/cart",
-            ),
-        ] {
-            assert_eq!(series.to_string().replace(['`', '"'], ""), shown);
-        }
-    }
-
-    #[test]
-    fn a_route_keeps_its_series_when_its_index_changes() {
-        let api = "{match: {path_prefix: /api}, to: a}";
-        let inserted = "{match: {headers: [{name: x-key, exact: hunter2}]}, to: b}";
-        let before = config(&format!("{api}, {{to: a}}"));
-        let after = config(&format!("{inserted}, {api}, {{name: '0a', to: a}}"));
-        let mut totals = Totals::default();
-        totals.add(&counted("0", 1), Some(&before));
-        totals.add(&counted("1", 2), Some(&before));
-        totals.add(&counted("0", 4), None);
-        totals.add(&counted("0", 8), Some(&after));
-        totals.add(&counted("1", 16), Some(&after));
-        totals.add(&counted("0a", 32), Some(&after));
-        totals.add(&counted("7", 64), Some(&after));
-
-        let traffic = totals.traffic();
-        let routes = traffic
-            .series
-            .iter()
-            .filter_map(|(series, counts)| match series {
-                Series::Route { route, .. } => Some((route.as_str(), counts.requests)),
-                Series::Listener(_) | Series::Host(_) => None,
-            });
-        let expected = [
-            ("0a", 32),
-            ("any path", 2),
-            ("headers x-key", 8),
-            ("path_prefix /api", 17),
-        ];
-        assert_eq!(routes.collect::<Vec<_>>(), expected);
-        assert_eq!(traffic.series[&Series::Host("shop".into())].requests, 127);
-        assert_eq!(traffic.total.requests, 127);
+        let flows = interval(&counted, &config).flows;
+        let handshakes = flows[&Flow::at(Series::Handshakes("web".into()))];
+        assert_eq!((handshakes.requests, handshakes.errors), (4, 3));
+        let requests = flows[&Flow::at(Series::Listener("web".into()))];
+        assert_eq!((requests.client_errors, requests.waiting), (0, 2));
     }
 }

@@ -46,23 +46,32 @@ pub struct RolloutPolicySpec {
     /// Default: `10s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bake: Option<Time>,
-    /// The requests or TCP connections that a stage must serve before it passes. With `0`, a stage
-    /// without traffic passes if its nodes and endpoints stay healthy.
+    /// The requests or TCP connections that a stage must serve before it passes. If neither this
+    /// nor `on_low_traffic` is set, a stage with fewer passes by its nodes' own checks. With `0`, a
+    /// stage never waits for traffic.
     ///
     /// Default: `20`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_requests: Option<u32>,
-    /// How long after its bake time a stage waits for enough traffic to be judged.
+    /// How long after its bake time a stage waits for enough evidence.
     ///
     /// Default: `30s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic_timeout: Option<Time>,
-    /// What follows `traffic_timeout`.
+    /// What follows `traffic_timeout` if a stage has fewer than `min_requests`. A stage that has
+    /// lost its traffic is always reverted.
     ///
     /// Default: `pause`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_low_traffic: Option<LowTrafficAction>,
-    /// How much worse a stage may be than the unchanged nodes.
+    /// How long, beyond its bake times, a team's roll-out may keep other changes waiting. If it is
+    /// then paused or unconfirmed, it is reverted.
+    ///
+    /// Default: `5m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub hold_timeout: Option<Time>,
+    /// How much worse than its baseline an affected resource may be.
     ///
     /// Default: the default of each threshold.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -116,17 +125,20 @@ pub enum LowTrafficAction {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ThresholdsSpec {
-    /// For 5xx responses, gRPC errors and failed TCP connections.
+    /// For 5xx responses, gRPC errors, responses that are cut short and failed connections. `100`
+    /// also allows lost traffic.
     ///
     /// Default: `2`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errors: Option<Percent>,
-    /// For 4xx responses.
+    /// For each of 4xx responses, redirects, failed TLS handshakes, and connections that get no
+    /// reply or time out.
     ///
     /// Default: `10`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_errors: Option<Percent>,
-    /// For requests that take more than twice the 90th percentile of the unchanged nodes.
+    /// For requests that take more than twice the usual 90th percentile. `100` also allows requests
+    /// that hang.
     ///
     /// Default: `20`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -165,6 +177,7 @@ impl ResourceKind for RolloutPolicySpec {
             min_requests: _,
             traffic_timeout,
             on_low_traffic: _,
+            hold_timeout,
             thresholds,
         } = self;
         at.field("name").reject_if(
@@ -180,6 +193,7 @@ impl ResourceKind for RolloutPolicySpec {
         }
         validate_wait(*bake, at.field("bake"));
         validate_wait(*traffic_timeout, at.field("traffic_timeout"));
+        validate_wait(*hold_timeout, at.field("hold_timeout"));
         let floor = thresholds.as_ref().and_then(|it| it.latency_floor);
         at.field("thresholds")
             .field("latency_floor")

@@ -15,6 +15,7 @@ use proxy_config::compiled::{Caller, ResourceName};
 use super::counters::{Counter, latency_bucket};
 use super::flows::{TrafficCounters, read};
 use super::outcome::OutcomeClass;
+use super::signal::Signal;
 
 /// The number of pairs of a caller and a service with counters of their own. Further ones share.
 const PAIRS_MAX: usize = 10_000;
@@ -147,6 +148,10 @@ impl CallCounters {
     pub(crate) fn count_end(&self, class: OutcomeClass, latency: Option<Duration>) {
         let bucket = latency.map(latency_bucket);
         self.own().traffic.count_end(class, bucket);
+    }
+
+    pub(crate) fn count_signal(&self, signal: Signal) {
+        self.own().traffic.signals.count(signal);
     }
 
     pub(crate) fn count_denied(&self, reason: &str) {

@@ -102,6 +102,17 @@ impl ResponseFlag {
         self as usize
     }
 
+    /// Its bit in Envoy's attribute `response.flags`; 0 for one of Skein's own.
+    pub(crate) fn envoy_bit(self) -> u64 {
+        const BY_BIT: [&str; 29] = [
+            "LH", "UH", "UT", "LR", "UR", "UF", "UC", "UO", "NR", "DI", "FI", "RL", "UAEX", "RLSE",
+            "DC", "URX", "SI", "IH", "DPE", "UMSDR", "RFCF", "NFCF", "DT", "UPE", "NC", "OM", "DF",
+            "DO", "DR",
+        ];
+        let bit = BY_BIT.iter().position(|code| *code == self.code());
+        bit.map_or(0, |bit| 1 << bit)
+    }
+
     /// Envoy's short code. `RT`, `LC`, `FD` and `FF` are Skein's own; Envoy does not use them for
     /// anything else.
     pub(crate) fn code(self) -> &'static str {

@@ -6,9 +6,12 @@
 //! A worker finds a flow by the addresses of its parts. Only its first request of a flow after a
 //! config change locks the node's table.
 
+mod in_flight;
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -17,8 +20,11 @@ use mesh_report::report::{
 };
 use proxy_config::compiled::Route;
 
+pub(crate) use self::in_flight::{Phase, RequestKey, TrackedRequest};
+use self::in_flight::{PublishedAges, Requests};
 use super::counters::{Counter, latency_bucket};
 use super::outcome::OutcomeClass;
+use super::signal::{Signal, SignalCounters};
 use crate::by_address::PointerHasher;
 
 /// The number of flows with counters of their own. Further ones share a flow per listener.
@@ -79,6 +85,7 @@ pub(super) struct TrafficCounters {
     errors: Counter,
     client_errors: Counter,
     latency: [Counter; LATENCY_BOUNDS_MICROS.len() + 1],
+    pub(super) signals: SignalCounters,
 }
 
 impl TrafficCounters {
@@ -105,6 +112,7 @@ pub(super) fn read(workers: &[TrafficCounters]) -> Traffic {
             errors: worker.errors.read(),
             client_errors: worker.client_errors.read(),
             latency: Latency(worker.latency.each_ref().map(Counter::read)),
+            outcomes: worker.signals.read(),
         });
     }
     sum
@@ -117,6 +125,7 @@ pub(crate) struct FlowStats {
     /// By worker index.
     total: Arc<[TrafficCounters]>,
     table: Arc<Mutex<Table>>,
+    ages: PublishedAges,
 }
 
 #[derive(Debug, Default)]
@@ -145,6 +154,7 @@ impl FlowStats {
             started: Instant::now(),
             total: (0..workers).map(|_| TrafficCounters::default()).collect(),
             table: Arc::default(),
+            ages: PublishedAges::new(workers),
         }
     }
 
@@ -164,10 +174,13 @@ impl FlowStats {
             series: series.id,
             traffic: read(&series.workers),
         };
+        let flows = all.into_iter().map(flow);
         Counters {
             span_ms: (now - self.started).as_millis() as u64,
             total: read(&self.total),
-            flows: all.into_iter().map(flow).collect(),
+            flows: flows.filter(|flow| !flow.traffic.is_empty()).collect(),
+            in_flight: self.ages.read(),
+            has_outcomes: true,
             ..Counters::default()
         }
     }
@@ -205,7 +218,8 @@ impl FlowStats {
 pub(crate) struct WorkerFlows {
     node: FlowStats,
     worker: usize,
-    cache: RefCell<HashMap<Addresses, Cached, BuildHasherDefault<PointerHasher>>>,
+    cache: RefCell<HashMap<Addresses, Rc<FlowCounters>, BuildHasherDefault<PointerHasher>>>,
+    pub(crate) in_flight: Requests,
 }
 
 /// The addresses of [`FlowParts`]; 0 for a part that is absent.
@@ -216,10 +230,13 @@ struct Addresses {
     cluster: usize,
 }
 
-/// The fields besides the series keep the addresses from being reused.
+/// One worker's access to the counters of one flow.
 #[derive(Debug)]
-struct Cached {
+pub(crate) struct FlowCounters {
     series: Arc<Series>,
+    total: Arc<[TrafficCounters]>,
+    worker: usize,
+    // These keep the addresses from being reused.
     _listener: Arc<str>,
     _route: Option<Weak<Route>>,
     _cluster: Option<Arc<str>>,
@@ -228,25 +245,18 @@ struct Cached {
 impl WorkerFlows {
     pub(crate) fn new(node: FlowStats, worker: usize) -> Self {
         Self {
+            in_flight: Requests::new(node.ages.clone(), worker),
             node,
             worker,
             cache: RefCell::default(),
         }
     }
 
-    /// Counts a request or connection.
     #[inline]
-    pub(crate) fn count(&self, flow: FlowParts<'_>, class: OutcomeClass, time: Option<Duration>) {
-        let bucket = time.map(latency_bucket);
-        self.update(flow, |counters| {
-            counters.requests.increment();
-            counters.count_end(class, bucket);
-        });
-    }
-
-    /// Counts the error of a session that was counted as a success when it opened.
-    pub(crate) fn count_late_error(&self, flow: FlowParts<'_>) {
-        self.update(flow, |counters| counters.errors.increment());
+    pub(crate) fn get(&self, flow: FlowParts<'_>) -> Rc<FlowCounters> {
+        let mut cache = self.cache.borrow_mut();
+        let cached = cache.entry(flow.addresses());
+        cached.or_insert_with(|| self.look_up(flow)).clone()
     }
 
     /// Forgets the lookups, because a new config has new addresses.
@@ -254,23 +264,45 @@ impl WorkerFlows {
         self.cache.take();
     }
 
-    #[inline]
-    fn update(&self, flow: FlowParts<'_>, update: impl Fn(&TrafficCounters)) {
-        let mut cache = self.cache.borrow_mut();
-        let cached = cache.entry(flow.addresses());
-        let cached = cached.or_insert_with(|| self.look_up(flow));
-        update(&cached.series.workers[self.worker]);
-        update(&self.node.total[self.worker]);
-    }
-
     #[cold]
-    fn look_up(&self, flow: FlowParts<'_>) -> Cached {
-        Cached {
+    fn look_up(&self, flow: FlowParts<'_>) -> Rc<FlowCounters> {
+        Rc::new(FlowCounters {
             series: self.node.series(flow.key()),
+            total: self.node.total.clone(),
+            worker: self.worker,
             _listener: flow.listener.clone(),
             _route: flow.route.map(Arc::downgrade),
             _cluster: flow.cluster.cloned(),
-        }
+        })
+    }
+}
+
+impl FlowCounters {
+    /// Counts a request or connection.
+    #[inline]
+    pub(crate) fn count(&self, class: OutcomeClass, time: Option<Duration>) {
+        let bucket = time.map(latency_bucket);
+        self.update(|counters| {
+            counters.requests.increment();
+            counters.count_end(class, bucket);
+        });
+    }
+
+    #[inline]
+    pub(crate) fn count_signal(&self, signal: Signal) {
+        self.update(|counters| counters.signals.count(signal));
+    }
+
+    /// Counts the error of a session that was counted as a success when it opened.
+    pub(crate) fn count_late_error(&self) {
+        self.update(|counters| counters.errors.increment());
+        self.count_signal(Signal::Error);
+    }
+
+    #[inline]
+    fn update(&self, update: impl Fn(&TrafficCounters)) {
+        update(&self.series.workers[self.worker]);
+        update(&self.total[self.worker]);
     }
 }
 
@@ -284,7 +316,7 @@ mod tests {
             route: None,
             cluster: Some(&format!("default/c{cluster}").into()),
         };
-        worker.count(flow, OutcomeClass::Success, None);
+        worker.get(flow).count(OutcomeClass::Success, None);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Classifies how a request or connection ended, for the node's reports.
 
 use super::flags::ResponseFlag;
+use super::signal::Signal;
 
 /// The gRPC statuses that blame the server, as in OpenTelemetry's conventions: UNKNOWN,
 /// DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS.
@@ -22,6 +23,41 @@ pub(crate) struct RequestEnd {
     pub(crate) grpc_status: Option<u16>,
     pub(crate) flag: Option<ResponseFlag>,
     pub(crate) is_tunnel: bool,
+}
+
+impl Signal {
+    /// The signal of a request that did not become a tunnel.
+    #[inline]
+    pub(crate) fn of_response(class: OutcomeClass, status: u16, is_cut_short: bool) -> Self {
+        match (class, status) {
+            (_, 0) => Self::Abandoned,
+            (_, ..400) if is_cut_short => Self::CutShort,
+            (OutcomeClass::Success, 300..=303 | 305..) => Self::Redirect,
+            (OutcomeClass::Success, _) => Self::Success,
+            (OutcomeClass::ClientError, _) => Self::ClientError,
+            (OutcomeClass::Error, _) => Self::Error,
+        }
+    }
+
+    /// The signal of a connection or session that reached no endpoint.
+    pub(crate) fn of_failed_connection(flag: ResponseFlag, is_service_call: bool) -> Self {
+        match flag {
+            ResponseFlag::FilterDenied if is_service_call => Self::RemoteDenial,
+            ResponseFlag::UpstreamConnectFailure if is_service_call => Self::RemoteError,
+            ResponseFlag::DownstreamTermination => Self::Abandoned,
+            _ if blames_client(flag) => Self::ClientError,
+            _ => Self::Error,
+        }
+    }
+
+    /// The signal for the end of a TCP connection or tunnel, which was a success when it opened.
+    pub(crate) fn of_close(flag: ResponseFlag) -> Option<Self> {
+        matches!(
+            flag,
+            ResponseFlag::StreamIdleTimeout | ResponseFlag::StreamDuration
+        )
+        .then_some(Self::Expired)
+    }
 }
 
 impl OutcomeClass {

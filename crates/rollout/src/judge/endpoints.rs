@@ -7,10 +7,11 @@ use crate::baseline::Baseline;
 use crate::observation::{Endpoints, Node, median_endpoints};
 use crate::policy::fraction;
 use crate::record::Rollout;
+use crate::series::Series;
 use crate::stage::Reference;
-use crate::text::{Quoted, names};
+use crate::text::names;
 
-/// Finds a cluster that is less healthy than both on the unchanged nodes and before the change.
+/// Finds a changed cluster that is less healthy than both on the unchanged nodes and before.
 pub(super) fn check(rollout: &Rollout, baseline: &Baseline, nodes: &[Node]) -> Option<Finding> {
     let added = BTreeSet::from_iter(&rollout.stages[rollout.stage].nodes);
     let staged = nodes.iter().filter(|node| added.contains(&node.name));
@@ -20,6 +21,8 @@ pub(super) fn check(rollout: &Rollout, baseline: &Baseline, nodes: &[Node]) -> O
     let unchanged = median_endpoints(reports.filter(|report| !report.has_applied));
     let margin = fraction(rollout.policy.thresholds.unhealthy_endpoints);
     changed.into_iter().find_map(|(cluster, now)| {
+        let series =
+            Some(Series::of_cluster(cluster)).filter(|it| rollout.change.scope().changes(it))?;
         let references = [
             (unchanged.get(cluster)).map(|it| (Reference::UnchangedNodes, *it)),
             (baseline.clusters.get(cluster)).map(|it| (Reference::Before, *it)),
@@ -30,8 +33,7 @@ pub(super) fn check(rollout: &Rollout, baseline: &Baseline, nodes: &[Node]) -> O
             .all(|(_, it)| is_worse(now, it, margin))
             .then(|| {
                 let reason = format!(
-                    "cluster {} has {} of {} endpoints healthy on {}, against {} of {} {origin}",
-                    Quoted(cluster),
+                    "{series} has {} of {} endpoints healthy on {}, against {} of {} {origin}",
                     now.healthy,
                     now.total,
                     names(added.iter().copied()),

@@ -2,9 +2,11 @@
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Severity {
-    /// Delays the stage for a limited time.
+    /// Extends the stage, which passes when its time is up.
     Hint,
-    /// Keeps the stage from passing.
+    /// The stage cannot be judged. When its time is up, the policy decides.
+    Blocked,
+    /// Extends the stage, which fails when its time is up.
     Doubt,
     /// Reverts the change.
     Failure,

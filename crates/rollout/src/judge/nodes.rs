@@ -1,11 +1,12 @@
-//! Judges the nodes themselves: refused resources, crashes, hangs and changes that never apply.
+//! Judges the nodes themselves: refused resources, failed checks, crashes, hangs and changes that
+//! never apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::NodeName;
 
 use super::finding::{Finding, Severity};
-use crate::observation::{Node, Report};
+use crate::observation::{Checks, Node, Report};
 use crate::record::Rollout;
 use crate::text::{Plain, duration, names};
 
@@ -60,7 +61,7 @@ impl Timers {
         };
         if now_ms.saturating_sub(since_ms) < APPLY_TIMEOUT_MS {
             let reason = format!("waiting for {name} to apply the change");
-            return Some(Finding::new(Severity::Doubt, reason));
+            return Some(Finding::new(Severity::Blocked, reason));
         }
         let timeout = duration(APPLY_TIMEOUT_MS);
         let reason = format!("{name} did not apply the change within {timeout}");
@@ -86,7 +87,7 @@ impl NodeWatch {
                     lost.insert(name, "stopped responding");
                 } else {
                     let reason = format!("{name} is not responding");
-                    findings.push(Finding::new(Severity::Doubt, reason));
+                    findings.push(Finding::new(Severity::Blocked, reason));
                 }
                 continue;
             };
@@ -112,7 +113,7 @@ impl NodeWatch {
         }
         if running.is_empty() {
             let reason = "no node of the stage runs the change".to_owned();
-            findings.push(Finding::new(Severity::Doubt, reason));
+            findings.push(Finding::new(Severity::Blocked, reason));
         }
         let added = rollout.stages[rollout.stage].nodes.iter();
         Status {
@@ -121,6 +122,24 @@ impl NodeWatch {
             note: note.map(|loss| format!("{loss}, which alone is not blamed on the change")),
         }
     }
+}
+
+/// The results of the staged nodes' own checks, other than a pass.
+pub(super) fn checks(nodes: &[Node]) -> impl Iterator<Item = Finding> {
+    nodes.iter().filter_map(|node| {
+        let name = &node.name;
+        match &node.usable_report().filter(|it| it.has_applied)?.checks {
+            Checks::Failed(why) => Some(Finding::new(
+                Severity::Failure,
+                format!("a check failed on {name}: {}", Plain(why)),
+            )),
+            Checks::Running => Some(Finding::new(
+                Severity::Blocked,
+                format!("waiting for {name} to check the change"),
+            )),
+            Checks::Passed(_) | Checks::Unavailable => None,
+        }
+    })
 }
 
 /// Machines also fail by themselves. Once other nodes have run the change well, one loss among

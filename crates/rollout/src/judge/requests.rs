@@ -1,266 +1,265 @@
-//! Judges errors, 4xx responses and latency: in total, for each series and for each node.
-
-use std::collections::BTreeSet;
+//! Judges the requests that ended: has a series fewer successes among them than it used to have?
 
 use super::finding::{Finding, Severity};
-use super::statistics::{Rise, SUFFICIENT, Test};
-use crate::baseline::Baseline;
-use crate::evidence::Window;
-use crate::policy::{Thresholds, fraction};
+use super::outcome::{Outcome, subject};
+use super::span::Bursts;
+use super::statistics::Test;
+use super::table::{Row, Table};
+use crate::policy::Thresholds;
 use crate::rate::Rate;
+use crate::scope::Scope;
+use crate::series::Series;
 use crate::stage::Reference;
-use crate::text::{duration, percent};
-use crate::traffic::{Counts, Series, Traffic};
+use crate::text::percent;
+use crate::traffic::Counts;
 
-/// A series with fewer requests than this under the previous version has no reference of its own.
-const REFERENCE_MIN: f64 = 5.0;
-/// A request is slow if it takes this many times the reference's 90th percentile.
+/// A request is slow if it takes this many times the usual 90th percentile.
 const SLOW_FACTOR: u64 = 2;
-/// Latency is judged from this many requests on each side.
-const TIMED_MIN: u64 = 10;
-/// A route has lost its traffic if it has less than this share of the expected requests, and at
-/// least `EXPECTED_MIN` are expected.
-const LOST_SHARE: f64 = 0.1;
-const EXPECTED_MIN: f64 = 4.0;
-
-/// A kind of bad response.
-#[derive(Debug, Clone, Copy)]
-enum Signal {
-    Errors,
-    ClientErrors,
-}
-
-impl Signal {
-    fn rate(self, counts: Counts) -> Rate {
-        match self {
-            Self::Errors => Rate::new(counts.errors, counts.requests),
-            Self::ClientErrors => Rate::new(counts.client_errors, counts.requests),
-        }
-    }
-
-    /// What is expected of traffic with no past: no errors, but many services send 4xx routinely.
-    fn prior(self) -> Rate {
-        match self {
-            Self::Errors => Rate::new(0, 100),
-            Self::ClientErrors => Rate::new(50, 100),
-        }
-    }
-
-    fn verb(self) -> &'static str {
-        match self {
-            Self::Errors => "failed",
-            Self::ClientErrors => "got a 4xx response",
-        }
-    }
-}
+/// That percentile needs this many requests.
+const TIMED_MIN: u64 = 5;
+/// The share to expect of an outcome that is routine for many services, such as a 404.
+const ROUTINE: f64 = 0.5;
 
 /// The traffic of a stage, with its references.
 pub(super) struct Comparison<'a> {
-    pub(super) window: &'a Window,
-    pub(super) baseline: &'a Baseline,
+    pub(super) table: &'a Table<'a>,
+    pub(super) worst: &'a Bursts,
+    pub(super) latest: &'a Bursts,
+    pub(super) scope: Scope<'a>,
     pub(super) thresholds: Thresholds,
-    /// The staged nodes, for reasons.
-    pub(super) staged: &'a str,
+    /// How many tables are judged at once.
+    pub(super) tables: usize,
+}
+
+/// One outcome in all the flows between which the change may move requests.
+struct Pool {
+    outcome: Outcome,
+    /// Its share before the change.
+    usual: f64,
+    /// How many requests would have had it, or a worse one, without the change.
+    expected: f64,
+    /// By how many requests it has clearly risen. Requests that only move take their outcome along,
+    /// and leave this at 0.
+    surplus: f64,
+    /// How many it would have had in the flows that have lost their requests.
+    displaced: f64,
+    /// The number of flows that are judged.
+    flows: usize,
 }
 
 impl Comparison<'_> {
-    /// The worst finding about errors and 4xx responses.
-    pub(super) fn errors(&self) -> Option<Finding> {
-        let signals = [Signal::Errors, Signal::ClientErrors].into_iter();
-        let by_series = signals.flat_map(|signal| {
-            self.series().filter_map(move |series| {
-                let rise = self.test_signal(signal, series)?.run()?;
-                Some(describe(rise, series, self.staged, signal.verb()))
-            })
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        let all = Counts::sum(self.table.flows.values().map(|it| &it.staged.now));
+        let is_seen = |it: &Outcome| it.rate(&all, self.thresholds.latency_floor_ms).bad > 0.0;
+        for outcome in Outcome::ALL.into_iter().filter(is_seen) {
+            let pool = self.pool(outcome);
+            let series = self.table.series.iter();
+            findings.extend(self.diverted(&pool));
+            findings.extend(series.filter_map(|(series, row)| self.judge(series, row, &pool)));
+        }
+        findings
+    }
+
+    fn pool(&self, outcome: Outcome) -> Pool {
+        let Row {
+            staged, intended, ..
+        } = self.table.sum(|_, row| {
+            // The clients of a new listener have no successes to lose.
+            let is_comparable = row.has_known_entry || outcome == Outcome::Error;
+            is_comparable && (row.is_watched || row.staged.has_gained())
         });
-        Finding::worst(by_series.chain(self.by_node()).chain(self.lost_routes()))
-    }
-
-    /// The worst finding about latency.
-    pub(super) fn latency(&self) -> Option<Finding> {
-        Finding::worst(self.series().filter_map(|series| {
-            let baseline = self.baseline;
-            let is_timed = |it: &Counts| it.latency.count() >= TIMED_MIN;
-            let p90_of = |it: &Traffic| Some(it.get(series)).filter(is_timed)?.latency.p90_ms();
-            // A few stragglers or a slow spell can inflate either sample of the past.
-            let past = [&baseline.recent, &baseline.usual]
-                .into_iter()
-                .filter_map(p90_of);
-            let p90_ms = p90_of(&self.window.unchanged).or_else(|| past.min())?;
-            let limit_ms = (p90_ms * SLOW_FACTOR).max(self.thresholds.latency_floor_ms);
-            let rate = |it: Counts| Rate::new(it.latency.slower_than(limit_ms), it.latency.count());
-            let mut test = self.test(series, rate, fraction(self.thresholds.slow_requests));
-            // Latency drifts more than error rates do, so the recent past is the better reference.
-            let recent = baseline.recent.get(series);
-            if is_timed(&recent) {
-                test.before = rate(recent);
-            }
-            let rise = test
-                .run()
-                .filter(|it| it.changed.total >= TIMED_MIN as f64)?;
-            let verb = format!("took longer than {}", duration(limit_ms));
-            Some(describe(rise, series, self.staged, &verb))
-        }))
-    }
-
-    /// Routes, hosts, listeners and then the total, so that the most specific finding is reported.
-    fn series(&self) -> impl Iterator<Item = Option<&Series>> {
-        let series = self.window.changed.series.keys();
-        series.rev().map(Some).chain([None])
-    }
-
-    fn test(&self, series: Option<&Series>, rate: impl Fn(Counts) -> Rate, margin: f64) -> Test {
-        Test {
-            changed: rate(self.window.changed.get(series)),
-            unchanged: rate(self.window.unchanged.get(series)),
-            before: rate(self.baseline.usual.get(series)),
-            assumed: None,
-            margin,
-            // The total is not one among many: a large config must not make it less sensitive.
-            tests: series.map_or(1, |_| self.window.changed.series.len()),
+        let slow_ms = self.thresholds.latency_floor_ms;
+        let [own, or_worse] = [Outcome::rate, Outcome::or_worse].map(|rate| {
+            let rate = |it: &Counts| rate(outcome, it, slow_ms);
+            let (now, usual) = (rate(&staged.now), staged.usual(rate));
+            let expected = usual.share() * now.total;
+            let variance =
+                expected * (1.0 - usual.share()) * (1.0 + now.total / usual.total.max(1.0));
+            now.bad
+                - rate(&intended).bad
+                - expected
+                - 2.5 * (variance * (1.0 + staged.burst)).sqrt()
+        });
+        let rows = self.table.flows.values();
+        let emptied = rows.clone().filter(|it| {
+            it.is_watched && 2.0 * (it.staged.now.requests as f64) < it.staged.expected_requests()
+        });
+        let bad = |it: &Counts| outcome.rate(it, slow_ms).bad as u64;
+        Pool {
+            outcome,
+            usual: staged.usual(|it| outcome.rate(it, slow_ms)).share(),
+            expected: staged.usual(|it| outcome.or_worse(it, slow_ms)).share()
+                * staged.now.requests as f64,
+            surplus: own.min(or_worse).floor(),
+            displaced: emptied
+                .map(|it| it.staged.expected(bad) - bad(&it.staged.now) as f64)
+                .sum(),
+            flows: rows
+                .filter(|it| it.is_watched && it.staged.now.requests > 0)
+                .count(),
         }
     }
 
-    /// The test of one series; `None` if it has no bad response at all.
-    fn test_signal(&self, signal: Signal, series: Option<&Series>) -> Option<Test> {
-        if signal.rate(self.window.changed.get(series)).bad == 0.0 {
+    fn judge(&self, series: &Series, row: &Row, pool: &Pool) -> Option<Finding> {
+        let (outcome, staged) = (pool.outcome, &row.staged);
+        let slow_ms = match outcome {
+            Outcome::Slow => self.slow_ms(row)?,
+            _ => 0,
+        };
+        let rate = outcome.rate(&staged.now, slow_ms);
+        // The gauge lacks the youngest of the requests that hung before the change.
+        let leftover = (2.0 * staged.stuck).min(staged.now.latency.old() as f64);
+        if rate.bad <= outcome.rate(&row.intended, slow_ms).bad + leftover {
             return None;
         }
-        let margin = fraction(match signal {
-            Signal::Errors => self.thresholds.errors,
-            Signal::ClientErrors => self.thresholds.client_errors,
-        });
-        let mut test = self.test(series, |counts| signal.rate(counts), margin);
-        if test.before.total < REFERENCE_MIN {
-            test.assumed = Some(self.assume(signal, series));
-        } else {
-            // The unchanged nodes may share an outage without having served this series yet.
-            let elsewhere = signal.rate(self.window.unchanged.total);
-            test.assumed = (elsewhere.share() > test.before.share() + margin).then_some(elsewhere);
+        let mut test = self.test(series, row, pool, |it| outcome.rate(it, slow_ms));
+        test.margin += leftover / rate.total;
+        let is_new = test.before.total + test.unchanged.total == 0.0;
+        if is_new && outcome != Outcome::Error && !row.has_known_entry {
+            return None;
         }
-        Some(test)
+        let mut severity = test.run()?;
+        let or_worse = |it: &Counts| outcome.or_worse(it, slow_ms);
+        if or_worse(&staged.now).share() - staged.usual(or_worse).share()
+            < (rate.share() - test.before.share()) / 2.0
+        {
+            return None;
+        }
+        // Scanners add requests that match no route, and take no success away.
+        let is_additional = outcome == Outcome::ClientError
+            && matches!(series, Series::Listener(_))
+            && staged.has_gained()
+            && staged.now.served() > 0
+            && staged.now.served() as f64
+                >= staged.expected(Counts::served) - 2.0 * staged.variance.sqrt();
+        let rise = rate.bad - test.before.share() * rate.total;
+        let has_moved_in = self.scope.can_reroute()
+            && (staged.has_gained() || pool.displaced >= rise / 3.0)
+            && !matches!(series, Series::Handshakes(_));
+        let is_inherited = pool.expected >= rise / 3.0 && pool.surplus < rise / 4.0;
+        if has_moved_in && (is_inherited || is_additional) {
+            severity = Severity::Hint;
+        }
+        let reason = format!(
+            "{} of {} {} {} on {} ({}){}",
+            rate.bad,
+            rate.total,
+            subject(series, &staged.now),
+            outcome.verb(&staged.now, slow_ms),
+            self.table.nodes,
+            percent(rate.share()),
+            against(&test),
+        );
+        Some(Finding::new(severity, reason))
     }
 
-    /// The rate to expect of a series with no past: the worst of those that it may take over from.
-    fn assume(&self, signal: Signal, series: Option<&Series>) -> Rate {
-        let host = series.and_then(Series::parent);
-        let parent = host.map(|host| Series::Host(host.to_owned()));
-        let mut rates = Vec::new();
-        for traffic in [&self.window.unchanged, &self.baseline.usual] {
-            rates.extend([traffic.total, traffic.get(parent.as_ref())].map(|it| signal.rate(it)));
-            let Some(host) = host else { continue };
-            // A route that was renamed brings its errors along.
-            let first = Series::Route {
-                host: host.to_owned(),
-                route: String::new(),
-            };
-            let routes = traffic.series.range(first..);
-            let routes = routes.take_while(|(route, _)| route.parent() == Some(host));
-            let mut replaced = Counts::default();
-            for (route, counts) in routes {
-                if !self.window.changed.series.contains_key(route) {
-                    replaced.add(counts);
+    fn test(
+        &self,
+        series: &Series,
+        row: &Row,
+        pool: &Pool,
+        rate: impl Fn(&Counts) -> Rate,
+    ) -> Test {
+        let Row {
+            staged, unchanged, ..
+        } = row;
+        let burst = |bursts: &Bursts| bursts.get(self.table, series, pool.outcome);
+        // Other nodes may have seen a rare route that the staged ones have not.
+        let before = Some(staged.usual(&rate)).filter(|it| it.total > 0.0);
+        let before = before.unwrap_or_else(|| unchanged.usual(&rate));
+        let is_known = before.total + rate(&unchanged.now).total > 0.0;
+        Test {
+            staged: rate(&staged.now),
+            sustained: rate(&staged.now.without(&burst(self.worst))),
+            latest: rate(&burst(self.latest)),
+            before,
+            unchanged: rate(&unchanged.now),
+            unchanged_before: unchanged.usual(&rate),
+            prior: match pool.outcome {
+                Outcome::Error => pool.usual,
+                Outcome::ClientError | Outcome::Redirect | Outcome::NoReply if is_known => {
+                    pool.usual
                 }
-            }
-            rates.push(signal.rate(replaced));
-        }
-        let worse = |worst: Rate, it: Rate| {
-            if it.share() > worst.share() {
-                it
-            } else {
-                worst
-            }
-        };
-        let share = rates.into_iter().fold(signal.prior(), worse).share();
-        let total = signal.prior().total;
-        Rate {
-            bad: share * total,
-            total,
+                _ => pool.usual.max(ROUTINE),
+            },
+            burst: staged.burst,
+            drifts: pool.outcome == Outcome::Slow,
+            margin: pool.outcome.margin(series, self.thresholds) + rate(&row.intended).share(),
+            tests: pool.flows * self.tables,
         }
     }
 
-    /// Finds one failing node among many healthy ones.
-    fn by_node(&self) -> impl Iterator<Item = Finding> {
-        let nodes = &self.window.nodes;
-        let rate = |counts| Signal::Errors.rate(counts);
-        let all = self.test(None, rate, fraction(self.thresholds.errors));
-        nodes.iter().filter_map(move |(name, counts)| {
-            let own = self.baseline.nodes.get(name).filter(|_| nodes.len() > 1)?;
-            let test = Test {
-                changed: rate(*counts),
-                before: Rate::new(own.errors, own.requests),
-                assumed: (own.errors == 0).then_some(all.before),
-                tests: nodes.len(),
-                ..all
-            };
-            let rise = test.run()?;
-            Some(describe(rise, None, name.as_str(), Signal::Errors.verb()))
-        })
+    /// The time after which a request is slow, if enough requests have been timed.
+    fn slow_ms(&self, row: &Row) -> Option<u64> {
+        let references = [row.unchanged.now.latency, row.staged.before.latency];
+        let timed = references.iter().filter(|it| it.count() >= TIMED_MIN);
+        let p90_ms = timed.filter_map(|it| it.p90_ms()).min()?;
+        Some((p90_ms * SLOW_FACTOR).max(self.thresholds.latency_floor_ms))
     }
 
-    /// Looks for the requests of routes that no longer get any. After a typo they match no route,
-    /// so they show only in the total, where a small route stays below the threshold. Requests
-    /// that hang do not show at all until they time out.
-    fn lost_routes(&self) -> Option<Finding> {
-        let Window {
-            changed, unchanged, ..
-        } = self.window;
-        let Baseline { recent, usual, .. } = self.baseline;
-        let is_sufficient = unchanged.total.requests as f64 >= SUFFICIENT;
-        let reference = if is_sufficient { unchanged } else { recent };
-        let (mut lost, mut share) = (Vec::new(), 0.0);
-        for (route, counts) in &reference.series {
-            let own = Rate::new(counts.requests, reference.total.requests).share();
-            let expected = own * changed.total.requests as f64;
-            let was_served = route.parent().is_some() && usual.series.contains_key(route);
-            if was_served
-                && expected >= EXPECTED_MIN
-                && (changed.get(Some(route)).requests as f64) < expected * LOST_SHARE
-            {
-                lost.push(route);
-                share += own;
-            }
+    /// Charges a surplus of 4xx responses or redirects to the routes and services that have lost
+    /// about as many requests. After a typo those end in another route or in none, where they may
+    /// be too few to reach the threshold.
+    fn diverted(&self, pool: &Pool) -> Option<Finding> {
+        let outcome = pool.outcome;
+        if !matches!(outcome, Outcome::ClientError | Outcome::Redirect) || !self.scope.can_reroute()
+        {
+            return None;
         }
-        let first = lost.first()?;
-        let threshold = fraction(self.thresholds.client_errors);
-        // The threshold applies to the lost requests alone.
-        let margin = share * threshold;
-        let rate = |counts| Signal::ClientErrors.rate(counts);
-        let rise = self.test(None, rate, margin).run();
-        let explains_loss = |it: &Rise| it.changed.share() - it.reference.share() >= share / 2.0;
-        if let Some(rise) = rise.filter(|it| threshold < 1.0 && explains_loss(it)) {
-            let mut finding = describe(rise, None, self.staged, Signal::ClientErrors.verb());
-            finding.reason += &format!(", and {first} lost its traffic");
-            return Some(finding);
+        let missing =
+            |row: &Row| row.staged.expected(Counts::served) - row.staged.now.requests as f64;
+        // Among many routes some always lack a few requests, and a common outcome has surges.
+        let all = self.table.sum(|_, row| row.is_watched).staged.now;
+        let occasions =
+            (pool.flows * self.tables).max(1) as f64 * (1.0 + pool.usual * all.requests as f64);
+        let by_chance = occasions.ln();
+        let lost = self.table.series.iter().filter(|(series, row)| {
+            matches!(series, Series::Route { .. } | Series::Service(_))
+                && !row.is_given_up
+                && missing(row) > row.staged.now.requests as f64 + by_chance
+        });
+        let (route, _) = lost
+            .clone()
+            .max_by(|a, b| missing(a.1).total_cmp(&missing(b.1)))?;
+        let mut sum = Row::default();
+        lost.for_each(|(_, row)| sum.add(row));
+        let diverted = (pool.surplus - outcome.rate(&sum.staged.now, 0).bad)
+            .min((2.0 * missing(&sum)).floor());
+        if diverted < (missing(&sum) / 3.0).max(1.0) {
+            return None;
         }
-        let new_routes = changed.series.keys();
-        let new_routes = new_routes.filter(|it| !usual.series.contains_key(it));
-        let renamed_in: BTreeSet<_> = new_routes.map(Series::parent).collect();
-        let silent = lost.iter().find(|it| !renamed_in.contains(&it.parent()))?;
-        let reason = format!("{silent} completes hardly any requests on {}", self.staged);
-        Some(Finding::new(Severity::Hint, reason))
+        let mut test = self.test(route, &sum, pool, |it| outcome.rate(it, 0));
+        test.staged = test.staged + Rate::of_share(1.0, diverted);
+        test.sustained = test.staged;
+        let others = self
+            .table
+            .sum(|_, _| true)
+            .staged
+            .now
+            .without(&sum.staged.now);
+        let reason = format!(
+            "{route} lost its traffic on {}, and {} of {} other requests {}",
+            self.table.nodes,
+            outcome.rate(&others, 0).bad,
+            others.requests,
+            outcome.verb(&others, 0),
+        );
+        Some(Finding::new(test.run()?, reason))
     }
 }
 
-fn describe(rise: Rise, series: Option<&Series>, nodes: &str, verb: &str) -> Finding {
-    let Rise {
-        severity,
-        changed,
-        reference,
-        origin,
-    } = rise;
-    let target = series.map(|it| format!(" to {it}")).unwrap_or_default();
-    let comparison = match origin {
-        Reference::None => String::new(),
-        _ => format!(", against {} {origin}", percent(reference.share())),
-    };
-    let prefix = match severity {
-        Severity::Failure => "",
-        Severity::Doubt | Severity::Hint => "inconclusive: ",
-    };
-    let (bad, total, share) = (changed.bad, changed.total, percent(changed.share()));
-    let reason = format!(
-        "{prefix}{bad} of {total} requests{target} {verb} on {nodes} ({share}){comparison}"
-    );
-    Finding::new(severity, reason)
+/// The references of a test, as the end of a reason.
+fn against(test: &Test) -> String {
+    let references = [
+        (test.before, Reference::Before),
+        (test.unchanged, Reference::UnchangedNodes),
+    ];
+    let known = references.iter().filter(|(rate, _)| rate.total > 0.0);
+    let known =
+        Vec::from_iter(known.map(|(rate, origin)| format!("{} {origin}", percent(rate.share()))));
+    match known.is_empty() {
+        true => String::new(),
+        false => format!(", against {}", known.join(" and ")),
+    }
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use rollout::{Change, Command, Policy, StageState, State};
 
-use crate::mesh::{Mesh, healthy};
+use crate::mesh::{Mesh, strict};
+use crate::workload::healthy;
 
 fn idle() -> Mesh {
     Mesh::new("abab", healthy(0.0), 1)
@@ -28,7 +29,7 @@ fn stage_states(mesh: &Mesh) -> Vec<StageState> {
 
 #[test]
 fn promote_moves_on_by_one_stage() {
-    let mut mesh = idle().start();
+    let mut mesh = idle().start_with(Change::default(), strict());
     for audience in [&["n2"][..], &["n2", "n4"], &["n1", "n2", "n3", "n4"]] {
         mesh.expect(State::Paused, "too little traffic");
         assert_eq!(mesh.audience(), audience);
@@ -116,7 +117,7 @@ fn confirmation_follows_the_last_stage() {
 
 #[test]
 fn a_paused_change_that_needs_confirmation_is_not_left_forever() {
-    let mut mesh = idle().start_with(within(60), Policy::default());
+    let mut mesh = idle().start_with(within(60), strict());
     mesh.expect(State::Paused, "too little traffic");
     mesh.tick_for(60);
     mesh.expect(

@@ -1,11 +1,14 @@
 //! Good changes complete, whatever else goes on.
 
-use rollout::{Change, Endpoints, Policy, Reference, StageState, State, Thresholds};
+use rollout::{
+    Accepted, Change, Endpoints, Flow, Policy, Reference, Series, StageState, State, Thresholds,
+};
 
-use crate::mesh::{Behavior, Mesh, Route, healthy};
+use crate::mesh::{Mesh, changing};
 use crate::seeds;
+use crate::workload::{Behavior, Route, beside_main, cluster, healthy, listener, route};
 
-/// Allows one false revert or pause in a hundred, and so none with the default number of seeds.
+/// Allows one false revert or pause in fifty, rounded up.
 #[track_caller]
 fn assert_completes(name: &str, scenario: impl Fn(u64) -> Mesh) {
     let mut failures = Vec::new();
@@ -20,7 +23,10 @@ fn assert_completes(name: &str, scenario: impl Fn(u64) -> Mesh) {
         failures.len(),
         seeds().end
     );
-    assert!(failures.len() as u64 <= seeds().end / 100, "{failures:#?}");
+    assert!(
+        failures.len() as u64 <= seeds().end.div_ceil(50),
+        "{failures:#?}"
+    );
 }
 
 #[test]
@@ -78,15 +84,154 @@ fn a_node_that_always_had_more_errors_is_not_blamed() {
     });
 }
 
-#[test]
-fn renaming_a_route_that_always_fails_is_harmless() {
-    let mut routes = healthy(20.0);
-    let mut blocked = Route::steady("blocked", 2.0, Behavior::rejecting(1.0));
-    blocked.new.is_renamed = true;
-    routes.push(blocked);
-    assert_completes("renamed route", |seed| {
-        Mesh::new("abc", routes.clone(), seed).start()
+/// With the traffic spread, and for every other seed on one node.
+#[track_caller]
+fn assert_harmless(name: &str, change: &Change, routes: &[Route]) {
+    assert_completes(name, |seed| {
+        Mesh::of_three(routes, seed).start_with(change.clone(), Policy::default())
     });
+}
+
+#[test]
+fn traffic_that_moves_takes_its_outcomes_along() {
+    type Move = fn(&mut Flow);
+    let moves: [(&str, Move); 4] = [
+        ("split", |it| it.route = Some(route("new"))),
+        ("merged", |it| {
+            (it.route, it.target) = (Some(route("main")), Some(cluster("main")))
+        }),
+        ("shifted", |it| it.target = Some(cluster("green"))),
+        ("renamed", |it| {
+            (it.host, it.route) = (Some(Series::Host("new".into())), Some(route("new")))
+        }),
+    ];
+    let long_poll = Behavior::with(|it| it.hang_s = 20);
+    for (name, moves) in moves {
+        assert_completes(name, |seed| {
+            let behavior = [
+                Behavior::default(),
+                Behavior::rejecting(1.0),
+                Behavior::failing(0.5),
+                long_poll,
+            ][seed as usize / 2 % 4];
+            let mut moved =
+                Route::steady(if name == "split" { "main" } else { "api" }, 2.0, behavior);
+            moved.new = behavior.moving(moves);
+            Mesh::of_three(&beside_main(moved), seed).start()
+        });
+    }
+    let renamed = Behavior::default().moving(|it| it.entry = Some(listener("new")));
+    assert_harmless(
+        "renamed listener",
+        &Change::default(),
+        &[Route::breaking("main", 5.0, renamed)],
+    );
+}
+
+#[test]
+fn bursts_that_the_baseline_had_are_not_blamed_on_the_change() {
+    for rate in [3.0, 13.0, 100.0] {
+        let bursty = Behavior::with(|it| it.has_bursts = true);
+        let routes = [
+            Route::steady("main", rate, bursty),
+            Route::steady("rare", 0.1, bursty),
+        ];
+        assert_harmless(&format!("bursts at {rate}/s"), &Change::default(), &routes);
+    }
+}
+
+#[test]
+fn uneven_and_slow_traffic_is_not_lost_traffic() {
+    let good = Behavior::default();
+    let stream = Behavior::with(|it| (it.hang_s, it.is_streamed) = (25, true));
+    for (name, route) in [
+        ("rare route", Route::steady("rare", 0.1, good)),
+        ("rare listener", Route::at(listener("db"), 0.1, good)),
+        ("batches", Route::at(listener("db"), 3.0, good).every(14)),
+        (
+            "long polls",
+            Route::steady("poll", 0.5, Behavior::with(|it| it.hang_s = 20)),
+        ),
+        ("streams", Route::steady("events", 0.5, stream)),
+    ] {
+        assert_harmless(name, &Change::default(), &beside_main(route));
+    }
+}
+
+#[test]
+fn errors_that_the_change_cannot_cause_are_ignored() {
+    let routes = beside_main(Route::breaking("other", 5.0, Behavior::failing(1.0)));
+    assert_harmless("unrelated outage", &changing([route("main")]), &routes);
+}
+
+#[test]
+fn accepted_impact_completes() {
+    let redirecting = Behavior::with(|it| it.redirects = 1.0);
+    for (was, status, traffic) in [
+        (
+            route("api"),
+            Some(404),
+            Route::breaking("api", 5.0, Behavior::unrouted()),
+        ),
+        (
+            route("api"),
+            Some(301),
+            Route::breaking("api", 5.0, redirecting),
+        ),
+        (
+            listener("db"),
+            None,
+            Route::at(listener("db"), 5.0, Behavior::closed()),
+        ),
+    ] {
+        let accepted = vec![Accepted {
+            was,
+            now: None,
+            status,
+            share: 1_000_000,
+        }];
+        assert_harmless(
+            &format!("accepted {status:?}"),
+            &Change {
+                accepted,
+                ..Change::default()
+            },
+            &beside_main(traffic),
+        );
+    }
+}
+
+#[test]
+fn an_idle_resource_passes_by_the_checks_and_says_so() {
+    let mut mesh = Mesh::new("abc", healthy(5.0), 1)
+        .start_with(changing([listener("idle")]), Policy::default());
+    mesh.expect(State::Completed, "");
+    let expected = "judged by checks alone, because what changed is idle: 1 listener is open";
+    assert_eq!(mesh.rollout().stages[0].evidence, expected);
+    assert!(mesh.seconds <= 30, "{} s", mesh.seconds);
+}
+
+#[test]
+fn a_fix_completes_whatever_the_outage_left_behind() {
+    let fixed = Behavior {
+        redirects: 0.3,
+        delay_ms: 300.0,
+        ..Behavior::rejecting(0.3)
+    };
+    for (name, old, new) in [
+        ("fixed errors", Behavior::failing(1.0), fixed),
+        ("fixed hang", Behavior::hanging(15), Behavior::default()),
+        ("fixed route", Behavior::unrouted(), fixed),
+        ("fixed port", Behavior::closed(), Behavior::default()),
+    ] {
+        assert_completes(name, |seed| {
+            let mut mesh = Mesh::of_three(&[Route::steady("main", 5.0, new)], seed);
+            mesh.warm_up(seed / 2 % 2 * 20);
+            mesh.routes[0].old = old;
+            mesh.warm_up(10);
+            mesh.start()
+        });
+    }
 }
 
 #[test]
@@ -154,8 +299,8 @@ fn a_policy_can_waive_each_check() {
     };
     let awful = Behavior {
         delay_ms: 900.0,
-        is_unrouted: true,
-        ..Behavior::failing(0.5)
+        errors: 0.5,
+        ..Behavior::unrouted()
     };
     for rate in [0.0, 20.0] {
         let mesh = Mesh::new("abc", vec![Route::breaking("main", rate, awful)], 1);

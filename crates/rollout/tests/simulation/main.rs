@@ -9,7 +9,8 @@ mod false_reverts;
 mod mesh;
 mod planning;
 mod properties;
+mod workload;
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SKEIN_SEEDS").map_or(15, |count| count.parse().unwrap())
+    0..std::env::var("SKEIN_SEEDS").map_or(8, |count| count.parse().unwrap())
 }

@@ -4,70 +4,33 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rollout::{
-    Change, Command, Controller, Counts, Endpoints, Latency, Node, Now, Policy, Report, Rollout,
-    Series, State,
+    Affected, Change, Checks, Command, Controller, Endpoints, Interval, Node, Now, Policy, Report,
+    Rollout, Series, State,
 };
+
+use crate::workload::{Behavior, Random, Route, Server};
 
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
-/// How a route responds.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Behavior {
-    pub(crate) errors: f64,
-    pub(crate) client_errors: f64,
-    pub(crate) delay_ms: f64,
-    /// The route no longer matches, so its requests get a 404 from the virtual host.
-    pub(crate) is_unrouted: bool,
-    /// Requests fail after this many seconds, and are not counted until then.
-    pub(crate) hang_s: u64,
-    pub(crate) is_renamed: bool,
-}
-
-impl Behavior {
-    pub(crate) fn failing(errors: f64) -> Self {
-        Self {
-            errors,
-            ..Self::default()
-        }
-    }
-
-    pub(crate) fn rejecting(client_errors: f64) -> Self {
-        Self {
-            client_errors,
-            ..Self::default()
-        }
+/// A change that affects this traffic on all nodes.
+pub(crate) fn changing(series: impl IntoIterator<Item = Series>) -> Change {
+    let affected = |series| Affected {
+        series,
+        nodes: Vec::new(),
+        is_indirect: false,
+    };
+    Change {
+        affected: Some(series.into_iter().map(affected).collect()),
+        ..Change::default()
     }
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct Route {
-    pub(crate) name: String,
-    /// Requests a second on each node.
-    pub(crate) rate: f64,
-    pub(crate) old: Behavior,
-    pub(crate) new: Behavior,
-}
-
-impl Route {
-    pub(crate) fn steady(name: &str, rate: f64, behavior: Behavior) -> Self {
-        Self {
-            name: name.to_owned(),
-            rate,
-            old: behavior,
-            new: behavior,
-        }
+/// A policy that sets `min_requests`.
+pub(crate) fn strict() -> Policy {
+    Policy {
+        passes_idle: false,
+        ..Policy::default()
     }
-
-    pub(crate) fn breaking(name: &str, rate: f64, new: Behavior) -> Self {
-        Self {
-            new,
-            ..Self::steady(name, rate, Behavior::default())
-        }
-    }
-}
-
-pub(crate) fn healthy(rate: f64) -> Vec<Route> {
-    vec![Route::steady("main", rate, Behavior::default())]
 }
 
 pub(crate) struct Machine {
@@ -79,7 +42,11 @@ pub(crate) struct Machine {
     pub(crate) load: f64,
     /// The share of requests that fail on this node whatever it runs.
     pub(crate) errors: f64,
-    applied_s: u64,
+    server: Server,
+    /// Its traffic without the change.
+    history: Vec<Interval>,
+    /// Whether the leader has had a report from it.
+    is_known: bool,
 }
 
 pub(crate) struct Mesh {
@@ -94,6 +61,8 @@ pub(crate) struct Mesh {
     controller: Controller,
     skew_ms: i64,
     boot_s: u64,
+    /// The clock of the workload.
+    served_s: u64,
     random: Random,
 }
 
@@ -117,13 +86,16 @@ impl Mesh {
                     },
                 )]
                 .into(),
+                checks: Checks::Passed(vec!["1 listener is open".into()]),
                 ..Report::default()
             },
             is_down: false,
             is_stuck: false,
             load: 1.0,
             errors: 0.0,
-            applied_s: 0,
+            server: Server::default(),
+            history: Vec::new(),
+            is_known: false,
         };
         Self {
             machines: zones.chars().enumerate().map(machine).collect(),
@@ -135,8 +107,18 @@ impl Mesh {
             controller: Controller::default(),
             skew_ms: 0,
             boot_s: 0,
+            served_s: seed % 1000 * 7,
             random: Random(seed),
         }
+    }
+
+    /// Three nodes. With an odd seed, one has all the traffic.
+    pub(crate) fn of_three(routes: &[Route], seed: u64) -> Self {
+        let mut mesh = Self::new("abc", routes.to_vec(), seed);
+        mesh.machines[1..]
+            .iter_mut()
+            .for_each(|it| it.load = (1 - seed % 2) as f64);
+        mesh
     }
 
     /// Serves traffic for a while, and then commits a change with the default policy.
@@ -145,13 +127,20 @@ impl Mesh {
     }
 
     pub(crate) fn start_with(mut self, change: Change, policy: Policy) -> Self {
-        self.serve(15.0);
+        if self.machines[0].history.is_empty() {
+            self.warm_up(30);
+        }
         let change = Change {
             version: 7,
             ..change
         };
         self.record = Some(Rollout::staged(change, policy, EPOCH_MS));
         self
+    }
+
+    /// Serves traffic before the change.
+    pub(crate) fn warm_up(&mut self, seconds: u64) {
+        (0..seconds / 5).for_each(|_| self.serve(5));
     }
 
     pub(crate) fn start_unstaged(mut self, change: Change) -> Self {
@@ -177,6 +166,7 @@ impl Mesh {
     /// Replaces the leader by one with no memory and clocks of its own.
     pub(crate) fn change_leader(&mut self, skew_ms: i64) {
         self.controller = Controller::default();
+        self.machines.iter_mut().for_each(|it| it.is_known = false);
         self.skew_ms = skew_ms;
         self.boot_s = self.random.next() % 100_000;
     }
@@ -185,7 +175,7 @@ impl Mesh {
         let report = &mut self.machines[index].report;
         report.incarnation += 1;
         report.is_clean_start = is_clean;
-        report.traffic = Default::default();
+        self.machines[index].history.clear();
     }
 
     pub(crate) fn command(&mut self, command: Command) -> Result<(), String> {
@@ -197,14 +187,17 @@ impl Mesh {
     /// One second of traffic, and one step of the leader.
     pub(crate) fn tick(&mut self) {
         self.seconds += 1;
-        self.serve(1.0);
+        self.serve(1);
+        self.step();
+    }
+
+    /// One step of the leader.
+    pub(crate) fn step(&mut self) {
         let rollout = self.record.as_ref().unwrap();
         let mut nodes = Vec::new();
         for machine in &mut self.machines {
             let is_given = rollout.runs(&machine.node.name);
-            machine.report.has_applied |= is_given && !machine.is_stuck && !machine.is_down;
-            machine.applied_s += u64::from(machine.report.has_applied);
-            let report = (!machine.is_down).then(|| machine.report.clone());
+            let report = (!machine.is_down).then(|| machine.report(is_given));
             nodes.push(Node {
                 report,
                 ..machine.node.clone()
@@ -261,88 +254,60 @@ impl Mesh {
         self.writes += 1;
     }
 
-    fn serve(&mut self, seconds: f64) {
-        for machine in self.machines.iter_mut().filter(|it| !it.is_down) {
-            for route in &self.routes {
-                machine.serve(route, seconds, &mut self.random);
+    fn serve(&mut self, seconds: u64) {
+        let applied = Vec::from_iter(self.machines.iter().map(|it| it.report.has_applied));
+        for (index, machine) in self
+            .machines
+            .iter_mut()
+            .enumerate()
+            .filter(|(_, it)| !it.is_down)
+        {
+            let mut interval = Interval {
+                span_ms: seconds * 1000,
+                ..Interval::default()
+            };
+            let mut listeners = BTreeMap::new();
+            for route in self
+                .routes
+                .iter()
+                .filter(|it| it.nodes.is_empty() || it.nodes.contains(&index))
+            {
+                let behavior = if applied[route.served_by.unwrap_or(index)] {
+                    route.new
+                } else {
+                    route.old
+                };
+                let behavior = Behavior {
+                    errors: behavior.errors + machine.errors,
+                    ..behavior
+                };
+                listeners.extend(route.address(behavior));
+                for second in self.served_s..self.served_s + seconds {
+                    let requests = route.arrivals(machine.load, second, &mut self.random);
+                    machine
+                        .server
+                        .receive(route, behavior, requests, second, &mut self.random);
+                }
             }
+            machine.server.count(self.served_s + seconds, &mut interval);
+            if !applied[index] {
+                machine.history.push(interval.clone());
+            }
+            (machine.report.traffic, machine.report.listeners) = (Some(interval), Some(listeners));
         }
+        self.served_s += seconds;
     }
 }
 
 impl Machine {
-    fn serve(&mut self, route: &Route, seconds: f64, random: &mut Random) {
-        let behavior = if self.report.has_applied {
-            route.new
-        } else {
-            route.old
-        };
-        let requests = random.arrivals(route.rate * self.load * seconds);
-        if requests == 0 || self.applied_s < behavior.hang_s {
-            return;
+    fn report(&mut self, is_given: bool) -> Report {
+        if is_given && !self.is_stuck && !self.report.has_applied {
+            (self.report.has_applied, self.report.traffic) = (true, None);
         }
-        let mut counts = Counts {
-            requests,
-            ..Counts::default()
-        };
-        let mut stragglers = 0;
-        for _ in 0..requests {
-            if random.unit() < behavior.errors + self.errors {
-                counts.errors += 1;
-            } else if behavior.is_unrouted || random.unit() < behavior.client_errors {
-                counts.client_errors += 1;
-            }
-            stragglers += u64::from(random.unit() < 0.03);
+        let mut report = self.report.clone();
+        if !std::mem::replace(&mut self.is_known, true) {
+            (report.history, report.traffic) = (self.history.clone(), None);
         }
-        let usual = (behavior.delay_ms + 3.0, requests - stragglers);
-        let latency = Latency::from_buckets([usual, (behavior.delay_ms + 400.0, stragglers)]);
-        let suffix = if behavior.is_renamed { "-renamed" } else { "" };
-        let name = Series::Route {
-            host: "shop".into(),
-            route: format!("{}{suffix}", route.name),
-        };
-        let series = [Series::Host("shop".into()), name];
-        let traffic = &mut self.report.traffic;
-        let add = |sum: &mut Counts| {
-            sum.requests += counts.requests;
-            sum.errors += counts.errors;
-            sum.client_errors += counts.client_errors;
-            sum.latency.add(&latency);
-        };
-        add(&mut traffic.total);
-        for series in series
-            .into_iter()
-            .take(if behavior.is_unrouted { 1 } else { 2 })
-        {
-            add(traffic.series.entry(series).or_default());
-        }
-    }
-}
-
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn unit(&mut self) -> f64 {
-        (self.next() >> 11) as f64 / (1u64 << 53) as f64
-    }
-
-    /// A Poisson-distributed count.
-    fn arrivals(&mut self, mean: f64) -> u64 {
-        let (mut count, mut time) = (0, 0.0);
-        loop {
-            time -= (1.0 - self.unit()).ln();
-            if time >= mean {
-                return count;
-            }
-            count += 1;
-        }
+        report
     }
 }

@@ -1,8 +1,9 @@
 //! Which nodes each stage gets.
 
-use rollout::{Change, Policy, Selector, StageRule, StageSize, State};
+use rollout::{Change, NodeSet, Policy, Selector, StageRule, StageSize, State};
 
-use crate::mesh::{Mesh, healthy};
+use crate::mesh::{Mesh, changing};
+use crate::workload::{Behavior, Route, beside_main, cluster, healthy};
 
 fn mesh(zones: &str) -> Mesh {
     Mesh::new(zones, healthy(20.0), 1)
@@ -94,4 +95,35 @@ fn sizes_include_the_earlier_stages() {
 fn a_first_stage_that_selects_nothing_gets_one_node() {
     let sizes = vec![StageSize::Nodes(named("gone"))];
     assert_eq!(plan_with("abc", sizes), "one node: n2; all nodes: n1 n3");
+}
+
+#[test]
+fn the_first_node_has_traffic_on_what_changed() {
+    let routes = beside_main(Route::steady("api", 0.5, Behavior::default()).on(&[0, 2]));
+    let mesh =
+        Mesh::new("abc", routes, 1).start_with(changing([cluster("api")]), Policy::default());
+    assert_eq!(plan(mesh), "one node: n3; all nodes: n1 n2");
+}
+
+#[test]
+fn each_affected_resource_meets_one_node_first() {
+    let on = |name, nodes| Route::steady(name, 5.0, Behavior::default()).on(nodes);
+    let mut change = changing(["a", "b", "idle"].map(cluster));
+    change.affected.as_mut().unwrap()[2].nodes = vec![NodeSet {
+        all: vec![named("n6")],
+        except: None,
+    }];
+    let mesh = || {
+        Mesh::new("aaaaaa", vec![on("a", &[0, 1]), on("b", &[2, 3])], 1)
+            .start_with(change.clone(), Policy::default())
+    };
+    assert_eq!(
+        plan(mesh()),
+        "one node: n2; one more node: n3; one more node: n6; all nodes: n1 n4 n5"
+    );
+
+    let mut mesh = mesh();
+    mesh.routes[1].new = Behavior::failing(1.0);
+    mesh.expect(State::Reverted, "route `b`");
+    assert_eq!(mesh.audience(), ["n2", "n3"]);
 }

@@ -3,11 +3,11 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rollout::{
-    Change, Command, Counts, Endpoints, Latency, LowTraffic, Policy, Rollout, Series, StageState,
-    State,
+    Change, Command, Counts, Endpoints, Latency, LowTraffic, Policy, Rollout, StageState, State,
 };
 
-use crate::mesh::{Behavior, Mesh, Route, healthy};
+use crate::mesh::{Mesh, strict};
+use crate::workload::{Behavior, Route, healthy};
 
 #[derive(Debug, Clone)]
 enum Event {
@@ -65,21 +65,21 @@ fn apply(mesh: &mut Mesh, event: &Event) {
                 requests: number,
                 errors: number.rotate_left(7),
                 client_errors: !number,
+                redirects: number,
+                sessions: number,
+                waiting: number.rotate_left(3),
                 latency: Latency::from_buckets([(f64::NAN, number), (f64::INFINITY, number)]),
+                ..Counts::default()
             };
-            machine.load = 0.0;
-            machine.report.traffic.total = counts;
-            machine
-                .report
-                .traffic
-                .series
-                .values_mut()
-                .for_each(|it| *it = counts);
+            let traffic = machine.report.traffic.get_or_insert_default();
+            traffic.span_ms = number;
+            traffic.flows.values_mut().for_each(|it| *it = counts);
             let endpoints = Endpoints {
                 healthy: number as u32,
                 total: 1,
             };
             machine.report.clusters.insert("api".into(), endpoints);
+            mesh.step();
         }
     }
 }
@@ -107,7 +107,10 @@ fn check_transition(before: &Rollout, mesh: &Mesh) {
         );
         assert!(index <= after.stage || stage.state == StageState::Pending);
         if stage.state == StageState::Passed {
-            assert!(stage.figures.requests >= after.policy.min_requests);
+            assert!(
+                after.policy.passes_idle || stage.figures.requests >= after.policy.min_requests
+            );
+            assert!(stage.evidence.starts_with("judged by"));
             assert_eq!(stage.baked_ms, stage.bake_ms);
         }
     }
@@ -129,7 +132,7 @@ fn run(mesh: &mut Mesh, events: &[Event]) {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: crate::seeds().end as u32 * 4,
+        cases: crate::seeds().end as u32 * 8,
         rng_seed: RngSeed::Fixed(33),
         failure_persistence: None,
         ..ProptestConfig::default()
@@ -147,7 +150,7 @@ proptest! {
             bake_ms: 3000,
             traffic_timeout_ms: 5000,
             on_low_traffic: LowTraffic::Revert,
-            ..Policy::default()
+            ..strict()
         };
         let change = Change { confirm_within_ms, ..Change::default() };
         let mut mesh = Mesh::new(&zones, healthy(rate), seed).start_with(change, policy);
@@ -195,18 +198,11 @@ fn a_leader_change_after_any_step_changes_no_outcome() {
 
 #[test]
 fn the_record_stays_small_with_a_large_config() {
-    let mut mesh = Mesh::new("ab", healthy(5.0), 1);
+    let route = |index| Route::steady(&format!("r{index}"), 1.0, Behavior::default());
+    let mut mesh = Mesh::new("ab", (0..500).map(route).collect(), 1);
+    mesh.warm_up(5);
     for machine in &mut mesh.machines {
         for name in (0..2000).map(|index| format!("service-{index}")) {
-            let counts = Counts {
-                requests: 1_000_000,
-                ..Counts::default()
-            };
-            machine
-                .report
-                .traffic
-                .series
-                .insert(Series::Host(name.clone()), counts);
             machine.report.clusters.insert(
                 name,
                 Endpoints {
@@ -222,4 +218,31 @@ fn the_record_stays_small_with_a_large_config() {
     assert!(bytes(&mesh) < 32 << 10, "{}", bytes(&mesh));
     mesh.command(Command::Abort).unwrap();
     assert!(bytes(&mesh) < 4 << 10, "{}", bytes(&mesh));
+}
+
+#[test]
+fn a_stage_that_a_leader_of_0_2_started_is_judged() {
+    let counts = serde_json::json!({"requests": 10, "errors": 0, "client_errors": 0});
+    let traffic = serde_json::json!({"total": counts, "series": [[{"host": "shop"}, counts]]});
+    let record = serde_json::json!({
+        "change": {"version": 7, "selectors": [], "hosts": ["shop"]},
+        "state": "baking",
+        "policy": {"min_requests": 20},
+        "stages": [{"name": "one node", "nodes": ["n2"], "state": "running", "bake_ms": 10_000}],
+        "progress": {"baseline": {
+            "nodes": {"n2": {"incarnation": 0, "requests": 10, "errors": 0, "refused_count": 0}},
+            "recent": traffic,
+            "usual": traffic,
+        }},
+    });
+    for (rate, errors, state) in [
+        (5.0, 0.0, State::Completed),
+        (5.0, 1.0, State::Reverted),
+        (0.0, 0.0, State::Paused),
+    ] {
+        let routes = vec![Route::breaking("main", rate, Behavior::failing(errors))];
+        let mut mesh = Mesh::new("abc", routes, 1).start();
+        mesh.record = Some(serde_json::from_value(record.clone()).unwrap());
+        mesh.expect(state, "");
+    }
 }

@@ -2,29 +2,28 @@
 //!
 //! Admission calls the gate on the leader, and commits its records with the change.
 
-use std::collections::BTreeSet;
+pub(crate) mod hold;
+
 use std::time::{Duration, SystemTime};
 
 use proxy_config::resource::RolloutPolicySpec;
-use proxy_config::{ConfigSet, Kind, ResourceId};
-use rollout::{Command, Policy, Rollout, Selector, State};
+use proxy_config::{ConfigSet, Kind, Resource, ResourceId, parse_value};
+use rollout::{Command, Policy, Rollout, State};
 use store_mvcc::Image;
 use store_server::AdmissionError;
 
 use crate::base::state::records::Change;
 use crate::config::history::Delivery;
-use crate::config::staging::policy::{policy_of, selector};
+use crate::config::staging::policy::policy_of;
 use crate::config::staging::record::{self, Current};
-
-/// The most selectors, and the most virtual hosts, that a record lists. A change with more counts
-/// as one that affects everything.
-const SCOPE_MAX: usize = 64;
+use crate::config::staging::scope;
 
 /// A config change that is about to become a version.
 pub(crate) struct Proposed<'a> {
     pub(crate) delivery: Delivery,
     pub(crate) author: &'a str,
     pub(crate) message: &'a str,
+    pub(crate) accepted: &'a [rollout::Accepted],
     /// The committed config.
     pub(crate) before: &'a ConfigSet,
     pub(crate) after: &'a ConfigSet,
@@ -57,7 +56,17 @@ pub(crate) fn is_staged(change: &Proposed<'_>) -> bool {
     (rollout || policy(change).stage_by_default) && changed(change).next().is_some()
 }
 
-/// Rejects a downgrade to 0.1 during a roll-out, because 0.1 would run the version on every node.
+/// Whether the policy requires stages, which only an administrator may then skip.
+pub(crate) fn stages_by_default(image: &Image) -> bool {
+    policy_of(stored_policy(image).as_ref()).stage_by_default
+}
+
+fn stored_policy(image: &Image) -> Option<Resource> {
+    let key = RolloutPolicySpec::id().key();
+    parse_value(&key, &image.get(key.as_bytes())?.value).ok()
+}
+
+/// Rejects a downgrade during a roll-out, to a version that could not continue it.
 pub(crate) fn check_downgrade(image: &Image) -> Result<(), AdmissionError> {
     record::current(image).map_or(Ok(()), |current| {
         let message = format!(
@@ -79,8 +88,8 @@ fn start(version: u64, change: &Proposed<'_>) -> Option<Rollout> {
         author: change.author.to_owned(),
         message: change.message.to_owned(),
         confirm_within_ms: confirm_within.map(millis),
-        selectors: selectors(change).unwrap_or_default(),
-        hosts: hosts(change).unwrap_or_default(),
+        accepted: change.accepted.to_vec(),
+        ..scope::describe(change.before, change.after)
     };
     let now = record::unix_ms(change.now);
     if is_staged(change) {
@@ -93,7 +102,7 @@ fn start(version: u64, change: &Proposed<'_>) -> Option<Rollout> {
 fn end(current: &Current, change: &Proposed<'_>) -> Result<Rollout, AdmissionError> {
     let rollout = &*current.rollout;
     let command = match change.delivery {
-        Delivery::Default { .. } => return Err(refusal(rollout)),
+        Delivery::Default { .. } | Delivery::PartialRollback => return Err(refusal(rollout)),
         // The decision was stored first, and keeps its reason.
         _ if rollout.is_undone() => return Ok(rollout.clone()),
         Delivery::AllNow => Command::Supersede,
@@ -115,7 +124,7 @@ fn refusal(rollout: &Rollout) -> AdmissionError {
         }
         State::AwaitingConfirmation => format!(
             "version {version} awaits confirmation; keep it with `skein config confirm`, undo it \
-             with `skein config rollback`, {replace}"
+             with `skein rollout abort`, {replace}"
         ),
         _ => format!(
             "the roll-out of version {version} is in progress; wait for it (`skein rollout \
@@ -136,35 +145,6 @@ fn policy(change: &Proposed<'_>) -> Policy {
 fn changed<'a>(change: &Proposed<'a>) -> impl Iterator<Item = ResourceId> + use<'a> {
     let changed = change.after.changed_since(change.before);
     changed.filter(|id| id.kind != Kind::RolloutPolicy)
-}
-
-/// The nodes that the change affects; `None` if that may be any node.
-fn selectors(change: &Proposed<'_>) -> Option<Vec<Selector>> {
-    let mut distinct = Vec::new();
-    for id in changed(change) {
-        let versions = [change.before, change.after].map(|set| set.resource(&id));
-        for resource in versions.into_iter().flatten() {
-            let nodes = resource.metadata.nodes.as_ref()?;
-            if !distinct.contains(&nodes) {
-                distinct.push(nodes);
-            }
-        }
-        if distinct.len() > SCOPE_MAX {
-            return None;
-        }
-    }
-    Some(distinct.into_iter().map(selector).collect())
-}
-
-/// The virtual hosts that the change modifies; `None` if it does anything else.
-fn hosts(change: &Proposed<'_>) -> Option<BTreeSet<String>> {
-    let modified_host = |id: ResourceId| {
-        let is_in_both =
-            change.before.resource(&id).is_some() && change.after.resource(&id).is_some();
-        (id.kind == Kind::VirtualHost && is_in_both).then(|| id.name.to_string())
-    };
-    let hosts: Option<BTreeSet<String>> = changed(change).map(modified_host).collect();
-    hosts.filter(|hosts| hosts.len() <= SCOPE_MAX)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ pub(crate) fn policy_of(resource: Option<&Resource>) -> Policy {
         },
         bake_ms: spec.bake.map_or(default.bake_ms, millis),
         min_requests: spec.min_requests.map_or(default.min_requests, u64::from),
+        passes_idle: spec.min_requests.is_none() && spec.on_low_traffic.is_none(),
         traffic_timeout_ms: spec
             .traffic_timeout
             .map_or(default.traffic_timeout_ms, millis),
@@ -92,6 +93,11 @@ mod tests {
              thresholds: {errors: 2, client_errors: 10, slow_requests: 20, latency_floor: 100ms, \
              unhealthy_endpoints: 25}}",
         );
+        assert!(!spelled_out.passes_idle);
+        let spelled_out = Policy {
+            passes_idle: true,
+            ..spelled_out
+        };
         assert_eq!(spelled_out, policy_of(None));
         assert_eq!(spelled_out, parse("{kind: RolloutPolicy, thresholds: {}}"));
     }
@@ -110,6 +116,7 @@ mod tests {
             ],
             bake_ms: 30_000,
             min_requests: 100,
+            passes_idle: false,
             traffic_timeout_ms: 300_000,
             on_low_traffic: LowTraffic::Revert,
             thresholds: Thresholds {

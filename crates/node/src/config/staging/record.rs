@@ -79,6 +79,23 @@ pub(crate) fn store(change: Change, image: &Image, rollout: &Rollout) -> Change 
     change.delete(CURRENT).put(&key, rollout, None)
 }
 
+/// Stores `next`, the leader's step from `known`, unless the record has changed since. Having been
+/// overtaken does not count, or another team's frequent changes could delay a verdict.
+pub(crate) fn store_step(image: &Image, known: &Current, next: &Rollout) -> Change {
+    let newest = current(image).unwrap_or_else(|| known.clone());
+    let rebased = |rollout: &Rollout| {
+        let mut rollout = rollout.clone();
+        rollout
+            .overtaken_by
+            .clone_from(&newest.rollout.overtaken_by);
+        rollout
+    };
+    match rebased(&known.rollout) == *newest.rollout {
+        true => store(newest.unchanged(), image, &rebased(next)),
+        false => store(known.unchanged(), image, next),
+    }
+}
+
 /// What becomes of the active roll-out in a mesh that is restored from `image`, if it has one.
 pub fn rollout_after_restore(image: &Image) -> Option<String> {
     let rollout = current(image)?.rollout;
@@ -118,7 +135,7 @@ impl Current {
 
     /// The revision that waiting nodes report.
     pub(crate) fn previous_revision(&self) -> ConfigRevision {
-        ConfigRevision(self.rollout.change.version.saturating_sub(1))
+        ConfigRevision(self.rollout.staged_revision().saturating_sub(1))
     }
 
     /// Whether any node must still run the previous version.
@@ -141,7 +158,7 @@ impl Current {
 pub(crate) fn has_same_nodes(one: Option<&Current>, other: Option<&Current>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => {
-            let reach = |it: &Current| (it.version(), it.rollout.audience());
+            let reach = |it: &Current| (it.previous_revision(), it.rollout.audience());
             one.revision == other.revision || reach(one) == reach(other)
         }
         (one, other) => one.is_none() && other.is_none(),

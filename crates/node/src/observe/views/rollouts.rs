@@ -79,6 +79,7 @@ fn stage(stage: Stage, is_active: bool) -> StageView {
         changed: has_started.then(|| figures(stage.figures)),
         baseline: (stage.reference.requests > 0).then(|| figures(stage.reference)),
         compared_with: stage.compared_with.as_str().to_owned(),
+        evidence: stage.evidence,
         note: stage.note,
     }
 }

@@ -1,6 +1,6 @@
 //! From gossip and reports to the nodes that the state machine judges.
 
-use mesh_report::report::{Counters, Traffic};
+use mesh_report::report::{self, Counters};
 
 use super::*;
 use crate::base::state::hold::{Failure, Hold, Quarantine};
@@ -23,46 +23,66 @@ fn live(node: &str, generation: u64) -> Gossiped {
     }
 }
 
-/// Observes `n1` with a report of its revision and its count of requests, or outside the sample.
-fn observe(observer: &mut Observer, reported: Option<(u64, u64)>) -> rollout::Report {
-    let report = |(revision, requests)| Report {
-        config_revision: ConfigRevision(revision),
-        counters: Counters {
-            total: Traffic {
-                requests,
-                ..Traffic::default()
-            },
-            ..Counters::default()
-        },
-        ..Report::default()
-    };
+fn counters(span_ms: u64) -> Counters {
+    Counters {
+        span_ms,
+        ..Counters::default()
+    }
+}
+
+/// Observes `n1`, the first node of version 7, with a report or outside the sample.
+fn observe(observer: &mut Observer, report: Option<Report>) -> rollout::Report {
     let sample = Sample {
         nodes: vec![live("n1", 1)],
         requested: BTreeSet::new(),
-        reports: BTreeMap::from_iter(reported.map(|it| (name("n1"), report(it)))),
+        reports: BTreeMap::from_iter(report.map(|it| (name("n1"), it))),
     };
-    let mut nodes = observer.observe(sample, &preparing(7), CachedConfig::default());
+    let mut nodes = observer.observe(
+        sample,
+        &in_first_stage(preparing(7)),
+        CachedConfig::default(),
+    );
     nodes.remove(0).report.unwrap()
 }
 
 #[test]
-fn traffic_outside_the_sample_is_not_attributed_to_a_version() {
+fn traffic_outside_the_sample_or_across_versions_is_not_attributed() {
     let mut observer = Observer::default();
+    let report = |(revision, uptime_ms)| Report {
+        config_revision: ConfigRevision(revision),
+        counters: counters(uptime_ms),
+        ..Report::default()
+    };
     let steps = [
         Some((6, 100)),
         Some((6, 110)),
         None,
+        Some((6, 400)),
         Some((7, 500)),
         Some((7, 505)),
     ];
-    let observed = steps.map(|it| observe(&mut observer, it));
+    let spans = steps.map(|it| Some(observe(&mut observer, it.map(report)).traffic?.span_ms));
+    assert_eq!(spans, [None, Some(10), None, None, None, Some(5)]);
+}
+
+#[test]
+fn the_baseline_leaves_out_a_reverted_version_and_the_staged_one() {
+    let mut reverted = in_first_stage(preparing(5));
+    (reverted.state, reverted.reverted_in) = (rollout::State::Reverted, Some(6));
+    let revisions = [(4, 4), (4, 5), (5, 5), (5, 6), (6, 6), (6, 7), (7, 7)];
+    let history = revisions.map(|(first, last)| report::Interval {
+        first_revision: ConfigRevision(first),
+        last_revision: ConfigRevision(last),
+        counters: counters(first * 10 + last),
+    });
+    let report = Report {
+        history: history.into(),
+        ..Report::default()
+    };
+    let observed = observe(&mut Observer::new([reverted].into_iter()), Some(report));
     assert_eq!(
-        observed.each_ref().map(|it| it.traffic.total.requests),
-        [100, 110, 110, 110, 115]
-    );
-    assert_eq!(
-        observed.map(|it| it.has_applied),
-        [false, false, false, true, true]
+        Vec::from_iter(observed.history.iter().map(|it| it.span_ms)),
+        [44, 66]
     );
 }
 

@@ -56,8 +56,10 @@ pub(crate) struct HttpEntry<'a> {
     pub(crate) headers: &'a HeaderMap,
     /// The client's address, after skipping trusted proxies.
     pub(crate) client: IpAddr,
-    /// Whether `x-forwarded-proto` comes from a trusted proxy.
+    /// Whether `x-forwarded-proto` was set by the proxy or a trusted one.
     pub(crate) trusts_proto: bool,
+    /// Whether `x-forwarded-for` ends with the peer.
+    pub(crate) lists_peer: bool,
     /// 0 if no response was started.
     pub(crate) status: u16,
     pub(crate) grpc_status: Option<u16>,

@@ -181,7 +181,13 @@ impl<'a> Entry<'a> {
             }),
             Header::ForwardedFor => {
                 let peer = self.peer.ip().to_canonical();
-                Some(text(match &*all_values(headers, "x-forwarded-for") {
+                let list = all_values(headers, "x-forwarded-for");
+                // Envoy's logs have no space before the peer.
+                let received = match http.lists_peer {
+                    true => list.rsplit_once(", ").unwrap_or_default().0,
+                    false => &*list,
+                };
+                Some(text(match received {
                     "" => peer.to_string(),
                     received => format!("{received},{peer}"),
                 }))
@@ -199,7 +205,7 @@ impl<'a> Entry<'a> {
         let address = match (of, &self.http) {
             (AddressOf::Local, _) => self.local?,
             // `x-forwarded-for` has no port.
-            (AddressOf::Client, Some(http)) if http.client != self.peer.ip() => {
+            (AddressOf::Client, Some(http)) if http.client != self.peer.ip().to_canonical() => {
                 SocketAddr::new(http.client, 0)
             }
             (AddressOf::Client | AddressOf::Peer, _) => self.peer,

@@ -93,6 +93,7 @@ impl Narrator {
             return;
         }
         let figures = match rollout.current_stage().map(|it| &rollout.stages[it].detail) {
+            Some(_) if !rollout.reason.is_empty() => format!("  {}", rollout.reason),
             Some(detail) if !detail.is_empty() => format!("  {detail}"),
             _ => format!("  {}", rollout.summary()),
         };

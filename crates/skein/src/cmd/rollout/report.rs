@@ -23,7 +23,7 @@ pub(crate) struct Rollout {
     pub(super) started_unix_seconds: u64,
     finished_unix_seconds: Option<u64>,
     pub(super) stages: Vec<Stage>,
-    reason: String,
+    pub(super) reason: String,
     pub(crate) waiting_nodes: Vec<String>,
     confirm_remaining_seconds: Option<u64>,
     pub(crate) undone_by: Option<u64>,

@@ -16,7 +16,8 @@ Examples:
   skein rollout promote              # for example, when there is too little traffic to judge
   skein rollout promote --all-now
 
-The roll-out records who promoted it.")]
+The roll-out records who promoted it. If the RolloutPolicy has stage_by_default, promoting needs
+permission to write the whole config.")]
 pub(crate) struct Promote {
     #[command(flatten)]
     target: Target,

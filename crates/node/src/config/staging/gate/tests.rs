@@ -43,6 +43,7 @@ fn submit(
         delivery,
         author: "ann",
         message: "",
+        accepted: &[],
         before: &config(before),
         after: &config(after),
         now: SystemTime::UNIX_EPOCH,
@@ -132,24 +133,11 @@ fn a_failed_version_stays_in_its_stage_until_it_is_undone() {
 }
 
 #[test]
-fn the_record_names_the_nodes_and_hosts_that_a_change_affects() {
-    let host = |nodes: &str, status: u16| {
-        format!(
-            "{{kind: VirtualHost, name: shop, nodes: {nodes}, domains: ['*'], routes: [{{respond: {{status: {status}}}}}]}}"
-        )
-    };
-    let (before, after) = (host("[n1]", 200), host("{zone: b}", 204));
-    let scope = |before: &[&str], after: &[&str]| {
-        let change = started(STAGED, before, after)
-            .unwrap()
-            .rollout
-            .change
-            .clone();
-        (change.selectors.len(), Vec::from_iter(change.hosts))
-    };
-    assert_eq!(scope(&[&before], &[&after]), (2, vec!["shop".to_owned()]));
-    assert_eq!(scope(&[], &[&after]), (1, Vec::new()));
-    assert_eq!(scope(&[&before], &[&after, CLUSTER]), (0, Vec::new()));
+fn the_record_has_the_scope_of_the_change() {
+    let listener = "{kind: Listener, name: web, bind: ':80', protocol: http, nodes: [n1]}";
+    let rollout = started(STAGED, &[], &[listener]).unwrap().rollout;
+    assert_eq!(rollout.change.affected.as_ref().unwrap().len(), 1);
+    assert_eq!(rollout.change.selectors.len(), 1);
 }
 
 #[test]

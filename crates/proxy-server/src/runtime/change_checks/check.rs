@@ -1,0 +1,125 @@
+//! One check: what it tests, and what a failure means.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use mesh_report::report::CheckFinding;
+use proxy_config::Address;
+use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, HealthCheck, Labels, Listener};
+use tls::ServerContext;
+
+pub(super) struct Check {
+    /// Its message names what is checked.
+    pub(super) subject: CheckFinding,
+    pub(super) test: Test,
+    pub(super) expected: Expected,
+}
+
+pub(super) enum Test {
+    Listening(Arc<Listener>),
+    Handshake(Handshake),
+    Connects(Dial),
+    /// The cluster has such an endpoint, which cannot be dialed.
+    Exists(Arc<Cluster>, Choice),
+    /// Always fails with this reason.
+    Impossible(String),
+}
+
+/// When a failure is the change's.
+pub(super) enum Expected {
+    ToPass,
+    /// If this test of the earlier config passes.
+    AsBefore(Box<Test>),
+    /// Never. It is only reported.
+    Nothing,
+}
+
+/// A name gets a valid certificate.
+#[derive(Clone)]
+pub(super) struct Handshake {
+    pub(super) name: String,
+    pub(super) server: TlsServer,
+    /// The chain must be as complete as this one's.
+    pub(super) earlier: Option<TlsServer>,
+}
+
+/// A listener with its certificates loaded.
+#[derive(Clone)]
+pub(super) struct TlsServer {
+    pub(super) listener: Arc<Listener>,
+    pub(super) context: Arc<ServerContext>,
+}
+
+/// One of the chosen endpoints accepts a connection.
+#[derive(Clone)]
+pub(super) struct Dial {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) choice: Choice,
+    /// The version of the cluster whose TLS and PROXY protocol settings are used.
+    pub(super) settings: Arc<Cluster>,
+    /// The health check to pass, instead of only connecting.
+    pub(super) probe: Option<Box<HealthCheck>>,
+}
+
+/// Some endpoints of a cluster.
+#[derive(Clone)]
+pub(super) enum Choice {
+    All,
+    Listed(Vec<Endpoint>),
+    Discovered(DiscoveryTarget),
+    /// Those that the load balancer prefers for this subset.
+    Balanced(Option<Labels>),
+    /// A Service's instances at other addresses than these.
+    InstancesExcept(Vec<Address>),
+}
+
+/// A failed attempt.
+pub(super) struct Failure {
+    pub(super) cause: String,
+    /// What is missing may be on its way.
+    pub(super) is_pending: bool,
+}
+
+impl Check {
+    /// Lower for the checks that more likely find a regression.
+    pub(super) fn rank(&self) -> u8 {
+        match (&self.expected, &self.test) {
+            (Expected::Nothing, _) => 3,
+            (_, Test::Handshake(it)) if it.server.context.has_certificate_for(&it.name) => 2,
+            (_, Test::Handshake(it)) if it.server.listener.issuer().is_some() => 1,
+            _ => 0,
+        }
+    }
+}
+
+impl Expected {
+    pub(super) fn to_pass_if(condition: bool) -> Self {
+        if condition {
+            Self::ToPass
+        } else {
+            Self::Nothing
+        }
+    }
+}
+
+impl Failure {
+    pub(super) fn new(cause: impl Display) -> Self {
+        Self {
+            cause: cause.to_string(),
+            is_pending: false,
+        }
+    }
+
+    pub(super) fn pending(cause: &str) -> Self {
+        Self {
+            cause: cause.to_owned(),
+            is_pending: true,
+        }
+    }
+}
+
+impl From<&str> for Failure {
+    fn from(cause: &str) -> Self {
+        Self::new(cause)
+    }
+}
