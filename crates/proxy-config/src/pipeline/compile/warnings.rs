@@ -1,0 +1,124 @@
+//! Warnings: config that is valid, but probably not what its author meant.
+//!
+//! None of them is an error, because config that a release has accepted must keep applying.
+
+mod certificates;
+mod mismatches;
+mod redirects;
+mod selectors;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeSet, HashSet};
+
+use super::{Validated, authorization};
+use crate::diagnostic::Diagnostic;
+use crate::kind::Kind;
+use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::virtual_host::service_hosts::{is_service_host, unauthorized_routes};
+pub use certificates::DnsNames;
+pub use selectors::KnownNode;
+
+/// What warnings depend on besides the config. A check is skipped if its field is `None`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Environment<'a> {
+    /// Everything that a selector can select.
+    pub nodes: Option<&'a [KnownNode]>,
+    /// Reads certificates, which this crate cannot.
+    pub dns_names: Option<DnsNames>,
+}
+
+impl Validated {
+    /// The warnings that depend on the config alone.
+    pub fn warnings(&self) -> Vec<Diagnostic> {
+        self.warnings_in(Environment::default())
+    }
+
+    /// The warnings about the whole config.
+    pub fn warnings_in(&self, environment: Environment<'_>) -> Vec<Diagnostic> {
+        let all = self.resources().resources().map(|it| it.id());
+        self.warnings_around(&all.collect(), environment)
+    }
+
+    /// The warnings about the resources that a change from `older` writes or deletes, which are
+    /// `touched`, and the warnings that it causes in others.
+    pub fn warnings_since(
+        &self,
+        older: &Self,
+        touched: &BTreeSet<ResourceId>,
+        environment: Environment<'_>,
+    ) -> Vec<Diagnostic> {
+        let mut warnings = self.warnings_around(touched, environment);
+        let labels: HashSet<_> = touched.iter().map(ToString::to_string).collect();
+        if warnings.iter().any(|it| !labels.contains(&it.resource)) {
+            let known = older.warnings_around(touched, environment).into_iter();
+            let known: HashSet<_> = known.map(|it| it.at(None)).collect();
+            warnings.retain(|it| {
+                labels.contains(&it.resource) || !known.contains(&it.clone().at(None))
+            });
+        }
+        if let Some(dns_names) = environment.dns_names
+            && concerns_all_hosts(touched)
+        {
+            let (before, after) = (older.resources(), self.resources());
+            let hosts = self.edge_hosts(None);
+            warnings.extend(certificates::lost_names(before, after, &hosts, dns_names));
+        }
+        warnings
+    }
+
+    /// The warnings about domains that a TLS listener serves, and that none of its Secrets covers.
+    pub fn uncovered_domains(&self, dns_names: DnsNames) -> Vec<Diagnostic> {
+        certificates::uncovered_domains(self.resources(), &self.edge_hosts(None), dns_names)
+    }
+
+    /// At least the warnings that depend on one of `ids`. The expensive checks look no further.
+    fn warnings_around(
+        &self,
+        ids: &BTreeSet<ResourceId>,
+        environment: Environment<'_>,
+    ) -> Vec<Diagnostic> {
+        let set = self.resources();
+        let mut warnings = self.linked.warnings();
+        for resource in ids.iter().filter_map(|id| set.resource(id)) {
+            warnings.extend(resource.diagnostics(resource.validate().warnings));
+            warnings.extend(unauthorized_routes(resource));
+            if let Some(nodes) = environment.nodes {
+                warnings.extend(selectors::unmatched(resource, nodes));
+            }
+        }
+        let hosts = self.edge_hosts(Some(ids).filter(|ids| !concerns_all_hosts(ids)));
+        warnings.extend(redirects::loops(&self.linked, &hosts));
+        warnings.extend(certificates::unissued_domains(set, &hosts));
+        if let Some(dns_names) = environment.dns_names {
+            warnings.extend(certificates::uncovered_domains(set, &hosts, dns_names));
+        }
+        warnings.extend(mismatches::unused_hashes(set));
+        warnings.extend(mismatches::unusable_h2(set));
+        if has_kind(ids, &[Kind::Authorization, Kind::Segment, Kind::Service]) {
+            warnings.extend(authorization::warnings(set));
+        }
+        warnings
+    }
+
+    /// The virtual hosts that listeners serve: all, or those among `ids`.
+    fn edge_hosts(&self, ids: Option<&BTreeSet<ResourceId>>) -> Vec<&Resource> {
+        let set = self.resources();
+        let hosts: Vec<_> = match ids {
+            Some(ids) => ids.iter().filter_map(|id| set.resource(id)).collect(),
+            None => set.of_kind(Kind::VirtualHost).collect(),
+        };
+        let is_edge = |host: &&Resource| {
+            host.kind() == Kind::VirtualHost && !(is_service_host(host) && set.has_services())
+        };
+        hosts.into_iter().map(|it| &**it).filter(is_edge).collect()
+    }
+}
+
+fn concerns_all_hosts(ids: &BTreeSet<ResourceId>) -> bool {
+    has_kind(ids, &[Kind::Listener, Kind::Secret])
+}
+
+fn has_kind(ids: &BTreeSet<ResourceId>, kinds: &[Kind]) -> bool {
+    ids.iter().any(|id| kinds.contains(&id.kind))
+}
