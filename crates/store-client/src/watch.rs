@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::client::Client;
 use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
@@ -132,8 +132,12 @@ impl Watcher {
             let Some(stream) = &mut self.stream else {
                 continue;
             };
+            let message = stream.responses.message().await;
+            // The same response would fail again. Fragments are not the default, because etcd needs
+            // quadratic time to split many small events.
+            self.request.fragment |= message.as_ref().is_err_and(is_too_large);
             // A lost stream is not an error: resume from the known position on another endpoint.
-            let Ok(Some(response)) = stream.responses.message().await else {
+            let Ok(Some(response)) = message else {
                 let was_silent = !stream.has_responded;
                 self.stream = None;
                 if was_silent {
@@ -304,6 +308,11 @@ impl Watcher {
             compact_revision => WatchError::Compacted { compact_revision },
         })
     }
+}
+
+/// Whether a message exceeded this client's size limit, or that of the server or a proxy.
+fn is_too_large(status: &Status) -> bool {
+    matches!(status.code(), Code::OutOfRange | Code::ResourceExhausted)
 }
 
 fn revision_of(response: &WatchResponse) -> i64 {

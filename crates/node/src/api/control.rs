@@ -1,8 +1,11 @@
 //! The `skein.v1` control services on the client port, which the CLI calls.
 
+mod assessor;
 pub(crate) mod changes;
 pub(crate) mod config;
 pub(crate) mod keys;
 pub(crate) mod mesh;
 mod plan;
+mod precondition;
+mod warnings;
 mod writer;

@@ -14,6 +14,8 @@ use control_api::backup::keys_server::KeysServer;
 use control_api::backup::recovery_server::RecoveryServer;
 use control_api::certificate::certificates_server::CertificatesServer;
 use control_api::change::changes_server::ChangesServer;
+use control_api::change::namespaces_server::NamespacesServer;
+use control_api::change::proposals_server::ProposalsServer;
 use control_api::change::rollouts_server::RolloutsServer;
 use control_api::identity::adoption_server::AdoptionServer;
 use control_api::report::views_server::ViewsServer;
@@ -34,6 +36,8 @@ use tokio::time::timeout;
 use crate::acme::service::CertificateService;
 use crate::api::admin_pages::AdminPages;
 use crate::api::control::changes::ChangeService;
+use crate::api::control::changes::namespaces::NamespaceService;
+use crate::api::control::changes::submit::ProposalService;
 use crate::api::control::config::ConfigService;
 use crate::api::control::keys::KeysService;
 use crate::api::control::mesh::MeshService;
@@ -260,12 +264,23 @@ impl Ports {
             records: certificates.records.clone(),
             status: self.status(),
         };
+        let proposals = ProposalService {
+            changes: changes.clone(),
+            reporters: self.api.reporters.clone(),
+            status: self.status(),
+        };
+        let namespaces = NamespaceService {
+            changes: changes.clone(),
+            records: certificates.records.clone(),
+        };
         let pages = Arc::clone(&self.api.admin_pages);
         server.register(&mut pages.registry());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)
             .with(ChangesServer::new(changes).with_limits(CONTROL_MESSAGES))
+            .with(ProposalsServer::new(proposals).with_limits(CONTROL_MESSAGES))
+            .with(NamespacesServer::new(namespaces).with_limits(CONTROL_MESSAGES))
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(RolloutsServer::new(rollouts).with_limits(CONTROL_MESSAGES))
             .with(KeysServer::new(keys.clone()))

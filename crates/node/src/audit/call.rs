@@ -181,8 +181,7 @@ impl CallObserver for CallRecord {
     }
 
     fn response(&self, message: &dyn Any) {
-        let refusal = methods::has_refusals(message).then(|| Status::permission_denied(""));
-        self.finish(refusal, Some(message));
+        self.finish(methods::refusal_in(message), Some(message));
     }
 
     fn stream_error(&self, status: &Status, subject: Option<&dyn Any>) {

@@ -14,7 +14,7 @@ use prost::Message;
 use serde_json::Value;
 use store_api::etcdserverpb as pb;
 
-pub(super) use self::control::has_refusals;
+pub(super) use self::control::refusal_in;
 
 /// Reads, and what nodes and lease holders repeat on a timer.
 const ROUTINE: &[(&str, &[&str])] = &[
@@ -36,6 +36,10 @@ const ROUTINE: &[(&str, &[&str])] = &[
     ("Mesh", &["Status", "Peers", "Explain", "Graph"]),
     ("Views", &["Query"]),
     ("Changes", &["History", "Show", "Diff"]),
+    (
+        "Namespaces",
+        &["History", "Show", "Diff", "Active", "Contend"],
+    ),
     ("Rollouts", &["Status"]),
     ("Certificates", &["List", "InternalRoot"]),
     ("Enrollment", &["Check", "Renew"]),
@@ -67,13 +71,18 @@ fn only_reads(action: &str, request: Bytes) -> Option<bool> {
             it.action() == pb::alarm_request::AlarmAction::Get
         }),
         "Config/Apply" => read(request, |it: v1::ApplyRequest| it.dry_run),
-        "Changes/Apply" => Some(change::ApplyRequest::decode(request).ok()?.options?.dry_run),
-        "Changes/Rollback" => Some(
-            change::RollbackRequest::decode(request)
-                .ok()?
-                .options?
-                .dry_run,
-        ),
+        _ => Some(change_options(action, request)?.dry_run),
+    }
+}
+
+fn change_options(action: &str, request: Bytes) -> Option<change::ChangeOptions> {
+    match action {
+        "Changes/Apply" => read(request, |it: change::ApplyRequest| it.options)?,
+        "Proposals/Submit" => read(request, |it: change::SubmitRequest| it.change?.options)?,
+        "Changes/Rollback" => read(request, |it: change::RollbackRequest| it.options)?,
+        "Namespaces/Rollback" => read(request, |it: change::NamespaceRollbackRequest| {
+            it.request?.options
+        })?,
         _ => None,
     }
 }

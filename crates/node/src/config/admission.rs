@@ -6,25 +6,31 @@
 //! history, but never writes to the store.
 
 mod canonical;
+mod older_agents;
+mod overtaking;
 mod recording;
+mod wide_delete;
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use mesh_gossip::Peers;
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use proxy_config::{
     Change, ConfigSet, Diagnostic, ResourceId, Validated, check_registration, newer_than,
 };
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
 use store_server::{Admission, AdmissionError, Admitted, ChangeContext};
+use tokio::sync::watch;
 use tonic::Extensions;
 
 use crate::base::state::records;
 use crate::config::admission::recording::Recording;
 use crate::config::cache::ConfigCache;
 use crate::config::history::{Author, ChangeRequest, Delivery, Retention};
-use crate::config::plugins;
-use crate::config::staging::gate;
+use crate::config::staging::{gate, record};
+use crate::config::{edition, plugins};
 use crate::trust::secrets::data_keys::DataKeys;
 use crate::trust::secrets::seal::{self, Purpose};
 
@@ -36,20 +42,42 @@ const REPORTED_ERRORS_MAX: usize = 20;
 pub(crate) struct ConfigAdmission {
     cache: ConfigCache,
     keys: DataKeys,
+    peers: Option<watch::Receiver<Arc<Peers>>>,
+}
+
+/// What a valid change would do.
+pub(crate) struct DryRun {
+    pub(crate) is_staged: bool,
+    /// The refusal that it gets until the active roll-out ends.
+    pub(crate) must_wait: Option<String>,
+    pub(crate) before: Validated,
+    pub(crate) after: Validated,
 }
 
 impl ConfigAdmission {
     pub(crate) fn new(cache: ConfigCache, keys: DataKeys) -> Self {
-        Self { cache, keys }
+        Self {
+            cache,
+            keys,
+            peers: None,
+        }
     }
 
-    /// Validates a change without preparing it for storage. Returns whether it would be staged.
+    /// Also takes the versions of agents into account.
+    pub(crate) fn with_peers(self, peers: watch::Receiver<Arc<Peers>>) -> Self {
+        Self {
+            peers: Some(peers),
+            ..self
+        }
+    }
+
+    /// Validates a change without preparing it for storage.
     pub(crate) fn dry_run(
         &self,
         image: &Image,
         command: Command,
         request: &ChangeRequest,
-    ) -> Result<bool, AdmissionError> {
+    ) -> Result<DryRun, AdmissionError> {
         let recording = Recording {
             image,
             request,
@@ -57,9 +85,21 @@ impl ConfigAdmission {
         };
         let command = seal::seal_secrets(&self.keys, image, command, Purpose::DryRun)?;
         let branches = self.validate(image, &command, request.delivery)?;
-        let history = recording.history(&command, &branches)?;
-        let is_version = history.is_some_and(|history| history.success.is_some());
-        Ok(is_version && branches.first().is_some_and(|it| recording.is_staged(it)))
+        let mut must_wait = None;
+        let is_version = match recording.history(&command, &branches) {
+            Err(refusal) if refusal.message.starts_with(control_api::MUST_WAIT) => {
+                must_wait = Some(refusal.message);
+                true
+            }
+            history => history?.is_some_and(|history| history.success.is_some()),
+        };
+        let success = branches.into_iter().next().unwrap_or_default();
+        Ok(DryRun {
+            is_staged: is_version && recording.is_staged(&success),
+            must_wait,
+            after: success.linked.unwrap_or_else(|| success.base.clone()),
+            before: success.base,
+        })
     }
 }
 
@@ -108,10 +148,15 @@ struct Prepared {
 }
 
 /// The operations of a put, a delete or one branch of a transaction, and their effect.
+#[derive(Default)]
 struct Branch {
     ops: Vec<Op>,
     before: ConfigSet,
+    /// The last committed config that linked, which is normally `before`.
+    base: Validated,
     after: ConfigSet,
+    /// `after`, if the operations touch the config.
+    linked: Option<Validated>,
 }
 
 impl ConfigAdmission {
@@ -166,7 +211,12 @@ impl ConfigAdmission {
         // In a conflict, the changed resource must get the error. So compare with the committed
         // config, not with the last one admitted here (of which a new leader has none).
         let (committed, before) = (newest.set.clone(), newest.checked.clone());
-        let after = apply_ops(&committed, image, &ops, delivery)?.map(|set| before.next(&set));
+        wide_delete::check(image, &committed, &ops)?;
+        let after = apply_ops(&committed, image, &ops, delivery)?.map(|set| {
+            // A dry run has usually just linked the same config.
+            let known = newest.expected.as_ref().filter(|it| it.is_same_as(&set));
+            known.unwrap_or(&before).next(&set)
+        });
         let after = after.transpose().map_err(|errors| refusal_for(&errors))?;
         if after.is_some() {
             newest.expected.clone_from(&after);
@@ -180,12 +230,19 @@ impl ConfigAdmission {
             // A rollback restores a config that the listeners have served before.
             if !delivery.is_rollback() {
                 reject_any(&after.hosts_exposed_since(&before))?;
+                let edition = edition::of(image, config);
+                reject_any(&after.foreign_edge_routes_since(&before, edition))?;
+                if let Some(peers) = self.peers.as_ref().map(|it| it.borrow().clone()) {
+                    reject_any(&older_agents::check(&peers, image, &ops))?;
+                }
             }
         }
         Ok(Branch {
             ops,
             after: config.clone(),
             before: committed,
+            base: before,
+            linked: after,
         })
     }
 }
@@ -220,7 +277,7 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
 }
 
 /// Rejects a downgrade to a version without the built-in CA, whose nodes could not authenticate,
-/// or without roll-outs while one is active.
+/// or that could not continue the active roll-out.
 fn check_downgrade(image: &Image, command: &Command) -> Result<(), AdmissionError> {
     let is_to_first =
         matches!(command, Command::SetClusterVersion(op) if op.version == Version::FIRST);
@@ -229,7 +286,9 @@ fn check_downgrade(image: &Image, command: &Command) -> Result<(), AdmissionErro
             "this mesh uses the built-in CA, which version 0.1 does not have",
         ));
     }
-    if is_to_first {
+    let undoes_overtaking = matches!(command, Command::SetClusterVersion(op) if op.version < overtaking::SINCE)
+        && record::current(image).is_some_and(|it| !it.rollout.overtaken_by.is_empty());
+    if is_to_first || undoes_overtaking {
         gate::check_downgrade(image)?;
     }
     Ok(())

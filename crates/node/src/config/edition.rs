@@ -4,7 +4,10 @@
 //! rollback takes it away. A mesh that was configured under 0.1 or 0.2 has no record.
 
 use model::Version;
+use proxy_client::HttpsProxy;
 use proxy_config::compiled::Edition;
+use proxy_config::resource::Spec;
+use proxy_config::{ConfigSet, Kind};
 use store_mvcc::Image;
 
 use crate::base::state::records::{self, Change};
@@ -19,6 +22,17 @@ pub(crate) fn first(image: &Image) -> Edition {
         .unwrap_or_default()
 }
 
+/// The edition that applies with `config`.
+pub(super) fn of(image: &Image, config: &ConfigSet) -> Edition {
+    let chosen = config
+        .of_kind(Kind::Defaults)
+        .find_map(|it| match &it.spec {
+            Spec::Defaults(defaults) => defaults.edition,
+            _ => None,
+        });
+    chosen.unwrap_or_else(|| first(image))
+}
+
 /// Adds the record to those of the version that follows `image`, if that is the first.
 pub(super) fn record_if_first(change: Change, image: &Image) -> Change {
     let has_editions = image.cluster_version() >= Version { major: 0, minor: 3 };
@@ -26,6 +40,12 @@ pub(super) fn record_if_first(change: Change, image: &Image) -> Change {
         true => change.put(KEY, &Edition::V0_3, None),
         false => change,
     }
+}
+
+/// Sets the defaults that belong to the whole process. A config's filters may call out as soon as
+/// it is applied, so this comes first.
+pub(crate) fn activate(edition: Edition) {
+    HttpsProxy::allow_inherited(edition >= Edition::V0_3);
 }
 
 #[cfg(test)]

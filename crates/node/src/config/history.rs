@@ -8,6 +8,7 @@ mod access;
 mod author;
 mod commit;
 mod difference;
+mod redaction;
 mod request;
 mod retention;
 #[cfg(test)]
@@ -15,11 +16,11 @@ pub(crate) mod testing;
 mod undo;
 mod version;
 
-pub(crate) use access::{check_read, check_write};
+pub(crate) use access::Access;
 pub(crate) use author::Author;
 pub(crate) use commit::commit;
 pub(crate) use difference::{
-    Action, Difference, NotKept, changed_since, changes, config_at, diff, preceding,
+    Action, Difference, NotKept, changed_since, changes, config_at, diff, inverse, preceding,
     previous_values, redacted,
 };
 pub(crate) use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX, needs_upgrade};

@@ -20,6 +20,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use crate::base::state::active_config::ActiveConfig;
 use crate::base::state::hold::RESOURCE;
 use crate::base::state::phase::{Phase, PhaseHandle};
+use crate::config::edition;
 use crate::config::persist::{self, DisplacedConfig};
 use crate::config::safety::digest::ContentDigest;
 use crate::config::safety::restrictions::Restrictions;
@@ -267,6 +268,7 @@ impl Reconciler {
 
         let (old, new) = (&previous.compiled.config, &compiled.config);
         dns::resolve_added(&self.dns, old, new).await;
+        edition::activate(new.edition());
         let listeners = self.proxy.apply(Arc::clone(new)).await;
         dns::forget_removed(&self.dns, old, new);
 

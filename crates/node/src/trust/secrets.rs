@@ -3,4 +3,5 @@
 pub(crate) mod data_keys;
 pub(crate) mod envelope;
 pub(crate) mod missing;
+pub(crate) mod names;
 pub(crate) mod seal;

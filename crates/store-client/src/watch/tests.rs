@@ -1,4 +1,4 @@
-//! Watchers that stop reading while very many small events arrive.
+//! Watchers that stop reading while very many small events arrive, or get too large a response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -62,20 +62,55 @@ fn response(mod_revision: i64) -> WatchResponse {
     }
 }
 
-#[tokio::test]
-async fn a_stalled_watcher_keeps_its_connection_and_blocks_no_other_call() {
+/// Can send its one revision only in fragments.
+struct Oversized;
+
+impl Watch for Oversized {
+    type WatchStream = <Chatty as Watch>::WatchStream;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let request = request.into_inner().message().await?.unwrap();
+        let first = match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if create.fragment => Ok(WatchResponse {
+                fragment: true,
+                ..response(1)
+            }),
+            _ => Err(Status::resource_exhausted("the message is too large")),
+        };
+        let responses = [Ok(response(0)), first, Ok(response(1))];
+        Ok(Response::new(Box::pin(tokio_stream::iter(responses))))
+    }
+}
+
+async fn serve(store: Arc<impl Watch>) -> (Client, ShutdownTrigger) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let store = Arc::<Chatty>::default();
-    let services = Services::default().with(WatchServer::from_arc(Arc::clone(&store)));
-    let (_stop, shutdown) = ShutdownTrigger::new();
+    let services = Services::default().with(WatchServer::from_arc(store));
+    let (stop, shutdown) = ShutdownTrigger::new();
     let port = Port::plain(Protocols::Http2);
     tokio::spawn(rpc::serve(listener, port, Arc::new(services), shutdown));
     let options = ClientOptions {
         connect_timeout: Duration::from_secs(60),
         ..ClientOptions::default()
     };
-    let client = Client::new([address], options).unwrap();
+    (Client::new([address], options).unwrap(), stop)
+}
+
+#[tokio::test]
+async fn a_response_that_is_too_large_is_requested_in_fragments() {
+    let (client, _stop) = serve(Arc::new(Oversized)).await;
+    let mut watcher = client.watch(WatchCreateRequest::default());
+    let batch = timeout(Duration::from_secs(60), watcher.next()).await;
+    assert_eq!(batch.unwrap().unwrap().events.len(), 2);
+}
+
+#[tokio::test]
+async fn a_stalled_watcher_keeps_its_connection_and_blocks_no_other_call() {
+    let store = Arc::<Chatty>::default();
+    let (client, _stop) = serve(Arc::clone(&store)).await;
 
     let mut stalled = client.watch(WatchCreateRequest::default());
     assert_eq!(stalled.next().await.unwrap().revision, 1);

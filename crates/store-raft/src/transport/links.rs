@@ -60,6 +60,8 @@ impl Default for PeerStats {
 
 #[derive(Default)]
 struct Link {
+    /// False for a link that a late call has opened again after the member was removed.
+    is_member: bool,
     control: Option<Control>,
     stats: PeerStats,
     last_round_trip: Duration,
@@ -106,7 +108,7 @@ impl Links {
         let mut links = self.lock();
         links.retain(|id, _| members.contains(id));
         for id in members.iter().filter(|id| **id != self.identity.node()) {
-            links.entry(*id).or_default();
+            links.entry(*id).or_default().is_member = true;
         }
     }
 
@@ -231,9 +233,29 @@ impl Links {
     /// The counters of the members with which there has been any traffic.
     pub(crate) fn stats(&self) -> BTreeMap<NodeId, PeerStats> {
         let links = self.lock();
-        let stats = links.iter().map(|(id, link)| (*id, link.stats));
-        stats
-            .filter(|(_, stats)| *stats != PeerStats::default())
+        links
+            .iter()
+            .filter(|(_, link)| link.is_member && link.stats != PeerStats::default())
+            .map(|(id, link)| (*id, link.stats))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_late_call_does_not_bring_back_the_counters_of_a_removed_member() {
+        let dir = tempfile::tempdir().unwrap();
+        let identity = LocalIdentity::new(store_disk::DataDir::open(dir.path()).unwrap());
+        let links = Links::new(Arc::new(identity), None, Timings::default());
+        let peer = NodeId(7);
+        for members in [BTreeSet::from([peer]), BTreeSet::new()] {
+            links.set_members(&members);
+            assert!(links.control(peer, "127.0.0.1:1").is_ok());
+            links.send_failed(peer);
+            assert!(links.stats().keys().eq(&members));
+        }
     }
 }

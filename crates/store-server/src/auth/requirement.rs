@@ -21,13 +21,14 @@ pub(super) enum Requirement {
 }
 
 /// Path prefixes of the methods that authorize each message themselves.
-const AUTHORIZED_PER_MESSAGE: [&str; 9] = [
+const AUTHORIZED_PER_MESSAGE: [&str; 10] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/LeaseGrant",
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Lease/LeaseRevoke",
     "/skein.change.v1.Changes/Apply",
+    "/skein.change.v1.Proposals/Submit",
     "/skein.v1.Config/Apply",
     "/v3electionpb.Election/",
     "/v3lockpb.Lock/",
@@ -59,8 +60,8 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         }
         _ if path.starts_with("/importpb.Import/") => Requirement::RootLinearizable,
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
-        // A write also needs write permission, which the service checks.
-        _ if path.starts_with("/skein.change.v1.") => Requirement::ReadConfig,
+        // These services check the keys of each version.
+        _ if path.starts_with("/skein.change.v1.") => Requirement::User,
         "/skein.report.v1.Views/Query" => Requirement::ReadConfig,
         "/skein.certificate.v1.Certificates/List" => Requirement::ReadConfig,
         "/skein.certificate.v1.Certificates/InternalRoot" => Requirement::User,

@@ -2,7 +2,9 @@
 
 mod apply;
 mod messages;
+pub(crate) mod namespaces;
 mod rollback;
+pub(crate) mod submit;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +17,11 @@ use store_mvcc::{HistoryOp, Image};
 use store_server::{StoreServer, caller_of};
 use tonic::{Request, Response, Status};
 
-use crate::api::control::changes::apply::Apply;
 use crate::api::control::plan::{Plan, describe, refused};
 use crate::api::control::writer::{ConfigWrite, ConfigWriter};
 use crate::base::blocking;
 use crate::config::admission::ConfigAdmission;
-use crate::config::history::{self, Delivery, MESSAGE_BYTES_MAX, Version};
+use crate::config::history::{self, Access, Delivery, MESSAGE_BYTES_MAX, Version};
 use crate::trust::secrets::data_keys::DataKeys;
 
 /// How long a call waits for a new mesh to agree on its version.
@@ -40,69 +41,95 @@ impl Changes for ChangeService {
         &self,
         request: Request<pb::ApplyRequest>,
     ) -> Result<Response<pb::ChangeResponse>, Status> {
-        let delivery = apply::delivery(request.get_ref())?;
-        let write = self.write_of(&request, request.get_ref().options.as_ref(), delivery)?;
-        let apply = Apply::read(request.get_ref(), write.caller.clone())?;
-        let needs_history = delivery != Delivery::default() || !write.request.message.is_empty();
-        let (keys, caller) = (self.keys.clone(), write.caller.clone());
-        self.write(write, move |image| {
-            if delivery != Delivery::default() {
-                // These options block other writers, end their roll-out or override the policy.
-                history::check_read(image, &caller)?;
-                history::check_write(image, &caller)?;
-            }
-            if needs_history {
-                check_cluster_version(image)?;
-            }
-            apply.plan(image, &keys)
-        })
-        .await
+        Ok(Response::new(
+            self.apply_change(request, None, None).await?.into(),
+        ))
     }
 
     async fn rollback(
         &self,
         request: Request<pb::RollbackRequest>,
     ) -> Result<Response<pb::ChangeResponse>, Status> {
-        let pb::RollbackRequest { version, options } = request.get_ref();
-        let write = self.write_of(&request, options.as_ref(), Delivery::Rollback)?;
-        let (caller, target) = (write.caller.clone(), version.map(ConfigRevision));
-        self.write(write, move |image| {
-            history::check_write(image, &caller)?;
-            check_cluster_version(image)?;
-            rollback::plan(image, target)
-        })
-        .await
+        self.rollback_in(None, request).await
     }
 
     async fn history(
         &self,
         request: Request<pb::HistoryRequest>,
     ) -> Result<Response<pb::HistoryResponse>, Status> {
-        let limit = match request.get_ref().limit {
-            0 => usize::MAX,
-            limit => limit as usize,
-        };
-        self.read(request, move |image| {
-            let newest = history::versions(image).rev().take(limit);
-            Ok(pb::HistoryResponse {
-                versions: newest.map(messages::version).collect(),
-                total: messages::count(history::count(image)),
-                config_revision: image.config_revision().0,
-            })
-        })
-        .await
+        self.history_in(None, request).await
     }
 
     async fn show(
         &self,
         request: Request<pb::ShowRequest>,
     ) -> Result<Response<pb::ShowResponse>, Status> {
+        self.show_in(None, request).await
+    }
+
+    async fn diff(
+        &self,
+        request: Request<pb::DiffRequest>,
+    ) -> Result<Response<pb::DiffResponse>, Status> {
+        self.diff_in(None, request).await
+    }
+}
+
+impl ChangeService {
+    async fn rollback_in(
+        &self,
+        namespace: Option<String>,
+        request: Request<pb::RollbackRequest>,
+    ) -> Result<Response<pb::ChangeResponse>, Status> {
+        let pb::RollbackRequest { version, options } = request.get_ref();
+        let write = self.write_of(&request, options.as_ref(), Delivery::Rollback)?;
+        let (caller, target) = (write.caller.clone(), version.map(ConfigRevision));
+        self.write(write, move |image| {
+            let access = Access::new(image, &caller).within(namespace.as_deref());
+            access.check_writer()?;
+            check_cluster_version(image)?;
+            rollback::plan(image, &access, target)
+        })
+        .await
+    }
+
+    async fn history_in(
+        &self,
+        namespace: Option<String>,
+        request: Request<pb::HistoryRequest>,
+    ) -> Result<Response<pb::HistoryResponse>, Status> {
+        let limit = match request.get_ref().limit {
+            0 => usize::MAX,
+            limit => limit as usize,
+        };
+        self.read(namespace, request, move |image, access| {
+            let seen: Vec<_> = history::versions(image)
+                .filter_map(|it| access.view(it))
+                .collect();
+            let total = messages::count(seen.len());
+            let newest = seen.into_iter().rev().take(limit);
+            Ok(pb::HistoryResponse {
+                versions: newest.map(messages::version).collect(),
+                total,
+                config_revision: image.config_revision().0,
+            })
+        })
+        .await
+    }
+
+    async fn show_in(
+        &self,
+        namespace: Option<String>,
+        request: Request<pb::ShowRequest>,
+    ) -> Result<Response<pb::ShowResponse>, Status> {
         let pb::ShowRequest { version, full } = *request.get_ref();
-        self.read(request, move |image| {
-            let version = find_version(image, version.map(ConfigRevision))?;
-            let changes = history::changes(image, version.number)?;
+        self.read(namespace, request, move |image, access| {
+            let version = find_version(image, access, version.map(ConfigRevision))?;
+            let mut changes = history::changes(image, version.number)?;
+            changes.retain(|it| access.sees(&it.key));
             let config = full.then(|| history::config_at(image, version.number));
             let config = config.transpose()?.into_iter().flatten();
+            let config = config.filter(|(key, _)| access.sees(key));
             let resources = config.map(|(key, value)| history::redacted(&key, &value));
             Ok(pb::ShowResponse {
                 version: Some(messages::version(version)),
@@ -113,14 +140,16 @@ impl Changes for ChangeService {
         .await
     }
 
-    async fn diff(
+    async fn diff_in(
         &self,
+        namespace: Option<String>,
         request: Request<pb::DiffRequest>,
     ) -> Result<Response<pb::DiffResponse>, Status> {
         let pb::DiffRequest { from, to } = *request.get_ref();
-        self.read(request, move |image| {
+        self.read(namespace, request, move |image, access| {
             let to = to.map_or_else(|| image.config_revision(), ConfigRevision);
-            let differences = history::diff(image, ConfigRevision(from), to)?;
+            let mut differences = history::diff(image, ConfigRevision(from), to)?;
+            differences.retain(|it| access.sees(&it.key));
             Ok(pb::DiffResponse {
                 changes: differences.iter().map(describe).collect(),
                 to: to.0,
@@ -128,9 +157,7 @@ impl Changes for ChangeService {
         })
         .await
     }
-}
 
-impl ChangeService {
     fn write_of<T>(
         &self,
         call: &Request<T>,
@@ -161,29 +188,30 @@ impl ChangeService {
         let (server, admission) = (&self.server, &self.admission);
         let written = ConfigWriter { server, admission };
         let written = written.write(write, planner).await?;
-        Ok(Response::new(pb::ChangeResponse {
-            result: Some(written.response),
-            staged: written.is_staged,
-            ended_rollout: written.ended_rollout.unwrap_or_default().0,
-            restored_version: written.restored.unwrap_or_default().0,
-        }))
+        Ok(Response::new(written.into()))
     }
 
     /// Runs `read` on an image with every acknowledged change. It may block.
     async fn read<T: Send, R: Send + 'static>(
         &self,
+        namespace: Option<String>,
         call: Request<T>,
-        read: impl FnOnce(&Image) -> Result<R, Status> + Send + 'static,
+        read: impl FnOnce(&Image, &Access<'_>) -> Result<R, Status> + Send + 'static,
     ) -> Result<Response<R>, Status> {
         let deadline = self.server.leader_deadline(call.metadata());
         self.wait_for_cluster_version().await;
         let image = self.server.linearizable_image(deadline).await?;
-        history::check_read(&image, &caller_of(&call))?;
-        // What was recorded before a downgrade stays readable.
-        if history::count(&image) == 0 {
-            check_cluster_version(&image)?;
-        }
-        blocking::run(move || read(&image)).await.map(Response::new)
+        let caller = caller_of(&call);
+        blocking::run(move || {
+            let access = Access::new(&image, &caller).within(namespace.as_deref());
+            access.check_reader()?;
+            // What was recorded before a downgrade stays readable.
+            if history::count(&image) == 0 {
+                check_cluster_version(&image)?;
+            }
+            read(&image, &access).map(Response::new)
+        })
+        .await
     }
 
     /// A new mesh counts as 0.1, which has no history, until its members have agreed on a version.
@@ -207,13 +235,24 @@ fn check_cluster_version(image: &Image) -> Result<(), Status> {
 }
 
 /// The version with this number, or the newest.
-fn find_version(image: &Image, number: Option<ConfigRevision>) -> Result<Version, Status> {
+fn find_version(
+    image: &Image,
+    access: &Access<'_>,
+    number: Option<ConfigRevision>,
+) -> Result<Version, Status> {
     let Some(number) = number else {
-        let newest = history::versions(image).next_back();
+        let newest = history::versions(image)
+            .rev()
+            .find_map(|it| access.view(it));
         return newest.ok_or_else(|| Status::not_found("skein: the config has no versions yet"));
     };
     if let Some(version) = history::version(image, number) {
-        return Ok(version);
+        return access.view(version).ok_or_else(|| {
+            Status::not_found(format!(
+                "skein: version {number} changed only other namespaces; showing it needs `read` \
+                 on their keys, and no other --namespace"
+            ))
+        });
     }
     history::changes(image, number)?;
     Err(Status::not_found(format!(

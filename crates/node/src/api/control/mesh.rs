@@ -168,7 +168,7 @@ impl LiveState for NodeLiveState<'_> {
     fn discovery_targets(&self, cluster: &Cluster) -> Vec<String> {
         let lookups = cluster.lookups.iter();
         lookups
-            .map(|lookup| dns::describe_origin(&self.service.dns, &lookup.origin))
+            .map(|lookup| dns::describe_lookup(&self.service.dns, lookup))
             .collect()
     }
 }

@@ -11,7 +11,7 @@ use store_mvcc::{
 };
 use tonic::Status;
 
-use crate::config::history::{self, Action, Difference};
+use crate::config::history::{self, Action, Delivery, Difference};
 use crate::trust::secrets::data_keys::DataKeys;
 use crate::trust::secrets::seal::prepare_secret;
 
@@ -36,6 +36,8 @@ pub(super) struct Plan {
     pub(super) ends_rollout: Option<ConfigRevision>,
     /// The version whose config a rollback restores.
     pub(super) restored: Option<ConfigRevision>,
+    /// Replaces the requested delivery.
+    pub(super) delivery: Option<Delivery>,
 }
 
 impl DesiredState {

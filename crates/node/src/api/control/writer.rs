@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use control_api::v1;
+use control_api::{change, v1};
 use model::ConfigRevision;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Image};
 use store_server::{LeaderDeadline, StoreServer, caller_of};
 use tonic::{Request, Status};
 
+use crate::api::control::assessor::{Assessed, Assessor, Candidate};
 use crate::api::control::plan::{Plan, refused};
 use crate::base::blocking;
-use crate::config::admission::ConfigAdmission;
-use crate::config::history::{self, Author, ChangeRequest, Origin};
+use crate::config::admission::{ConfigAdmission, DryRun};
+use crate::config::history::{self, Access, Author, ChangeRequest, Origin};
 
 /// How often a change is planned when its resources are modified concurrently.
 const ATTEMPTS_MAX: usize = 5;
@@ -25,6 +26,8 @@ pub(super) struct ConfigWrite {
     pub(super) dry_run: bool,
     /// The config revision of the plan that the client has approved.
     pub(super) expected: Option<ConfigRevision>,
+    /// Set if the client can show an impact, and accept it.
+    pub(super) assessor: Option<Assessor>,
 }
 
 /// The effect of a change, or of a dry run.
@@ -33,6 +36,18 @@ pub(super) struct Written {
     pub(super) is_staged: bool,
     pub(super) ended_rollout: Option<ConfigRevision>,
     pub(super) restored: Option<ConfigRevision>,
+    pub(super) assessed: Assessed,
+}
+
+impl From<Written> for change::ChangeResponse {
+    fn from(written: Written) -> Self {
+        Self {
+            result: Some(written.response),
+            staged: written.is_staged,
+            ended_rollout: written.ended_rollout.unwrap_or_default().0,
+            restored_version: written.restored.unwrap_or_default().0,
+        }
+    }
 }
 
 /// Writes config through one node's store.
@@ -54,6 +69,7 @@ impl ConfigWrite {
             },
             dry_run: false,
             expected: None,
+            assessor: None,
         }
     }
 }
@@ -63,7 +79,7 @@ impl ConfigWriter<'_> {
     /// between. `planner` may block.
     pub(super) async fn write(
         &self,
-        write: ConfigWrite,
+        mut write: ConfigWrite,
         planner: impl Fn(&Image) -> Result<Plan, Status> + Send + Sync + 'static,
     ) -> Result<Written, Status> {
         let planner = Arc::new(planner);
@@ -76,7 +92,7 @@ impl ConfigWriter<'_> {
             let (planner, planned) = (Arc::clone(&planner), image.clone());
             let plan = blocking::run(move || planner(&planned)).await;
             let plan = plan.map_err(|status| Proposed::No.mark(status))?;
-            if let Some(written) = self.attempt(&write, image, plan).await? {
+            if let Some(written) = self.attempt(&mut write, image, plan).await? {
                 return Ok(written);
             }
         }
@@ -89,45 +105,84 @@ impl ConfigWriter<'_> {
     /// Returns `None` if the plan is out of date.
     async fn attempt(
         &self,
-        write: &ConfigWrite,
+        write: &mut ConfigWrite,
         image: Image,
         plan: Plan,
     ) -> Result<Option<Written>, Status> {
-        let (server, caller, deadline) = (self.server, &write.caller, write.deadline);
+        let (server, caller, revision) = (self.server, &write.caller, image.config_revision());
         let txn = plan.txn();
         let command = Command::Txn(txn.clone());
         // The response contains the resources, so the caller must be authorized for their keys.
-        server.authorize(caller, &command, deadline).await?;
+        Access::new(&image, caller).check_txn(&txn)?;
+        server.authorize(caller, &command, write.deadline).await?;
         let needs_base = plan.reads_whole_config || write.expected.is_some();
-        let request = ChangeRequest {
-            base: needs_base.then(|| image.config_revision()),
+        let mut request = ChangeRequest {
+            base: needs_base.then_some(revision),
             restored: plan.restored,
+            delivery: plan.delivery.unwrap_or(write.request.delivery),
             ..write.request.clone()
         };
         let mut written = Written {
             response: v1::ApplyResponse {
-                config_revision: image.config_revision().0,
+                config_revision: revision.0,
                 revision: image.revision(),
                 changes: plan.changes,
             },
             is_staged: false,
             ended_rollout: plan.ends_rollout,
             restored: plan.restored,
+            assessed: Assessed::default(),
         };
-        if plan.ops.is_empty() && plan.ends_rollout.is_none() {
-            return Ok(Some(written));
+        let has_effect = !plan.ops.is_empty() || plan.ends_rollout.is_some();
+        if let Some(assessor) = &write.assessor {
+            let candidate = Candidate {
+                validated: self
+                    .dry_run(image.clone(), command, request.clone())
+                    .await?,
+                image,
+                caller: caller.clone(),
+                changes: written.response.changes.clone(),
+                is_dry_run: write.dry_run,
+            };
+            // A verdict on a change that cannot commit would let its author probe others' traffic.
+            if let (Some(cause), false) = (&candidate.validated.must_wait, write.dry_run) {
+                return Err(Proposed::No.mark(refused(cause)));
+            }
+            written.is_staged = candidate.validated.is_staged;
+            written.assessed = assessor.assess(candidate).await;
+            // The verdict holds only for the config that was assessed.
+            request.base = (needs_base || written.is_staged).then_some(revision);
+            request.accepted = std::mem::take(&mut written.assessed.accepted);
+            write.deadline = self.deadline_after(assessor);
+        } else if write.dry_run && has_effect {
+            let validated = self.dry_run(image, command, request.clone()).await?;
+            written.is_staged = validated.is_staged;
         }
-        if write.dry_run {
-            written.is_staged = self.dry_run(image, command, request).await?;
-            return Ok(Some(written));
+        let mut version = None;
+        if has_effect && !write.dry_run && !written.assessed.is_refused() {
+            let committed = history::commit(server, caller, txn, &request, write.deadline);
+            let Some(outcome) = committed.await? else {
+                return Ok(None);
+            };
+            version = Some(outcome.config_revision);
+            written.response.config_revision = outcome.config_revision.0;
+            written.response.revision = outcome.revision;
+            written.is_staged = self.is_staged(outcome.config_revision, write).await;
         }
-        let Some(outcome) = history::commit(server, caller, txn, &request, deadline).await? else {
-            return Ok(None);
-        };
-        written.response.config_revision = outcome.config_revision.0;
-        written.response.revision = outcome.revision;
-        written.is_staged = self.is_staged(outcome.config_revision, write).await;
+        if let Some(assessor) = &write.assessor {
+            assessor.remember(&mut written.assessed, &request, version);
+        }
         Ok(Some(written))
+    }
+
+    /// The time of an assessment counts against the client's timeout, but not as waiting for a
+    /// leader.
+    fn deadline_after(&self, assessor: &Assessor) -> LeaderDeadline {
+        let mut rest = Request::new(());
+        if let Some(left) = assessor.time_left() {
+            rest.set_timeout(left);
+        }
+        self.server.leader_deadline(rest.metadata())
     }
 
     async fn dry_run(
@@ -135,15 +190,16 @@ impl ConfigWriter<'_> {
         image: Image,
         command: Command,
         request: ChangeRequest,
-    ) -> Result<bool, Status> {
+    ) -> Result<DryRun, Status> {
         let admission = Arc::clone(self.admission);
         let check = move || admission.dry_run(&image, command, &request);
-        match tokio::task::spawn_blocking(check).await {
+        let validated = match tokio::task::spawn_blocking(check).await {
             Ok(result) => result.map_err(|refusal| refused(&refusal.message)),
             Err(join_error) => Err(Status::internal(format!(
                 "skein: config validation failed unexpectedly: {join_error}"
             ))),
-        }
+        };
+        validated.map_err(|status| Proposed::No.mark(status))
     }
 
     /// Whether the leader staged a committed version, which it may have done by policy.

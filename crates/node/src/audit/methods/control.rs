@@ -7,6 +7,8 @@ use control_api::{backup, certificate, change, identity as api, report, service,
 use mesh_identity::{IdentityId, Role, TokenId};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tonic::Status;
+use tonic::metadata::MetadataValue;
 
 use super::read;
 use crate::audit::entry::{list, text};
@@ -18,6 +20,16 @@ pub(super) fn config(action: &str, request: Bytes, succeeded: bool) -> Option<Va
         }),
         "Changes/Apply" => read(request, |it: change::ApplyRequest| {
             requested(&it.documents, &it.deletes)
+        }),
+        "Proposals/Submit" => read(request, |it: change::SubmitRequest| {
+            let change = it.change.unwrap_or_default();
+            let mut target = requested(&change.documents, &change.deletes);
+            target["accept_impact"] = it.accept_impact.then_some(true).into();
+            target
+        }),
+        "Namespaces/Rollback" => read(request, |it: change::NamespaceRollbackRequest| {
+            let version = it.request.and_then(|it| it.version);
+            json!({ "namespace": text(it.namespace), "version": version })
         }),
         "Changes/Rollback" => read(
             request,
@@ -96,7 +108,10 @@ pub(super) fn identities(action: &str, request: Bytes) -> Option<Value> {
 }
 
 pub(super) fn of_response(response: &dyn Any) -> Option<Value> {
-    if let Some(it) = response.downcast_ref::<change::ChangeResponse>() {
+    if let Some(it) = response.downcast_ref::<change::SubmitResponse>() {
+        let committed = it.change.as_ref().filter(|_| !it.refused)?;
+        of_response(committed)
+    } else if let Some(it) = response.downcast_ref::<change::ChangeResponse>() {
         let mut target = applied(it.result.as_ref()?);
         target["staged"] = it.staged.then_some(true).into();
         target["version"] = (it.restored_version != 0)
@@ -121,12 +136,20 @@ pub(super) fn of_response(response: &dyn Any) -> Option<Value> {
     }
 }
 
-/// Whether a successful response denies a node one of its services.
-pub(in crate::audit) fn has_refusals(response: &dyn Any) -> bool {
+/// The refusal in a successful response: of a change for its impact, or of a node's service.
+pub(in crate::audit) fn refusal_in(response: &dyn Any) -> Option<Status> {
+    if let Some(it) = response.downcast_ref::<change::SubmitResponse>() {
+        let mut refusal = Status::failed_precondition("");
+        let reason = MetadataValue::from_static("impact");
+        refusal.metadata_mut().insert("skein-refusal", reason);
+        return it.refused.then_some(refusal);
+    }
     let issued = response.downcast_ref::<service::IssueResponse>();
     let registered = response.downcast_ref::<service::RegisterResponse>();
-    issued.is_some_and(|it| it.certificates.iter().any(|it| !it.refusal.is_empty()))
-        || registered.is_some_and(|it| !it.refusals.is_empty())
+    let is_denied = issued
+        .is_some_and(|it| it.certificates.iter().any(|it| !it.refusal.is_empty()))
+        || registered.is_some_and(|it| !it.refusals.is_empty());
+    is_denied.then(|| Status::permission_denied(""))
 }
 
 /// The fields that identify a document.

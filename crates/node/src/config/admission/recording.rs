@@ -9,10 +9,12 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
 use proxy_config::ConfigSet;
-use store_mvcc::{Command, HistoryOp, Image, KeyRange, Op, VersionOp, touches_config};
+use store_mvcc::{Command, Compare, HistoryOp, Image, KeyRange, Op, VersionOp, touches_config};
 use store_server::AdmissionError;
 
+use super::overtaking::Overtaking;
 use super::{Branch, is_config, refusal};
+use crate::base::state::records::Change;
 use crate::config::history::{
     self, ChangeRequest, Delivery, Difference, Origin, Retention, UNDO_BYTES_MAX, Version,
 };
@@ -60,9 +62,15 @@ impl Recording<'_> {
         }
         // Ending a roll-out is audited, even if the config stays as it is.
         let ends_rollout = is_ending && record::current(self.image).is_some();
-        let failure = branches.get(1).map(|branch| self.version(branch, false));
+        let compares: &[Compare] = match command {
+            Command::Txn(txn) => &txn.compares,
+            _ => &[],
+        };
+        let failure = branches
+            .get(1)
+            .map(|branch| self.version(branch, compares, false));
         Ok(Some(HistoryOp {
-            success: self.version(success, ends_rollout)?,
+            success: self.version(success, compares, ends_rollout)?,
             failure: failure.transpose()?.flatten(),
         }))
     }
@@ -75,6 +83,7 @@ impl Recording<'_> {
     fn version(
         &self,
         branch: &Branch,
+        compares: &[Compare],
         is_required: bool,
     ) -> Result<Option<VersionOp>, AdmissionError> {
         let (image, request) = (self.image, self.request);
@@ -84,14 +93,11 @@ impl Recording<'_> {
         }
         let author = request.author.to_string();
         let proposed = self.proposed(branch, &author);
-        let records = gate::admit(image, &proposed)?;
-        if !records.is_empty() && !request.delivery.ends_rollout() {
-            check_revertible(image, branch, &differences)?;
-        }
         let mut version = Version::next(image, request, &differences, proposed.now);
         if gate::is_staged(&proposed) {
             version.origin = Origin::Staged;
         }
+        let records = self.records(branch, compares, &differences, &proposed, &version)?;
         let is_dispensable = records.is_empty() && !request.delivery.is_rollback();
         let trim_through = if is_dispensable && self.retention.would_keep_full(image, &version) {
             version.number
@@ -105,11 +111,46 @@ impl Recording<'_> {
         }))
     }
 
+    /// The changes to the records of roll-outs that are committed with `version`.
+    fn records(
+        &self,
+        branch: &Branch,
+        compares: &[Compare],
+        differences: &[Difference],
+        proposed: &Proposed<'_>,
+        version: &Version,
+    ) -> Result<Change, AdmissionError> {
+        let (image, request) = (self.image, self.request);
+        if request.delivery.ends_rollout() {
+            return gate::admit(image, proposed);
+        }
+        if let Some(current) = record::current(image) {
+            let overtaking = Overtaking {
+                image,
+                request,
+                branch,
+                compares,
+                differences,
+                is_staged: version.origin == Origin::Staged,
+                trims_rollout: self.retention.trim_through(image, version) >= current.version(),
+            };
+            if let Some(records) = overtaking.admit(&current)? {
+                return Ok(records);
+            }
+        }
+        let records = gate::admit(image, proposed)?;
+        if !records.is_empty() {
+            check_revertible(image, branch, differences)?;
+        }
+        Ok(records)
+    }
+
     fn proposed<'a>(&'a self, branch: &'a Branch, author: &'a str) -> Proposed<'a> {
         Proposed {
             delivery: self.request.delivery,
             author,
             message: &self.request.message,
+            accepted: &self.request.accepted,
             before: &branch.before,
             after: &branch.after,
             now: SystemTime::now(),

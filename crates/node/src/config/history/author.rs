@@ -19,6 +19,9 @@ pub(crate) struct Author {
     pub(crate) name: String,
     /// The name was authenticated, rather than claimed by the client.
     pub(crate) verified: bool,
+    /// The etcd user whose permissions the change had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) user: Option<String>,
 }
 
 impl Author {
@@ -37,6 +40,7 @@ impl Author {
         Self {
             name: name.collect(),
             verified: authenticated.is_some(),
+            user: user.map(str::to_owned),
         }
     }
 
@@ -45,6 +49,7 @@ impl Author {
         Self {
             name: "skein".to_owned(),
             verified: true,
+            user: None,
         }
     }
 }

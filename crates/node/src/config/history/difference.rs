@@ -123,6 +123,11 @@ pub(crate) fn changes(image: &Image, number: ConfigRevision) -> Result<Vec<Diffe
     diff(image, preceding(number), number)
 }
 
+/// What undoes version `number` alone, provided that no later version changed its resources.
+pub(crate) fn inverse(image: &Image, number: ConfigRevision) -> Result<Vec<Difference>, NotKept> {
+    diff(image, number, preceding(number))
+}
+
 /// The stored value of every resource as of a config revision.
 pub(crate) fn config_at(
     image: &Image,

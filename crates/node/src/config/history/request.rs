@@ -35,6 +35,8 @@ pub(crate) enum Delivery {
     AllNow,
     /// An operator restores an earlier config.
     Rollback,
+    /// The same for resources that the active roll-out does not change, which continues.
+    PartialRollback,
     /// The leader undoes a version that failed or was not confirmed.
     Revert,
 }
@@ -51,12 +53,12 @@ impl Default for Delivery {
 impl Delivery {
     /// Whether the change restores an earlier config.
     pub(crate) fn is_rollback(self) -> bool {
-        matches!(self, Self::Rollback | Self::Revert)
+        matches!(self, Self::Rollback | Self::PartialRollback | Self::Revert)
     }
 
-    /// Whether the change ends an active roll-out, instead of being refused.
+    /// Whether the change ends an active roll-out.
     pub(crate) fn ends_rollout(self) -> bool {
-        !matches!(self, Self::Default { .. })
+        matches!(self, Self::AllNow | Self::Rollback | Self::Revert)
     }
 }
 
@@ -73,6 +75,9 @@ pub(crate) struct ChangeRequest {
     pub(crate) reason: String,
     /// The change was planned from the whole config, and is refused at any other revision.
     pub(crate) base: Option<ConfigRevision>,
+    /// The impact that the author has declared intended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) accepted: Vec<rollout::Accepted>,
 }
 
 impl ChangeRequest {

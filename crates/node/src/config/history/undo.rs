@@ -8,14 +8,14 @@ use tonic::Status;
 use crate::base::state::records;
 use crate::config::history::author::Author;
 use crate::config::history::commit::commit;
-use crate::config::history::difference::{Difference, diff, preceding};
+use crate::config::history::difference::{Difference, inverse, preceding};
 use crate::config::history::request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX};
 
 /// The most keys and values that a roll-out may replace, in bytes. With the overhead of encoding and
 /// forwarding them, they must fit into one proposal.
 pub(crate) const UNDO_BYTES_MAX: usize = 6 << 20;
 
-/// A request to restore the config from before a version.
+/// A request to undo a version. The changes that have overtaken it stay.
 pub(crate) struct Undo {
     pub(crate) version: ConfigRevision,
     pub(crate) author: Author,
@@ -79,7 +79,7 @@ impl Undo {
         Ok(PlannedUndo {
             txn: TxnOp {
                 compares,
-                success: operations(&diff(image, base, restored)?),
+                success: operations(&inverse(image, self.version)?),
                 failure: Vec::new(),
             },
             request: ChangeRequest {
@@ -89,6 +89,7 @@ impl Undo {
                 restored: Some(restored),
                 reason,
                 base: Some(base),
+                accepted: Vec::new(),
             },
         })
     }

@@ -11,7 +11,7 @@ use crate::config::history::difference::{Action, Difference};
 use crate::config::history::request::{ChangeRequest, Delivery};
 
 /// The most resources that a note lists.
-const LISTED_RESOURCES_MAX: usize = 10;
+pub(super) const LISTED_RESOURCES_MAX: usize = 10;
 /// Roughly what the store needs for a key of the history, besides the config key and the value.
 const KEY_OVERHEAD_BYTES: usize = 320;
 
@@ -61,6 +61,15 @@ pub(crate) struct ChangedResource {
     pub(crate) action: Action,
 }
 
+impl ChangedResource {
+    pub(super) fn of(difference: &Difference) -> Self {
+        Self {
+            key: String::from_utf8_lossy(&difference.key).into_owned(),
+            action: difference.action(),
+        }
+    }
+}
+
 impl Version {
     /// The version that `request` makes on top of `image`, by changing `differences`.
     pub(crate) fn next(
@@ -71,10 +80,6 @@ impl Version {
     ) -> Self {
         let time = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         let listed = differences.iter().take(LISTED_RESOURCES_MAX);
-        let resources = listed.map(|difference| ChangedResource {
-            key: String::from_utf8_lossy(&difference.key).into_owned(),
-            action: difference.action(),
-        });
         let mut version = Self {
             number: ConfigRevision(image.config_revision().0 + 1),
             time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
@@ -83,12 +88,12 @@ impl Version {
             origin: match request.delivery {
                 Delivery::Default { .. } => Origin::Write,
                 Delivery::AllNow => Origin::AllNow,
-                Delivery::Rollback => Origin::Rollback,
+                Delivery::Rollback | Delivery::PartialRollback => Origin::Rollback,
                 Delivery::Revert => Origin::Revert,
             },
             restored: request.restored,
             reason: request.reason.clone(),
-            resources: resources.collect(),
+            resources: listed.map(ChangedResource::of).collect(),
             resource_count: differences.len(),
             start_bytes: versions(image).next_back().map_or(0, |last| last.end_bytes),
             end_bytes: 0,

@@ -14,6 +14,7 @@ use store_mvcc::{Command, Image, Op, PutOp, TxnOp, config_history};
 use store_server::AdmissionError;
 use tls::PemSource;
 
+use crate::base::state::records;
 use crate::trust::secrets::data_keys::DataKeys;
 
 /// Why a command is being sealed.
@@ -130,16 +131,19 @@ fn seal_put(
     Ok(())
 }
 
-/// Whether `key` had exactly this value before, and a roll-out is active, so that only a write that
-/// undoes it is admitted. That must be possible even if the value's data key is lost.
+/// Whether the active roll-out replaced exactly this value of `key`, so that only a write that undoes
+/// it is admitted. That must be possible even if the value's data key is lost.
 fn is_restored_by_revert(image: &Image, key: &Bytes, value: &Bytes) -> bool {
-    let record = format!("{}current", config_history::RECORD_PREFIX);
-    let range = config_history::previous_values(ConfigRevision(0), image.config_revision());
-    let mut previous = image.live(&range);
-    image.get(record.as_bytes()).is_some()
-        && previous.any(|kv| {
-            kv.value == *value && config_history::config_key(&kv.key).as_ref() == Some(key)
-        })
+    let record = records::get(image, "rollout/current");
+    let Some(rollout) = record.and_then(|it| it.decode::<rollout::Rollout>()) else {
+        return false;
+    };
+    let version = rollout.change.version;
+    let [before, staged] = [version.saturating_sub(1), version].map(ConfigRevision);
+    let range = config_history::previous_values(before, staged);
+    image
+        .live(&range)
+        .any(|kv| kv.value == *value && config_history::config_key(&kv.key).as_ref() == Some(key))
 }
 
 /// Validates a Secret. If the stored version `before` has the same certificate, its sealed key is

@@ -9,11 +9,10 @@ use model::{CONFIG_PREFIX, ConfigRevision};
 use proxy_config::{Name, Resource, ResourceId, parse_value};
 use serde::Deserialize;
 use store_mvcc::{Caller, Image, KeyRange};
-use store_server::auth_error;
 use tonic::Status;
 
 use crate::api::control::plan::{DesiredState, Plan, label, refused};
-use crate::config::history::{self, Delivery};
+use crate::config::history::{self, Access, Delivery};
 use crate::config::staging::record;
 use crate::trust::secrets::data_keys::DataKeys;
 
@@ -91,7 +90,10 @@ impl Apply {
         for resource in desired.resources_mut() {
             self.resolve_owner(resource, &base)?;
         }
-        for key in self.prune.iter().flat_map(|prune| base.owned_keys(prune)) {
+        // Another team may use the same owner name.
+        let access = Access::new(image, &self.caller);
+        let owned = self.prune.iter().flat_map(|prune| base.owned_keys(prune));
+        for key in owned.filter(|key| access.may_read(key)) {
             desired.insert_unless_requested(stored_id(&key)?, None);
         }
         for (key, value) in &base.undone {
@@ -114,9 +116,7 @@ impl Apply {
         }
         let key = resource.key();
         // The refusal would reveal the stored owner.
-        let auth = base.image.auth();
-        let readable = auth.check_read(&self.caller, &KeyRange::key(key.clone()));
-        readable.map_err(auth_error)?;
+        Access::new(base.image, &self.caller).check_read(key.as_bytes())?;
         let Some(stored) = base.get(key.as_bytes()).and_then(owner_of) else {
             return Ok(());
         };
@@ -153,9 +153,8 @@ impl Prune {
 
 impl<'a> Base<'a> {
     fn new(image: &'a Image, replaced: Option<ConfigRevision>) -> Result<Self, Status> {
-        let current = image.config_revision();
-        let target = replaced.map_or(current, history::preceding);
-        let undo = history::diff(image, current, target)?.into_iter();
+        let undo = replaced.map(|version| history::inverse(image, version));
+        let undo = undo.transpose()?.into_iter().flatten();
         let undone = undo.map(|it| (it.key, it.after)).collect();
         Ok(Self { image, undone })
     }

@@ -117,3 +117,95 @@ fn deleting_the_config_makes_space_in_a_store_that_it_has_filled() {
     assert_eq!(leader.versions(), []);
     assert_eq!(leader.machine.image().oldest_config_revision().0, 2);
 }
+
+const V0_3: model::Version = model::Version { major: 0, minor: 3 };
+const ENDPOINTS: &str = "endpoints: [10.0.0.1:80]";
+
+impl Leader {
+    fn put_at(&mut self, resource: &str, value: &'static str) -> Result<(), String> {
+        let put = PutOp::new(format!("{CONFIG_PREFIX}{resource}"), value);
+        self.write(Command::Put(put), &ChangeRequest::default())
+    }
+
+    fn store(&mut self, change: Change) {
+        let proposal = Proposal::internal(change.into_command());
+        self.machine.apply(&proposal).result.unwrap();
+    }
+}
+
+#[test]
+fn only_a_change_that_is_independent_overtakes_a_rollout() {
+    let mut leader = Leader::at(V0_3);
+    leader.put(1, STAGED).unwrap();
+    let host = "{domains: [shop.test], routes: [{to: default/a}]}";
+    let refusal = leader.put_at("shop/VirtualHost/web", host).unwrap_err();
+    assert!(refusal.contains("not valid without"), "{refusal}");
+    let refusal = leader.put_at("default/Cluster/b", ENDPOINTS).unwrap_err();
+    assert!(refusal.contains("skein rollout abort"), "{refusal}");
+    leader.put_at("shop/Cluster/b", ENDPOINTS).unwrap();
+
+    let (version, downgrade) = (HistoryOp::SINCE, true);
+    let downgrade = Command::SetClusterVersion(SetVersionOp { version, downgrade });
+    let refusal = leader.write(downgrade, &ChangeRequest::default());
+    assert!(refusal.unwrap_err().contains("before the downgrade"));
+    leader.quota_bytes = 1_000;
+    let refusal = leader.put_at("shop/Cluster/c", ENDPOINTS).unwrap_err();
+    assert!(refusal.contains("the history cannot keep"), "{refusal}");
+
+    let mut upgrading = Leader::at(HistoryOp::SINCE);
+    upgrading.put(1, STAGED).unwrap();
+    let refusal = upgrading.put_at("shop/Cluster/b", ENDPOINTS).unwrap_err();
+    assert!(refusal.starts_with(control_api::MUST_WAIT), "{refusal}");
+}
+
+#[test]
+fn a_revision_shows_the_staged_change_only_on_a_node_that_runs_it() {
+    use crate::config::staging::testing::{in_first_stage, name};
+    let (mut leader, cache) = (Leader::at(V0_3), ConfigCache::default());
+    leader.put(1, STAGED).unwrap();
+    let known = record::current(&leader.machine.image()).unwrap();
+    let next = in_first_stage(rollout::Rollout::clone(&known.rollout));
+    // One change lands within the leader's step, and one after it.
+    leader.put_at("shop/Cluster/b", ENDPOINTS).unwrap();
+    leader.store(record::store_step(&leader.machine.image(), &known, &next));
+    leader.put_at("shop/Cluster/c", ENDPOINTS).unwrap();
+
+    let image = leader.machine.image();
+    let rollout = record::current(&image).unwrap().rollout;
+    for (node, resources, revision, first) in [("n1", 3, 3, 2), ("n2", 2, 2, 3)] {
+        let config = cache.at_least(&image).for_node(&name(node)).clone();
+        assert_eq!(
+            (config.set.len(), config.config_revision.0),
+            (resources, revision)
+        );
+        assert_eq!(rollout.first_revision(&name(node)), first);
+    }
+}
+
+#[test]
+fn a_range_from_outside_cannot_delete_config_from_edition_0_3_on() {
+    let request = ChangeRequest::default();
+    let range = |from: &'static str, to: &'static str| {
+        DeleteOp::new(KeyRange::from_etcd(from.into(), to.into()))
+    };
+    for (delete, is_wide) in [
+        (range("\0", "\0"), true),
+        (range("/skein", "/skeio"), true),
+        (range("/app", "/skein/config/e"), true),
+        (range("/app", "/skein/config/a"), false),
+        (range("/skein/", "/skein0"), false),
+    ] {
+        let txn = Command::Txn(TxnOp {
+            failure: vec![Op::Delete(delete.clone())],
+            ..TxnOp::default()
+        });
+        for version in [HistoryOp::SINCE, V0_3] {
+            let mut leader = Leader::at(version);
+            leader.put(1, Delivery::default()).unwrap();
+            for command in [txn.clone(), Command::Delete(delete.clone())] {
+                let is_refused = leader.write(command, &request).is_err();
+                assert_eq!(is_refused, is_wide && version == V0_3, "{delete:?}");
+            }
+        }
+    }
+}

@@ -41,6 +41,10 @@ const VIEWER_METHODS: Methods = &[
     (MESH, &["Explain", "Graph"]),
     (VIEWS, &["Query"]),
     ("skein.change.v1.Changes", &["History", "Show", "Diff"]),
+    (
+        "skein.change.v1.Namespaces",
+        &["History", "Show", "Diff", "Active"],
+    ),
 ];
 
 /// How a caller presents itself.
@@ -197,6 +201,10 @@ mod tests {
             ("/skein.report.v1.Views/Query", "tfsavm"),
             ("/skein.change.v1.Changes/Diff", "tfsav"),
             ("/skein.change.v1.Changes/Rollback", "tfsa"),
+            ("/skein.change.v1.Proposals/Submit", "tfsa"),
+            ("/skein.change.v1.Namespaces/Diff", "tfsav"),
+            ("/skein.change.v1.Namespaces/Rollback", "tfsa"),
+            ("/skein.change.v1.Namespaces/Contend", "tfsa"),
             ("/skein.identity.v1.Identity/Watch", "sg"),
             ("/skein.identity.v1.Identity/CreateToken", "sa"),
             ("/skein.identity.v1.Identity/ListIdentities", "savm"),

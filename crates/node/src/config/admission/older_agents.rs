@@ -1,0 +1,48 @@
+//! Holds back new fields of Services and Authorizations while an older agent is running.
+//!
+//! The cluster version counts only servers. An older agent would keep the previous version of such
+//! a resource, and so send a new port's calls to the default port, or miss a deny rule.
+
+use mesh_gossip::{Liveness, Peers};
+use model::Version;
+use proxy_config::{Diagnostic, Kind, ResourceId, newer_than};
+use store_mvcc::{Image, Op};
+
+/// The first version with agents. Gossip that claims an older one must not block every Service.
+const AGENTS_SINCE: Version = Version { major: 0, minor: 2 };
+
+/// An error for everything in `ops` that the oldest live node does not know.
+pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic> {
+    let live = peers
+        .iter()
+        .filter(|it| !it.foreign && it.liveness == Liveness::Alive);
+    let nodes = live.map(|it| &it.metadata.identity);
+    let versions = nodes.filter_map(|it| {
+        Some((
+            it.version.parse::<Version>().ok()?.max(AGENTS_SINCE),
+            &it.name,
+        ))
+    });
+    let mut errors = Vec::new();
+    let Some((version, node)) = versions.min() else {
+        return errors;
+    };
+    for op in ops {
+        let Op::Put(put) = op else { continue };
+        let key = String::from_utf8_lossy(&put.key);
+        let kind = ResourceId::from_key(&key).map(|it| it.kind);
+        // If the agent already refuses the resource, holding back a change would protect nothing.
+        let is_known = || {
+            image
+                .get(&put.key)
+                .is_none_or(|it| newer_than(version, &key, &it.value).is_empty())
+        };
+        if matches!(kind, Some(Kind::Service | Kind::Authorization)) && is_known() {
+            errors.extend(newer_than(version, &key, &put.value));
+        }
+    }
+    for error in &mut errors {
+        error.remedy = format!("upgrade or remove the node {node} first");
+    }
+    errors
+}

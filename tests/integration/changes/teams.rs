@@ -1,0 +1,184 @@
+//! Teams that may write one namespace each: their history, rollbacks and roll-outs.
+
+use serde_json::Value;
+
+use crate::harness::{CommandOutput, Mesh, Node, SecureMesh, get, until, until_some};
+
+const LISTENER: &str = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
+
+/// A user, its role and its namespace, which share one name.
+struct Team<'a> {
+    mesh: &'a Mesh,
+    name: &'static str,
+}
+
+impl<'a> Team<'a> {
+    fn add(mesh: &'a Mesh, name: &'static str) -> Self {
+        for line in [
+            format!("user add {name} --new-password pw"),
+            format!("role add {name}"),
+            format!("role grant-permission {name} readwrite /skein/config/{name}/ --prefix"),
+            format!("user grant-role {name} {name}"),
+        ] {
+            mesh.skein(&words(&line)).ok();
+        }
+        Self { mesh, name }
+    }
+
+    fn run(&self, line: &str) -> CommandOutput {
+        self.mesh
+            .skein(&words(&format!("{line} --user {}:pw", self.name)))
+    }
+
+    fn apply(&self, yaml: &str, flags: &str) -> CommandOutput {
+        let flags = format!("{flags} --user {}:pw", self.name);
+        self.mesh.try_apply(yaml, &words(&flags))
+    }
+
+    fn host(&self, body: &str) -> String {
+        format!(
+            "---\n{{kind: VirtualHost, namespace: {0}, name: web, domains: [{0}.test], \
+             routes: [{{respond: {{status: 200, body: {body}}}}}]}}\n",
+            self.name
+        )
+    }
+
+    fn deploy(&self, body: &str, flags: &str) -> CommandOutput {
+        self.apply(&self.host(body), flags)
+    }
+
+    /// The number of nodes that respond with `body`.
+    fn serving(&self, body: &str) -> usize {
+        let host = format!("{}.test", self.name);
+        let serves = |node: &&Node| {
+            get(node.address(8080), &host, "/").is_ok_and(|it| it.body.starts_with(body))
+        };
+        self.mesh.running().filter(serves).count()
+    }
+
+    fn rollout(&self) -> Value {
+        self.run("rollout status -o json").ok().json()["rollout"].take()
+    }
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+#[track_caller]
+fn assert_reports(output: CommandOutput, code: i32, text: &str) {
+    let stderr = output.exits(code).stderr;
+    assert!(stderr.contains(text), "{stderr}");
+}
+
+#[test]
+fn a_team_changes_and_undoes_its_namespace_during_the_rollout_of_another() {
+    let mut mesh = SecureMesh::start(1);
+    mesh.add_agent(&[]);
+    mesh.add_agent(&[]);
+    let [shop, bank] = ["shop", "bank"].map(|name| Team::add(&mesh, name));
+    let policy = "{kind: RolloutPolicy, stages: [{count: 1}], bake: 1h, hold_timeout: 1ms}";
+    let hosts = shop.host("s1") + &bank.host("b1");
+    mesh.apply(&format!("{LISTENER}\n---\n{policy}\n{hosts}"));
+    bank.deploy("b2", "--rollout --detach").ok();
+    until("the first stage runs", || bank.serving("b2") == 1);
+
+    shop.deploy("s2", "--wait").ok();
+    assert_eq!((shop.serving("s2"), bank.serving("b2")), (3, 1));
+    shop.deploy("s3", "--wait").ok();
+    shop.run("config rollback --wait").ok();
+    assert_eq!((shop.serving("s2"), bank.serving("b2")), (3, 1));
+    shop.deploy("s3", "").ok();
+    mesh.skein(&["config", "rollback", "--wait"]).ok();
+    assert_eq!((shop.serving("s2"), bank.serving("b2")), (3, 1));
+    let repeated = shop.host("s4") + &bank.host("b2");
+    let refused = mesh.try_apply(&repeated, &["--confirm-within=1h"]);
+    assert_reports(refused, 3, "may still be reverted");
+    shop.deploy("s4", "--rollout --dry-run").ok();
+    assert_eq!(shop.rollout(), Value::Null);
+    for action in ["abort", "pause", "promote"] {
+        assert_reports(
+            shop.run(&format!("rollout {action}")),
+            1,
+            "needs `readwrite`",
+        );
+    }
+    bank.run("rollout promote").ok();
+    until("the last stage runs", || bank.serving("b2") == 3);
+    bank.run("rollout abort").ok();
+    until("the change is undone", || bank.serving("b1") == 3);
+    assert_eq!(shop.serving("s2"), 3);
+
+    // An abandoned change gives way, unless it is an administrator's.
+    bank.deploy("b3", "--confirm-within 1h").ok();
+    assert_reports(
+        shop.deploy("s4", "--confirm-within 1h --wait"),
+        0,
+        "must wait",
+    );
+    assert_eq!(bank.rollout()["state"], "reverted");
+    assert_eq!((shop.serving("s4"), bank.serving("b1")), (3, 3));
+    shop.run("config confirm").ok();
+    mesh.try_apply(&bank.host("b4"), &["--confirm-within=1h"])
+        .ok();
+    assert_reports(shop.deploy("s5", "--rollout"), 3, "ask an administrator");
+    shop.deploy("s5", "").ok();
+    mesh.try_apply(LISTENER, &["--all-now", "--wait"]).ok();
+    assert_eq!((shop.serving("s5"), bank.serving("b1")), (3, 3));
+}
+
+#[test]
+fn a_team_sees_only_its_namespace_and_cannot_skip_required_stages() {
+    let mesh = Mesh::start(1);
+    let [shop, bank, root] = ["shop", "bank", "root"].map(|name| Team::add(&mesh, name));
+    mesh.skein(&["auth", "enable"]).ok();
+    let hosts = shop.host("s1") + &bank.host("b1");
+    root.apply(&format!("{LISTENER}\n{hosts}"), "-m shop-and-bank")
+        .ok();
+    bank.deploy("b2", "--owner git").ok();
+    shop.deploy("s2", "--owner git --prune").ok();
+    bank.deploy("b3", "").ok();
+    for read in ["history", "show", "show 1", "show 1 --full", "diff 0"] {
+        let shown = shop.run(&format!("config {read} -o json")).ok().stdout;
+        assert!(shown.contains("shop") && !shown.contains("bank"), "{shown}");
+    }
+    assert_reports(shop.run("config show 2"), 4, "only other namespaces");
+    for command in ["history", "rollback", "list"] {
+        let denied = shop.run(&format!("config {command} --namespace bank"));
+        assert_reports(denied, 1, "on the prefix /skein/config/bank/");
+    }
+    let denied = shop.apply(&bank.host("b4"), "--dry-run");
+    assert_reports(
+        denied,
+        1,
+        "`readwrite` on /skein/config/bank/VirtualHost/web",
+    );
+    shop.run("config rollback --wait").ok();
+    assert_eq!((shop.serving("s1"), bank.serving("b3")), (1, 1));
+    shop.deploy("s3", "").ok();
+    root.run("config rollback 1 --namespace bank --wait").ok();
+    assert_eq!((shop.serving("s3"), bank.serving("b1")), (1, 1));
+
+    root.apply(
+        "{kind: RolloutPolicy, stage_by_default: true, bake: 1h}",
+        "",
+    )
+    .ok();
+    shop.deploy("s4", "").ok();
+    let unjudged = shop.rollout()["version"].take();
+    for promote in ["rollout promote", "rollout promote --all-now"] {
+        assert_reports(shop.run(promote), 1, "stage_by_default");
+    }
+    shop.run("config rollback").ok();
+    std::thread::scope(|scope| {
+        let restore = scope.spawn(|| shop.run(&format!("config rollback {unjudged}")));
+        until_some("the rollback is staged", || {
+            Some(shop.rollout()).filter(|it| it["state"] == "running")
+        });
+        shop.run("rollout abort").ok();
+        assert_reports(restore.join().unwrap(), 1, "aborted by shop");
+    });
+    // Taking back one change is never staged, even after failed attempts to fix it.
+    shop.run("config rollback 5 --wait").ok();
+    assert_eq!(shop.serving("s1"), 1);
+}
