@@ -1,6 +1,10 @@
 //! Config history, rollback and staged roll-outs.
 
 mod commands;
+mod git;
 mod history;
+mod impact;
+mod own_checks;
 mod rollouts;
 mod safety;
+mod teams;

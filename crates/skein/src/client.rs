@@ -3,8 +3,10 @@
 pub(crate) mod changes;
 pub(crate) mod contexts;
 pub(crate) mod enrollment;
+pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod options;
+pub(crate) mod queue;
 pub(crate) mod runner;
 pub(crate) mod server_address;
 pub(crate) mod session;

@@ -1,6 +1,6 @@
 //! Command output: results on standard output, progress and errors on standard error.
 //!
-//! Each command provides a [`Report`], which is written as text or as JSON.
+//! Each command provides a [`Report`], which is written as text, JSON or YAML.
 
 pub(crate) mod age;
 pub(crate) mod escape;
@@ -8,6 +8,7 @@ pub(crate) mod key_value;
 pub(crate) mod line_diff;
 pub(crate) mod table;
 mod writer;
+pub(crate) mod yaml;
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -25,6 +26,8 @@ pub(crate) enum Format {
     Text,
     /// JSON with the fields in docs/reference/cli.md.
     Json,
+    /// Config as documents, and any other result with the fields of JSON. Errors are text.
+    Yaml,
 }
 
 /// A command result. Its JSON form is its serialization.
@@ -32,6 +35,11 @@ pub(crate) trait Report: Serialize {
     /// Writes the text form, in whole lines. `out` escapes unprintable characters: each `writeln!`
     /// produces exactly one line, while `write_all` keeps the newlines and tabs of a block.
     fn text(&self, out: &mut dyn Write) -> io::Result<()>;
+
+    /// Writes the YAML form.
+    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+        yaml::write(self, out)
+    }
 }
 
 /// The output streams of a command.
@@ -82,6 +90,7 @@ impl<'a> Output<'a> {
     pub(crate) fn show(&mut self, report: &impl Report) -> Result<(), CommandError> {
         match self.format {
             Format::Text => report.text(&mut TextWriter(&mut self.out))?,
+            Format::Yaml => report.yaml(&mut TextWriter(&mut self.out))?,
             Format::Json => {
                 serde_json::to_writer_pretty(JsonWriter(&mut self.out), report)
                     .map_err(io::Error::from)?;
@@ -95,6 +104,10 @@ impl<'a> Output<'a> {
     pub(crate) fn stream(&mut self, report: &impl Report) -> Result<(), CommandError> {
         match self.format {
             Format::Text => report.text(&mut TextWriter(&mut self.out))?,
+            Format::Yaml => {
+                self.out.write_all(b"---\n")?;
+                report.yaml(&mut TextWriter(&mut self.out))?;
+            }
             Format::Json => {
                 serde_json::to_writer(JsonWriter(&mut self.out), report)
                     .map_err(io::Error::from)?;
@@ -104,15 +117,15 @@ impl<'a> Output<'a> {
         Ok(self.out.flush()?)
     }
 
-    /// Writes bytes unchanged in either format: a schema, a raw value or a completion script.
+    /// Writes bytes unchanged in any format: a schema, a raw value or a completion script.
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         self.out.write_all(bytes)?;
         Ok(self.out.flush()?)
     }
 
-    /// Writes a progress message in text mode. Write errors are ignored.
+    /// Writes a progress message, except in JSON mode. Write errors are ignored.
     pub(crate) fn note(&mut self, line: &str) {
-        if self.format == Format::Text {
+        if self.format != Format::Json {
             // One write, because the command of `skein run` shares standard error.
             let line = format!("{}\n", escape::inline(line));
             let _ = self.err.write_all(line.as_bytes());
@@ -122,7 +135,7 @@ impl<'a> Output<'a> {
     /// Replaces the progress line, or clears it if `line` is empty. Does nothing unless standard
     /// error is a terminal.
     pub(crate) fn progress(&mut self, line: &str) {
-        if self.format == Format::Text && self.err_is_terminal {
+        if self.format != Format::Json && self.err_is_terminal {
             let _ = write!(self.err, "\r\x1b[K{}", escape::inline(line));
             let _ = self.err.flush();
         }

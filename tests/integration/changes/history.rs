@@ -240,13 +240,14 @@ fn a_user_needs_no_new_permission_and_a_full_store_can_be_rolled_back() {
     let ann = |arguments: &[&str]| mesh.skein(&[arguments, &as_ann].concat());
     let root = |arguments: &[&str]| mesh.skein(&[arguments, &as_root].concat());
     mesh.try_apply(&cluster("a", 1), &as_ann).ok();
-    for option in ["--rollout", "--all-now", "--confirm-within=1h"] {
-        let arguments = [&[option][..], &as_ann[..]].concat();
-        let output = mesh.try_apply(&cluster("a", 2), &arguments);
-        assert_fails(output, "permission denied");
-    }
-    assert_fails(ann(&["config", "history"]), "permission denied");
-    assert_fails(ann(&["config", "rollback"]), "permission denied");
+    let change = |option| mesh.try_apply(&cluster("a", 2), &[&[option][..], &as_ann].concat());
+    assert_fails(
+        change("--all-now"),
+        "`readwrite` on the prefix /skein/config/",
+    );
+    change("--confirm-within=1h").ok();
+    ann(&["config", "history"]).ok();
+    ann(&["config", "rollback"]).ok();
 
     let fill = ["put", "big", "-", "--user", "root:r00t"];
     mesh.skein_with_input(&fill, &vec![b'x'; 1 << 20]).ok();
@@ -257,4 +258,19 @@ fn a_user_needs_no_new_permission_and_a_full_store_can_be_rolled_back() {
     let history = root(&["config", "history", "-o", "json"]).ok().json();
     let authors = [0, 1, 2].map(|index| history["versions"][index]["author"].clone());
     assert_eq!(authors, ["root", "ann", "ann"]);
+}
+
+#[test]
+fn a_wide_delete_is_refused_or_in_the_old_edition_names_its_undo() {
+    let mesh = Mesh::start(1);
+    let clear = || mesh.skein(&["del", "/", "--prefix"]);
+    assert_eq!(clear().ok().stderr, "");
+    mesh.apply(&cluster("a", 1));
+    assert_fails(clear(), "also covers the proxy's config");
+    mesh.apply("{kind: Defaults, edition: v0.2}");
+    let before = stored_config(&mesh);
+    let warning = clear().ok().stderr;
+    assert!(warning.contains("`skein config rollback 2`"), "{warning}");
+    mesh.skein(&["config", "rollback", "2"]).ok();
+    assert_eq!(stored_config(&mesh), before);
 }

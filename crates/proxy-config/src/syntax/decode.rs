@@ -241,6 +241,9 @@ macro_rules! numbers {
     )*};
 }
 
+/// The newtype name of a field whose short form is a port number. `deserialize_any` takes only text.
+pub(crate) const PORT_OR_MAP: &str = "PortOrMap";
+
 impl<'de> Deserializer<'de> for Decoder<'_> {
     type Error = DecodeError;
 
@@ -300,6 +303,8 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
     ) -> Result<V::Value, DecodeError> {
         match name {
             json::ANY_VALUE => visitor.visit_str(&json::to_json(self.node).to_string()),
+            PORT_OR_MAP if matches!(self.node.value, Value::Map(_)) => self.fields(None, visitor),
+            PORT_OR_MAP => self.deserialize_u16(visitor),
             _ => visitor.visit_newtype_struct(self),
         }
     }

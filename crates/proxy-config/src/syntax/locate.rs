@@ -3,9 +3,11 @@
 //!
 //! This parses the input again, so use it only when there is an error to report.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::diagnostic::Location;
+use crate::syntax::documents::unwrapped;
 use crate::syntax::tree::Node;
 use crate::syntax::tree::yaml::parse_yaml;
 
@@ -13,25 +15,25 @@ use crate::syntax::tree::yaml::parse_yaml;
 #[derive(Debug)]
 pub struct SourceMap {
     file: Arc<str>,
-    documents: Vec<Node>,
+    /// The resources, by line and column.
+    documents: HashMap<(usize, usize), Node>,
 }
 
 impl SourceMap {
     /// Parses an input. Invalid YAML yields a map without positions.
     pub fn new(source: &str, text: &str) -> Self {
+        let documents = unwrapped(parse_yaml(text).unwrap_or_default()).into_iter();
+        let by_position = |it: Node| ((it.position.line, it.position.column), it);
         Self {
             file: source.into(),
-            documents: parse_yaml(text).unwrap_or_default(),
+            documents: documents.map(by_position).collect(),
         }
     }
 
     /// The position of the field at `path` (such as `routes[2].to`) in the resource that starts at
     /// `resource`, or of its deepest existing ancestor.
     pub fn locate(&self, resource: &Location, path: &str) -> Option<Location> {
-        let mut documents = self.documents.iter();
-        let document = documents.find(|it| {
-            (it.position.line, it.position.column) == (resource.line, resource.column)
-        })?;
+        let document = self.documents.get(&(resource.line, resource.column))?;
         let position = document.locate(path);
         Some(Location {
             file: self.file.clone(),

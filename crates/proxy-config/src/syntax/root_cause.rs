@@ -62,7 +62,10 @@ fn lookalike(character: char) -> Option<Lookalike> {
 
 /// Calls `read` on `text`. If that fails for one of the causes that this module knows, the errors
 /// name the cause instead of its symptoms.
-pub(crate) fn with_root_cause<T>(
+///
+/// # Errors
+/// The cause, or else the errors of `read`.
+pub fn with_root_cause<T>(
     source: &str,
     text: &str,
     read: impl Fn(&str) -> Result<T, Vec<Diagnostic>>,

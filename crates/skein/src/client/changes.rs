@@ -1,6 +1,7 @@
-//! Typed calls of `skein.change.v1`: config changes, the history and roll-outs.
+//! Typed calls of `skein.change.v1`: config changes and roll-outs.
 
 use control_api::change::changes_client::ChangesClient;
+use control_api::change::proposals_client::ProposalsClient;
 use control_api::change::rollouts_client::RolloutsClient;
 use control_api::{MESSAGE_BYTES_MAX, change, v1};
 use store_api::etcdserverpb::MemberListRequest;
@@ -22,7 +23,40 @@ pub(crate) fn claimed_author() -> String {
     format!("{user}@{}", system.nodename().to_string_lossy())
 }
 
-/// Changes the config. A 0.1 node gets the request through `skein.v1`, if that can express it.
+/// Assesses a change and commits it. A node older than 0.3 only commits it.
+pub(crate) async fn submit(
+    session: &Session,
+    request: &change::SubmitRequest,
+) -> Result<change::SubmitResponse, CommandError> {
+    let call = |channel: CallChannel| {
+        let request = request.clone();
+        let mut client = ProposalsClient::new(channel)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+            .max_decoding_message_size(MESSAGE_BYTES_MAX);
+        async move { Ok(client.submit(request).await?.into_inner()) }
+    };
+    let change = request.change.clone().unwrap_or_default();
+    let response = match is_dry_run(change.options.as_ref()) {
+        true => session.store().read(call).await,
+        false => session.store().write(call).await,
+    };
+    match response {
+        Err(error) if request.if_revision.is_none() && may_lack_proposals(&error) => {
+            Ok(change::SubmitResponse {
+                change: Some(apply(session, &change).await?),
+                ..Default::default()
+            })
+        }
+        Err(error) if may_lack_proposals(&error) => Err(CommandError::failed(
+            "the node cannot check --if-revision, so nothing was changed; upgrade it to version \
+             0.3 or newer",
+        )),
+        response => response.map_err(command_error),
+    }
+}
+
+/// Changes the config without an assessment. A 0.1 node gets the request through `skein.v1`, if
+/// that can express it.
 pub(crate) async fn apply(
     session: &Session,
     request: &change::ApplyRequest,
@@ -45,49 +79,6 @@ pub(crate) async fn apply(
         });
     }
     response.map_err(command_error)
-}
-
-/// Restores an earlier config.
-pub(crate) async fn rollback(
-    session: &Session,
-    request: &change::RollbackRequest,
-) -> Result<change::ChangeResponse, CommandError> {
-    let call = |channel| {
-        let request = request.clone();
-        async move { Ok(changes(channel).rollback(request).await?.into_inner()) }
-    };
-    let response = match is_dry_run(request.options.as_ref()) {
-        true => session.store().read(call).await,
-        false => session.store().write(call).await,
-    };
-    response.map_err(command_error)
-}
-
-/// Lists versions.
-pub(crate) async fn history(
-    session: &Session,
-    request: change::HistoryRequest,
-) -> Result<change::HistoryResponse, CommandError> {
-    let call = |channel| async move { Ok(changes(channel).history(request).await?.into_inner()) };
-    session.store().read(call).await.map_err(command_error)
-}
-
-/// Reads one version.
-pub(crate) async fn show(
-    session: &Session,
-    request: change::ShowRequest,
-) -> Result<change::ShowResponse, CommandError> {
-    let call = |channel| async move { Ok(changes(channel).show(request).await?.into_inner()) };
-    session.store().read(call).await.map_err(command_error)
-}
-
-/// Compares two versions.
-pub(crate) async fn diff(
-    session: &Session,
-    request: change::DiffRequest,
-) -> Result<change::DiffResponse, CommandError> {
-    let call = |channel| async move { Ok(changes(channel).diff(request).await?.into_inner()) };
-    session.store().read(call).await.map_err(command_error)
 }
 
 /// Reads roll-outs from any node, even one without a quorum.
@@ -134,6 +125,14 @@ pub(crate) async fn steer(
     session.store().write(call).await.map_err(command_error)
 }
 
+/// A 0.2 node denies an unknown method to a user who may not read the whole config. A later node
+/// names the missing permission instead.
+fn may_lack_proposals(error: &ClientError) -> bool {
+    let denied = store_api::errors::permission_denied();
+    may_lack_the_method(error)
+        || matches!(error, ClientError::Answered { message, .. } if message == denied.message())
+}
+
 /// A 0.1 node applies its default limit of 4 MiB to a request before it looks the method up.
 fn may_lack_the_method(error: &ClientError) -> bool {
     let ClientError::Answered { code, message } = error else {
@@ -143,7 +142,7 @@ fn may_lack_the_method(error: &ClientError) -> bool {
         || (*code == Code::ResourceExhausted && message.contains("message larger than max"))
 }
 
-fn is_dry_run(options: Option<&change::ChangeOptions>) -> bool {
+pub(super) fn is_dry_run(options: Option<&change::ChangeOptions>) -> bool {
     options.is_some_and(|options| options.dry_run)
 }
 
@@ -162,7 +161,7 @@ fn without_options(request: &change::ApplyRequest) -> Option<v1::ApplyRequest> {
     is_plain.then_some(plain)
 }
 
-fn command_error(error: ClientError) -> CommandError {
+pub(super) fn command_error(error: ClientError) -> CommandError {
     match &error {
         ClientError::Answered { code, .. } => match code {
             Code::Unimplemented => CommandError::failed(
@@ -182,7 +181,7 @@ fn command_error(error: ClientError) -> CommandError {
     }
 }
 
-fn changes(channel: CallChannel) -> ChangesClient<CallChannel> {
+pub(super) fn changes(channel: CallChannel) -> ChangesClient<CallChannel> {
     ChangesClient::new(channel)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)

@@ -79,7 +79,7 @@ pub(crate) struct Options {
     #[arg(
         short,
         long,
-        value_name = "text|json",
+        value_name = "text|json|yaml",
         hide_possible_values = true,
         ignore_case = true,
         default_value = "text"
@@ -122,7 +122,7 @@ pub(crate) struct OutputFlag {
     #[arg(
         short,
         long,
-        value_name = "text|json",
+        value_name = "text|json|yaml",
         hide_possible_values = true,
         ignore_case = true,
         default_value = "text"

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 mod changes;
+mod diff;
 pub(crate) mod documents;
 mod edit;
 mod editor;
@@ -28,7 +29,7 @@ pub(crate) enum ConfigCommand {
     Get(Remote<resources::Get>),
     List(Remote<resources::List>),
     Delete(Remote<resources::Delete>),
-    Diff(Remote<resources::Diff>),
+    Diff(Remote<diff::Diff>),
     Export(Remote<resources::Export>),
     Edit(Remote<edit::Edit>),
     History(Remote<history::History>),

@@ -5,6 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use serde::de::IgnoredAny;
 use serde_saphyr::granit_parser::{Event, Marker, Options, Parser, ScalarStyle, Tag};
 
 use super::{DEPTH_MAX, Entry, NODES_MAX, Node, Position, Style, SyntaxError, Value};
@@ -14,24 +15,45 @@ use crate::syntax::tree::encoding::check_size;
 pub(crate) fn parse_yaml(text: &str) -> Result<Vec<Node>, SyntaxError> {
     check_size(text.len())?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut options = Options::default();
-    options.flow_nesting_limit = DEPTH_MAX;
-    options.block_nesting_limit = DEPTH_MAX;
     let mut composer = Composer::default();
-    for next in Parser::new_from_str_with_options(text, options) {
-        let (event, span) = next.map_err(|error| {
-            let text = format!("this is not valid YAML: {}; fix the syntax", error.info());
-            SyntaxError::new(text, to_position(error.marker()))
-        })?;
-        composer.take(event, to_position(&span.start))?;
+    let mut origin = Position { line: 1, column: 1 };
+    for part in split_json_stream(text) {
+        composer.parse(part, origin)?;
+        let last_line = part.rsplit('\n').next().unwrap_or(part);
+        origin = offset(
+            origin,
+            part.matches('\n').count(),
+            last_line.chars().count(),
+        );
     }
     Ok(composer.documents)
 }
 
-fn to_position(marker: &Marker) -> Position {
+/// Splits JSON objects or arrays that follow each other, as jq prints them. YAML would need `---`
+/// between them. Any other text stays in one part.
+fn split_json_stream(text: &str) -> Vec<&str> {
+    let begins_value = |text: &str| text.trim_ascii_start().starts_with(['{', '[']);
+    let (mut parts, mut rest) = (Vec::new(), text);
+    while begins_value(rest) {
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        let is_json = values.next().is_some_and(|value| value.is_ok());
+        match rest.split_at_checked(values.byte_offset()) {
+            Some((value, after)) if is_json && begins_value(after) => {
+                parts.push(value);
+                rest = after;
+            }
+            _ => break,
+        }
+    }
+    parts.push(rest);
+    parts
+}
+
+/// The position that follows `origin` by `lines` line breaks and then `columns` characters.
+fn offset(origin: Position, lines: usize, columns: usize) -> Position {
     Position {
-        line: marker.line(),
-        column: marker.col() + 1,
+        line: origin.line + lines,
+        column: columns + if lines == 0 { origin.column } else { 1 },
     }
 }
 
@@ -80,6 +102,22 @@ enum Parts {
 }
 
 impl Composer {
+    /// Adds the documents of `text`, which starts at `origin` in the input.
+    fn parse(&mut self, text: &str, origin: Position) -> Result<(), SyntaxError> {
+        let position = |at: &Marker| offset(origin, at.line().saturating_sub(1), at.col());
+        let mut options = Options::default();
+        options.flow_nesting_limit = DEPTH_MAX;
+        options.block_nesting_limit = DEPTH_MAX;
+        for next in Parser::new_from_str_with_options(text, options) {
+            let (event, span) = next.map_err(|error| {
+                let text = format!("this is not valid YAML: {}; fix the syntax", error.info());
+                SyntaxError::new(text, position(error.marker()))
+            })?;
+            self.take(event, position(&span.start))?;
+        }
+        Ok(())
+    }
+
     fn take(&mut self, event: Event<'_>, position: Position) -> Result<(), SyntaxError> {
         match event {
             Event::DocumentStart(..) => self.anchors.clear(),

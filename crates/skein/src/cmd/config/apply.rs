@@ -2,17 +2,14 @@
 //!
 //! The leader validates the change against the rest of the config before it commits.
 
-use std::time::SystemTime;
-
 use control_api::change;
 use proxy_config::Name;
 
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::documents::{Inputs, document};
-use crate::cmd::config::report::ApplyReport;
 use crate::cmd::config::submit::{self, ChangeFlags};
 use crate::error::CommandError;
-use crate::output::{Output, age};
+use crate::output::Output;
 use crate::prompt;
 
 /// Create or update config resources in one transaction
@@ -20,7 +17,7 @@ use crate::prompt;
 #[command(after_help = "\
 Examples:
   skein apply -f shop.yaml -m 'Add the checkout route'
-  skein apply -f config/ --dry-run              # validate on the leader and show the changes
+  skein apply -f config/ --dry-run              # show the changes and their impact on traffic
   skein apply -f config/ --wait                 # wait until every live node has applied it
   skein apply -f config/ --rollout              # in stages; a bad stage reverts the change
   skein apply -f edge.yaml --confirm-within 5m  # reverts unless `skein config confirm` follows
@@ -29,15 +26,19 @@ Examples:
 
 Without --prune, resources that are not in the input are left unchanged. If the config is invalid,
 nothing is applied: every error is listed with its position and a remedy, and the exit code is 3.
-If a roll-out is reverted, aborted or paused, the exit code is 1.")]
+If a roll-out is refused for its impact, reverted, aborted or paused, the exit code is 1.")]
 pub(crate) struct Apply {
     #[command(flatten)]
     inputs: Inputs,
-    /// Validate on the leader and show the changes without applying them
+    /// Show the changes and their impact on recent traffic, without applying them
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
     #[command(flatten)]
     change: ChangeFlags,
+    /// Fail with exit code 3 if a resource that this would write or prune has changed since
+    /// revision N, as `config get`, `list` and `export` report it; 0 only creates
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(0..))]
+    if_revision: Option<i64>,
     /// Record NAME as the owner of these resources
     #[arg(long, value_name = "NAME")]
     owner: Option<Name>,
@@ -64,35 +65,28 @@ impl MeshCommand for Apply {
             take_over: self.take_over,
             ..self.change.request()
         };
-        let report = self.send(session, request).await;
-        let mut report = report.map_err(|error| loaded.locate(error))?;
-        let stored = loaded.stored_targets(session).await;
-        report.warnings = loaded.warnings(&stored, age::unix_seconds(SystemTime::now()));
-        match self.dry_run {
-            true => output.show(&report),
-            false => self.change.finish(report, session, output).await,
+        let mut request = change::SubmitRequest {
+            if_revision: self.if_revision,
+            ..self.change.submission(request)
+        };
+        if self.dry_run || (self.prune && !self.yes && self.can_ask()) {
+            let plan = submit::plan(session, &request).await;
+            let mut plan = plan.map_err(|error| loaded.locate(error))?;
+            loaded.complete_warnings(&mut plan.warnings);
+            if self.dry_run || plan.verdict().is_err() {
+                return self.change.finish(plan, session, output).await;
+            }
+            let revision = submit::approve(plan, "Apply this plan?").await?;
+            submit::options_of(&mut request).expected_config_revision = Some(revision);
         }
+        let report = submit::send(session, &request, output).await;
+        let mut report = report.map_err(|error| loaded.locate(error))?;
+        loaded.complete_warnings(&mut report.warnings);
+        self.change.finish(report, session, output).await
     }
 }
 
 impl Apply {
-    async fn send(
-        &self,
-        session: &Session,
-        mut request: change::ApplyRequest,
-    ) -> Result<ApplyReport, CommandError> {
-        if self.dry_run {
-            return submit::plan(session, &request).await;
-        }
-        if self.prune && !self.yes && self.can_ask() {
-            let plan = submit::plan(session, &request).await?;
-            let revision = submit::approve(plan, "Apply this plan?").await?;
-            let options = request.options.get_or_insert_default();
-            options.expected_config_revision = Some(revision);
-        }
-        submit::send(session, &request).await
-    }
-
     fn can_ask(&self) -> bool {
         prompt::is_interactive()
             || (self.inputs.reads_stdin() && prompt::is_interactive_in_pipeline())

@@ -3,12 +3,12 @@
 //! Only what the user changed is sent, so a concurrent change to another resource survives.
 
 use std::collections::BTreeMap;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use control_api::change;
 use proxy_config::{Resource, ResourceId, parse_value};
 
+use crate::client::changes;
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::documents::{Inputs, document};
 use crate::cmd::config::editor::Draft;
@@ -17,7 +17,7 @@ use crate::cmd::config::selector::{Label, Selector, reference_to};
 use crate::cmd::config::submit::{self, ChangeFlags};
 use crate::cmd::config::{manifest, resources};
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
-use crate::output::{Output, age};
+use crate::output::Output;
 
 const INSTRUCTIONS: &str = "\
 # Save and exit to apply. Removing a document deletes its resource.
@@ -103,17 +103,17 @@ impl Edit {
     ) -> Result<(), CommandError> {
         let loaded = Inputs::new(vec![draft.path()]).load(session.namespace())?;
         let edits = Edits::between(shown, &loaded.resources);
-        let report = edits.commit(self.change.request(), shown, session).await;
+        let report = edits.commit(&self.change, shown, session, output).await;
         let mut report = report.map_err(|error| loaded.locate(error))?;
-        let stored = loaded.stored_targets(session).await;
-        report.warnings = loaded.warnings(&stored, age::unix_seconds(SystemTime::now()));
+        loaded.complete_warnings(&mut report.warnings);
         self.change.finish(report, session, output).await
     }
 }
 
 /// Reports an empty change, so that a cancelled edit has the same output as any other.
 async fn show_no_change(session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-    output.show(&submit::send(session, &change::ApplyRequest::default()).await?)
+    let report = submit::send(session, &change::SubmitRequest::default(), output).await?;
+    output.show(&report)
 }
 
 async fn read(session: &Session) -> Result<Stored, CommandError> {
@@ -147,16 +147,20 @@ impl<'a> Edits<'a> {
     /// Commits the edits, unless one of their resources is no longer as it was `shown`.
     async fn commit(
         &self,
-        mut request: change::ApplyRequest,
+        flags: &ChangeFlags,
         shown: &Stored,
         session: &Session,
+        output: &mut Output<'_>,
     ) -> Result<ApplyReport, CommandError> {
+        let mut request = flags.request();
         // The user has seen each owner, so a changed or missing one is intended.
         request.take_over = true;
         request.documents = self.written.iter().copied().map(document).collect();
         request.deletes = self.removed.iter().map(reference_to).collect();
         // The revision is read first, so the write fails if anything changes after the comparison.
-        let plan = submit::plan(session, &request).await?;
+        let mut dry_run = request.clone();
+        dry_run.options.get_or_insert_default().dry_run = true;
+        let plan = changes::apply(session, &dry_run).await?.result;
         let conflicts = self.conflicts(shown, &read(session).await?);
         if !conflicts.is_empty() {
             return Err(CommandError {
@@ -166,8 +170,8 @@ impl<'a> Edits<'a> {
             });
         }
         let options = request.options.get_or_insert_default();
-        options.expected_config_revision = Some(plan.config_revision);
-        submit::send(session, &request).await
+        options.expected_config_revision = Some(plan.unwrap_or_default().config_revision);
+        submit::send(session, &flags.submission(request), output).await
     }
 
     fn conflicts(&self, shown: &Stored, current: &Stored) -> Vec<DiagnosticLine> {

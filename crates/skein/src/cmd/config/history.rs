@@ -8,14 +8,14 @@ use control_api::v1;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use crate::client::changes;
+use crate::client::history;
 use crate::client::runner::{Remote, run_local};
 use crate::client::session::{MeshCommand, Session};
 use crate::cmd::config::changes::{Action, Change, Summary};
 use crate::cmd::config::{local, manifest};
 use crate::error::CommandError;
 use crate::output::table::Table;
-use crate::output::{Output, Report, age};
+use crate::output::{Output, Report, age, yaml};
 
 /// List the versions of the config, newest first
 #[derive(Debug, clap::Args)]
@@ -23,6 +23,7 @@ use crate::output::{Output, Report, age};
 Examples:
   skein config history
   skein config history -n 10 -o json
+  skein config history --namespace shop
   skein config history --local --data-dir /var/lib/skein
 
 A version's number is the config revision that `skein status` shows.")]
@@ -66,7 +67,7 @@ impl Remote<History> {
 impl MeshCommand for History {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let limit = self.limit.unwrap_or(0);
-        let response = changes::history(session, change::HistoryRequest { limit }).await?;
+        let response = history::versions(session, change::HistoryRequest { limit }, output).await?;
         output.show(&HistoryReport {
             config_revision: response.config_revision,
             total: response.total,
@@ -78,7 +79,8 @@ impl MeshCommand for History {
 impl MeshCommand for Show {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let Self { version, full } = self;
-        let response = changes::show(session, change::ShowRequest { version, full }).await?;
+        let response =
+            history::show(session, change::ShowRequest { version, full }, output).await?;
         let config = response.resources.iter().map(|json| manifest::parse(json));
         output.show(&ShowReport {
             config: full.then(|| config.collect()).transpose()?,
@@ -88,14 +90,14 @@ impl MeshCommand for Show {
     }
 }
 
-/// Shows what differs between two versions.
+/// Compares two versions.
 pub(super) async fn diff(
     session: &Session,
     request: change::DiffRequest,
     output: &mut Output<'_>,
-) -> Result<(), CommandError> {
-    let response = changes::diff(session, request).await?;
-    output.show(&DiffReport {
+) -> Result<DiffReport, CommandError> {
+    let response = history::diff(session, request, output).await?;
+    Ok(DiffReport {
         from: request.from,
         to: response.to,
         difference: Difference::new(response.changes)?,
@@ -302,15 +304,28 @@ impl Report for ShowReport {
         self.version.write_header("# ", out)?;
         out.write_all(manifest::stream(config).as_bytes())
     }
+
+    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+        match self.config {
+            Some(_) => self.text(out),
+            None => yaml::write(self, out),
+        }
+    }
 }
 
 /// The result of `config diff` for two versions.
 #[derive(Debug, Serialize)]
-struct DiffReport {
+pub(super) struct DiffReport {
     from: u64,
     to: u64,
     #[serde(flatten)]
     difference: Difference,
+}
+
+impl DiffReport {
+    pub(super) fn differs(&self) -> bool {
+        !self.difference.changes.is_empty()
+    }
 }
 
 impl Report for DiffReport {

@@ -4,7 +4,7 @@ use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::{Map, Value};
 
 use crate::error::CommandError;
-use crate::output::escape;
+use crate::output::yaml::to_yaml;
 
 /// Parses a stored resource.
 pub(crate) fn parse(json: &[u8]) -> Result<Value, CommandError> {
@@ -51,42 +51,39 @@ pub(crate) fn stream(resources: &[Value]) -> String {
     documents.join("---\n")
 }
 
-/// Renders YAML that is safe on a terminal and parses back to `value`.
-///
-/// The serializer does not escape bidirectional controls. Strings with unprintable characters are
-/// therefore replaced by placeholders, and substituted afterwards as JSON strings, which are valid
-/// YAML.
-fn to_yaml(value: &Value) -> String {
-    // A random nonce keeps placeholders from colliding with the resource's own strings.
-    let nonce: u128 = rand::random();
-    let mut quoted = Vec::new();
-    let value = escape::map_strings(value.clone(), &mut |text| {
-        if escape::multiline(&text) == text {
-            return text;
-        }
-        let placeholder = format!("q{nonce:x}x{}x", quoted.len());
-        let json = escape::json(&Value::String(text).to_string()).into_owned();
-        quoted.push((placeholder.clone(), json));
-        placeholder
-    });
-    let mut yaml = serialize(&value);
-    for (placeholder, json) in quoted {
-        yaml = yaml.replacen(&placeholder, &json, 1);
-    }
-    yaml
-}
-
-fn serialize(value: &Value) -> String {
-    // Never fold long lines, so that a diff shows exactly which line of a text changed.
-    let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
-    serde_saphyr::to_string_with_options(value, options).expect("any JSON value has a YAML form")
-}
-
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
     use serde_json::json;
 
     use super::*;
+
+    /// What YAML gives a meaning to.
+    const SYNTAX: &str = r#"( |\n|\t|\r|a|1|no|null|---|\.\.\.|<<|[-~#:,?&*!|>%@`'"{}\[\]\\\u{85}\u{a0}\u{feff}😀]){0,5}"#;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 2000,
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn any_text_survives_an_export_and_an_apply(key in SYNTAX, text in SYNTAX) {
+            let host = |name| json!({
+                "kind": "VirtualHost", "name": name, "annotations": {&key: text}, "domains": ["*"],
+                "routes": [{"respond": {"status": 200, "body": text}}],
+            });
+            let hosts = [host("a"), host("b")];
+            let key = "/skein/config/default/VirtualHost/a";
+            let stored = proxy_config::parse_value(key, hosts[0].to_string().as_bytes()).unwrap();
+            for export in [stream(&hosts), json!(hosts).to_string()] {
+                let read = proxy_config::parse_documents("-", &export).unwrap();
+                prop_assert!(read[0] == stored && read[1].spec == stored.spec, "{export}");
+            }
+        }
+    }
 
     #[test]
     fn puts_the_name_first_and_omits_implied_fields() {

@@ -1,14 +1,18 @@
 //! The result of a config change, as text and JSON.
 
+mod impact;
+
 use std::io::{self, Write};
 
 use control_api::change;
+use mesh_report::impact::Impact;
+use proxy_config::Diagnostic;
 use serde::Serialize;
 
 use crate::cmd::config::changes::{Change, Summary};
 use crate::cmd::config::wait::Applied;
 use crate::cmd::rollout::report::Rollout;
-use crate::error::{CommandError, DiagnosticLine};
+use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::Report;
 
 /// Whether a change is committed or only validated.
@@ -29,6 +33,10 @@ pub(crate) struct ApplyReport {
     summary: Summary,
     changes: Vec<Change>,
     pub(crate) warnings: Vec<DiagnosticLine>,
+    /// `None` if nothing changes, for a rollback, and if the node is older than 0.3.
+    impact: Option<Impact>,
+    /// The change is not staged because of its impact, or in a dry run would not be.
+    refused: bool,
     applied: Option<Applied>,
     /// The 0.1 name of `applied`.
     in_force: Option<Applied>,
@@ -59,6 +67,8 @@ impl ApplyReport {
             summary: Summary::count(&changes),
             changes,
             warnings: Vec::new(),
+            impact: None,
+            refused: false,
             applied: None,
             in_force: None,
             endpoint: endpoint.to_owned(),
@@ -67,6 +77,69 @@ impl ApplyReport {
             ended_rollout: (response.ended_rollout != 0).then_some(response.ended_rollout),
             restored_version: None,
         })
+    }
+
+    /// The report of a change that was submitted for assessment.
+    pub(super) fn assessed(
+        response: change::SubmitResponse,
+        mode: Mode,
+        endpoint: &str,
+    ) -> Result<Self, CommandError> {
+        Ok(Self {
+            warnings: response.warnings.into_iter().map(warning).collect(),
+            // The change may be committed, so an unreadable impact is not an error.
+            impact: serde_json::from_slice(&response.impact).ok(),
+            refused: response.refused,
+            ..Self::new(response.change.unwrap_or_default(), mode, endpoint)?
+        })
+    }
+
+    pub(super) fn is_committed(&self) -> bool {
+        !self.dry_run && !self.refused
+    }
+
+    /// Fails if the change is refused for its impact.
+    pub(super) fn verdict(&self) -> Result<(), CommandError> {
+        let message = match &self.impact {
+            _ if !self.refused => return Ok(()),
+            Some(impact) if impact.fails_other_namespaces => {
+                "the change would fail traffic of namespaces that you may not read; nothing was \
+                 changed; if that is intended, ask a user who may to pass --accept-impact"
+            }
+            _ => {
+                "the change would fail or redirect traffic that succeeds today; nothing was \
+                 changed; if that is intended, add --accept-impact"
+            }
+        };
+        Err(CommandError::new(ErrorKind::Impact, message))
+    }
+
+    /// The lines for standard error: a harmful impact that the result does not show, or that there
+    /// was no assessment where one is expected.
+    pub(super) fn impact_warning(&self, is_accepted: bool) -> Vec<String> {
+        match &self.impact {
+            Some(it) if it.fails() && !self.shows_impact() => {
+                let warning = "warning: the change fails or redirects traffic that succeeded until \
+                               now; `skein config rollback` undoes it";
+                [vec![warning.to_owned()], impact::lines(it)].concat()
+            }
+            None if self.shows_impact() && self.has_effect() && self.restored_version.is_none() => {
+                let ignored = if is_accepted {
+                    ", and --accept-impact has no effect"
+                } else {
+                    ""
+                };
+                vec![format!(
+                    "warning: the impact on traffic was not judged{ignored}; that needs a server \
+                     of version 0.3 or newer"
+                )]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn shows_impact(&self) -> bool {
+        self.dry_run || self.staged
     }
 
     /// Whether nothing was affected, as when deleting a resource that does not exist.
@@ -107,22 +180,28 @@ impl ApplyReport {
                 "{ends} the roll-out of version {version}, undoing its change"
             )?;
         }
-        if self.dry_run && self.staged {
+        if self.dry_run && self.staged && !self.refused {
             writeln!(out, "would roll out in stages")?;
         }
-        write_warnings(&self.warnings, out)
+        write_warnings(&self.warnings, out)?;
+        let shown = self.impact.iter().filter(|_| self.shows_impact());
+        let mut lines = shown.flat_map(impact::lines);
+        lines.try_for_each(|line| writeln!(out, "{line}"))
     }
 }
 
 impl Report for ApplyReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         for change in &self.changes {
-            match self.dry_run {
-                true => change.write_diff(out)?,
-                false => change.write_line(out)?,
+            match self.is_committed() {
+                true => change.write_line(out)?,
+                false => change.write_diff(out)?,
             }
         }
         self.write_side_effects(out)?;
+        if self.refused && !self.dry_run {
+            return Ok(());
+        }
         let prefix = if self.dry_run { "dry run at " } else { "" };
         let (revision, summary) = (self.config_revision, self.summary.line());
         writeln!(out, "{prefix}config revision {revision}: {summary}")?;
@@ -131,6 +210,16 @@ impl Report for ApplyReport {
             None => Ok(()),
         }
     }
+}
+
+fn warning(warning: change::ConfigWarning) -> DiagnosticLine {
+    DiagnosticLine::from(&Diagnostic {
+        resource: warning.resource,
+        path: warning.path,
+        message: warning.message,
+        remedy: warning.remedy,
+        location: None,
+    })
 }
 
 /// Writes one line per warning.

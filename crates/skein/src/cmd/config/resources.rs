@@ -1,15 +1,13 @@
-//! `skein config get`, `list`, `delete`, `diff` and `export`.
+//! `skein config get`, `list`, `delete` and `export`.
 //!
 //! Resources are read by key and not decoded, so those written by a newer release are shown
 //! unchanged.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::path::PathBuf;
 
 use control_api::{change, v1};
 use model::CONFIG_PREFIX;
-use proxy_config::{Kind, Resource, parse_value};
+use proxy_config::Kind;
 use serde::Serialize;
 use serde_json::Value;
 use store_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -17,11 +15,9 @@ use store_api::mvccpb::KeyValue;
 use store_client::prefix_end;
 
 use crate::client::session::{MeshCommand, Session};
-use crate::cmd::config::changes::{Change, Summary};
-use crate::cmd::config::documents::Inputs;
-use crate::cmd::config::selector::{Selector, reference_to};
+use crate::cmd::config::manifest;
+use crate::cmd::config::selector::Selector;
 use crate::cmd::config::submit::{self, ChangeFlags};
-use crate::cmd::config::{history, manifest};
 use crate::error::CommandError;
 use crate::output::table::Table;
 use crate::output::{Output, Report};
@@ -32,7 +28,10 @@ use crate::output::{Output, Report};
 Examples:
   skein config get VirtualHost shop
   skein config get Cluster/api
-  skein config get cluster api --namespace team-a -o json")]
+  skein config get cluster api --namespace team-a -o json
+
+`skein apply -f -` accepts every format. `-o yaml` and `-o json` include the resource's
+`mod_revision`, for `skein apply --if-revision`.")]
 pub(crate) struct Get {
     #[command(flatten)]
     selector: Selector,
@@ -61,26 +60,6 @@ pub(crate) struct Delete {
     change: ChangeFlags,
 }
 
-/// Compare two versions, or documents with the stored config
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein config diff 7 9
-  skein config diff 7            # from version 7 to the current config
-  skein config diff -f config/
-
-To also validate the documents against the rest of the config, use `skein apply --dry-run`.")]
-pub(crate) struct Diff {
-    /// The version to compare from
-    #[arg(required_unless_present = "files", conflicts_with = "files")]
-    from: Option<u64>,
-    /// The version to compare to [default: the current config]
-    to: Option<u64>,
-    /// YAML or JSON file, directory or `-` for standard input, as for `skein apply`; repeatable
-    #[arg(short = 'f', long = "file", value_name = "FILE|DIR|-")]
-    files: Vec<PathBuf>,
-}
-
 /// Print all resources as YAML, in a form that `skein apply` accepts
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -107,20 +86,47 @@ pub(super) fn key(reference: &v1::ResourceRef) -> String {
 
 /// Reads the resources of the selected namespace, or of all namespaces.
 pub(crate) async fn read_all(session: &Session) -> Result<RangeResponse, CommandError> {
-    let prefix = match session.namespace() {
+    read_namespace(session, session.namespace(), 0).await
+}
+
+/// Reads one namespace or all at a store revision; 0 is the current one.
+pub(super) async fn read_namespace(
+    session: &Session,
+    namespace: Option<&str>,
+    revision: i64,
+) -> Result<RangeResponse, CommandError> {
+    let prefix = match namespace {
         Some(namespace) => format!("{CONFIG_PREFIX}{namespace}/"),
         None => CONFIG_PREFIX.to_owned(),
     };
     let range_end = prefix_end(prefix.as_bytes());
     let request = RangeRequest {
-        key: prefix.into(),
+        key: prefix.clone().into(),
         range_end,
+        revision,
         ..Default::default()
     };
-    Ok(session.store().range(request).await?)
+    read(session, request, &format!("the prefix {prefix}")).await
 }
 
-fn revision(response: &RangeResponse) -> i64 {
+/// Reads config. A denial names the `keys`, which etcd's error does not.
+pub(super) async fn read(
+    session: &Session,
+    request: RangeRequest,
+    keys: &str,
+) -> Result<RangeResponse, CommandError> {
+    session.store().range(request).await.map_err(|error| {
+        if error.to_string() != store_api::errors::permission_denied().message() {
+            return error.into();
+        }
+        CommandError::failed(format!(
+            "{error}: this command needs `read` on {keys}; select your own namespace with \
+             --namespace, or ask an administrator"
+        ))
+    })
+}
+
+pub(super) fn revision(response: &RangeResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
@@ -131,7 +137,7 @@ impl MeshCommand for Get {
             key: key(&reference).into(),
             ..Default::default()
         };
-        let response = session.store().range(request).await?;
+        let response = read(session, request, &key(&reference)).await?;
         let Some(kv) = response.kvs.first() else {
             return Err(not_found(&reference));
         };
@@ -156,32 +162,12 @@ impl MeshCommand for Delete {
             deletes: vec![reference],
             ..self.change.request()
         };
-        let report = submit::send(session, &request).await?;
+        let report = submit::send(session, &self.change.submission(request), output).await?;
         if report.is_empty() {
             Err(missing)
         } else {
             self.change.finish(report, session, output).await
         }
-    }
-}
-
-impl MeshCommand for Diff {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        if let Some(from) = self.from {
-            let request = change::DiffRequest { from, to: self.to };
-            return history::diff(session, request, output).await;
-        }
-        let resources = Inputs::new(self.files).load(session.namespace())?.resources;
-        let prefix_end = prefix_end(CONFIG_PREFIX.as_bytes());
-        let request = RangeRequest {
-            key: CONFIG_PREFIX.into(),
-            range_end: prefix_end,
-            ..Default::default()
-        };
-        output.show(&DiffReport::new(
-            &session.store().range(request).await?,
-            &resources,
-        )?)
     }
 }
 
@@ -222,6 +208,11 @@ struct GetReport {
 impl Report for GetReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(manifest::yaml(&self.resource).as_bytes())
+    }
+
+    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "# mod_revision: {}", self.entry.mod_revision)?;
+        self.text(out)
     }
 }
 
@@ -281,64 +272,6 @@ impl Report for ListReport {
     }
 }
 
-/// The result of `config diff`.
-#[derive(Debug, Serialize)]
-struct DiffReport {
-    revision: i64,
-    summary: Summary,
-    changes: Vec<Change>,
-}
-
-impl DiffReport {
-    fn new(response: &RangeResponse, resources: &[Resource]) -> Result<Self, CommandError> {
-        let stored: BTreeMap<&[u8], &[u8]> = response
-            .kvs
-            .iter()
-            .map(|kv| (&*kv.key, &*kv.value))
-            .collect();
-        let change = |resource: &Resource| {
-            let reference = reference_to(&resource.id());
-            let before = stored.get(resource.key().as_bytes()).copied();
-            Change::between(reference, before, Some(&redacted_json(resource, before)))
-        };
-        let changes = resources
-            .iter()
-            .map(change)
-            .collect::<Result<Vec<_>, _>>()?;
-        Ok(Self {
-            revision: revision(response),
-            summary: Summary::count(&changes),
-            changes,
-        })
-    }
-}
-
-/// Returns the resource as it would be stored, for comparison. Private keys are never shown; a key
-/// counts as unchanged if the stored Secret has the same certificate.
-fn redacted_json(resource: &Resource, before: Option<&[u8]>) -> Vec<u8> {
-    let mut resource = resource.clone().with_fault_starts_of(before);
-    // A document without an owner keeps the stored one.
-    if resource.owner().is_none() {
-        let before = before.and_then(|before| manifest::parse(before).ok());
-        resource.metadata.owner = before.and_then(|it| it["owner"].as_str()?.parse().ok());
-    }
-    let before = before.filter(|_| resource.kind() == Kind::Secret);
-    let before = before.and_then(|before| parse_value(&resource.key(), before).ok());
-    match before {
-        Some(before) => resource.with_key_of(&before).redacted_json(),
-        None => resource.redacted_json(),
-    }
-}
-
-impl Report for DiffReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        for change in &self.changes {
-            change.write_diff(out)?;
-        }
-        writeln!(out, "{}", self.summary.line())
-    }
-}
-
 /// The result of `config export`.
 #[derive(Debug, Serialize)]
 struct ExportReport {
@@ -360,11 +293,15 @@ impl Report for ExportReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(manifest::stream(&self.resources).as_bytes())
     }
+
+    fn yaml(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.text(out)
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use proxy_config::parse_documents;
+pub(super) mod tests {
+    use proxy_config::{Resource, parse_documents};
     use serde_json::json;
     use store_api::etcdserverpb::ResponseHeader;
 
@@ -387,7 +324,7 @@ protocol: http
         parse_documents("test", DOCUMENTS).unwrap()
     }
 
-    fn stored(resources: &[Resource]) -> RangeResponse {
+    pub(crate) fn stored(resources: &[Resource]) -> RangeResponse {
         let kv = |resource: &Resource| KeyValue {
             key: resource.key().into(),
             value: resource.canonical_json().into(),
@@ -454,31 +391,5 @@ team       Listener  edge  5
             (&json["mod_revision"], &json["resource"]["name"]),
             (&json!(5), &json!("no"))
         );
-    }
-
-    #[test]
-    fn a_diff_does_not_show_the_stored_owner_as_removed() {
-        let owned = documents().remove(0).with_owner("git".parse().ok());
-        let (text, _) = rendered(&DiffReport::new(&stored(&[owned]), &documents()[..1]).unwrap());
-        assert_eq!(text, "unchanged  Cluster/no\n1 unchanged\n");
-    }
-
-    #[test]
-    fn a_diff_ignores_resources_that_are_not_in_the_input() {
-        let wanted = "\
-kind: Cluster
-name: \"no\"
-endpoints: [\"10.0.0.1:80\"]
----
-kind: Cluster
-name: new
-endpoints: [\"10.0.0.9:80\"]
-";
-        let wanted = parse_documents("test", wanted).unwrap();
-        let (text, json) = rendered(&DiffReport::new(&stored(&documents()), &wanted).unwrap());
-        assert!(text.starts_with("changed    Cluster/no\n"), "{text}");
-        assert!(text.ends_with("1 created, 1 changed\n"), "{text}");
-        assert_eq!(json["summary"]["deleted"], 0);
-        assert_eq!(json["changes"][1]["before"], json!(null));
     }
 }

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use control_api::change;
 
-use crate::client::changes;
 use crate::client::runner::{Remote, run_local};
 use crate::client::session::{MeshCommand, Session};
+use crate::client::{history, queue};
 use crate::cmd::config::report::{ApplyReport, Mode};
 use crate::cmd::config::wait::WaitFlag;
 use crate::cmd::config::{local, submit};
@@ -21,10 +21,12 @@ Examples:
   skein config rollback              # undo the last change
   skein config rollback 7 -m 'Checkout fails since version 8'
   skein config rollback 7 --dry-run
+  skein config rollback --namespace shop
   skein config rollback --local --data-dir /var/lib/skein
 
 A rollback is a new version, so a second `skein config rollback` undoes the first. It goes to all
-nodes at once, and aborts an active roll-out. On a terminal, it shows its plan and asks.")]
+nodes at once, and aborts an active roll-out that it undoes. It covers only the namespaces that you
+may write, or --namespace. On a terminal, it shows its plan and asks.")]
 pub(crate) struct Rollback {
     /// The version whose config to restore [default: the one before the last change]
     #[arg(id = "number", value_name = "VERSION")]
@@ -61,11 +63,6 @@ impl Remote<Rollback> {
 
 impl MeshCommand for Rollback {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        if session.namespace().is_some() {
-            return Err(CommandError::usage(
-                "a rollback restores the config of all namespaces; remove --namespace",
-            ));
-        }
         if self.dry_run {
             return output.show(&self.send(session, Mode::DryRun, None).await?);
         }
@@ -74,7 +71,12 @@ impl MeshCommand for Rollback {
             let plan = self.send(session, Mode::DryRun, None).await?;
             expected = Some(submit::approve(plan, "Roll back?").await?);
         }
-        let report = self.send(session, Mode::Applied, expected).await?;
+        let send = async || self.send(session, Mode::Applied, expected).await;
+        let report = queue::when_free(session, output, send).await?;
+        if report.staged {
+            let flags = submit::ChangeFlags::following(self.wait);
+            return flags.finish(report, session, output).await;
+        }
         submit::wait_and_show(report, self.wait, session, output).await
     }
 }
@@ -94,7 +96,7 @@ impl Rollback {
                 ..submit::options(self.message.as_deref())
             }),
         };
-        let response = changes::rollback(session, &request).await?;
+        let response = history::rollback(session, &request).await?;
         let restored = response.restored_version;
         let mut report = ApplyReport::new(response, mode, session.store().preferred_endpoint())?;
         report.restored_version = Some(restored);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use control_api::change::{self, Staging};
 use serde::Serialize;
 
-use crate::client::changes;
 use crate::client::options::duration;
 use crate::client::session::Session;
+use crate::client::{changes, queue};
 use crate::cmd::config::report::{ApplyReport, Mode};
 use crate::cmd::config::wait::{self, WaitFlag};
 use crate::cmd::rollout::follow::follow;
@@ -19,7 +19,7 @@ use crate::output::{Format, Output, Report};
 use crate::prompt;
 
 /// How a change is recorded and delivered.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct ChangeFlags {
     /// The reason for the change, for `skein config history`
     #[arg(short, long, value_name = "TEXT")]
@@ -27,6 +27,10 @@ pub(crate) struct ChangeFlags {
     /// Send the change to the nodes in stages, show the progress, and revert if a stage fails
     #[arg(long)]
     rollout: bool,
+    /// Stage the change even if it fails or redirects traffic that succeeds today, and do not
+    /// revert it for that
+    #[arg(long)]
+    accept_impact: bool,
     /// Return as soon as the roll-out has started
     #[arg(long, requires = "rollout", conflicts_with = "wait")]
     detach: bool,
@@ -42,6 +46,15 @@ pub(crate) struct ChangeFlags {
 }
 
 impl ChangeFlags {
+    /// The flags of a command that follows its change if that is staged.
+    pub(super) fn following(wait: WaitFlag) -> Self {
+        Self {
+            rollout: true,
+            wait,
+            ..Self::default()
+        }
+    }
+
     /// A request with these options and no resources.
     pub(crate) fn request(&self) -> change::ApplyRequest {
         let staging = match (self.rollout, self.all_now) {
@@ -58,13 +71,30 @@ impl ChangeFlags {
         }
     }
 
-    /// Shows a committed change, and follows it to the nodes if that was requested.
+    /// Adds the options that concern the assessment.
+    pub(crate) fn submission(&self, change: change::ApplyRequest) -> change::SubmitRequest {
+        change::SubmitRequest {
+            change: Some(change),
+            accept_impact: self.accept_impact,
+            if_revision: None,
+        }
+    }
+
+    /// Shows a change. If it was committed, follows it to the nodes on request.
     pub(crate) async fn finish(
         &self,
         mut report: ApplyReport,
         session: &Session,
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
+        for line in report.impact_warning(self.accept_impact) {
+            output.note(&line);
+        }
+        if !report.is_committed() {
+            let shown = output.show(&report);
+            // A closed output must not hide a refusal from the exit code.
+            return report.verdict().and(shown);
+        }
         let version = report.config_revision;
         let follows = (self.rollout && !self.detach) || self.wait.timeout.is_some();
         // A repeated command must not report plain success for a change that may still be reverted.
@@ -138,28 +168,35 @@ pub(super) fn options(message: Option<&str>) -> change::ChangeOptions {
     }
 }
 
-/// Commits a change.
+/// Commits a change, unless it is refused for its impact, which [`ChangeFlags::finish`] reports.
 pub(crate) async fn send(
     session: &Session,
-    request: &change::ApplyRequest,
+    request: &change::SubmitRequest,
+    output: &mut Output<'_>,
 ) -> Result<ApplyReport, CommandError> {
-    let response = changes::apply(session, request).await?;
-    ApplyReport::new(
+    let submit = async || changes::submit(session, request).await;
+    let response = queue::when_free(session, output, submit).await?;
+    ApplyReport::assessed(
         response,
         Mode::Applied,
         session.store().preferred_endpoint(),
     )
 }
 
-/// Validates a change on the leader, and reports the effect that it would have.
+/// Validates a change, and reports the effect that it would have on the config and the traffic.
 pub(super) async fn plan(
     session: &Session,
-    request: &change::ApplyRequest,
+    request: &change::SubmitRequest,
 ) -> Result<ApplyReport, CommandError> {
     let mut request = request.clone();
-    request.options.get_or_insert_default().dry_run = true;
-    let response = changes::apply(session, &request).await?;
-    ApplyReport::new(response, Mode::DryRun, session.store().preferred_endpoint())
+    options_of(&mut request).dry_run = true;
+    let response = changes::submit(session, &request).await?;
+    ApplyReport::assessed(response, Mode::DryRun, session.store().preferred_endpoint())
+}
+
+pub(super) fn options_of(request: &mut change::SubmitRequest) -> &mut change::ChangeOptions {
+    let change = request.change.get_or_insert_default();
+    change.options.get_or_insert_default()
 }
 
 /// Shows a plan that has an effect, and asks for approval. Returns the config revision for which

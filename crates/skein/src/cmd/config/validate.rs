@@ -1,16 +1,14 @@
 //! `skein config validate` and `skein config schema`, which work without a mesh.
 
 use std::io::{self, Write};
-use std::time::SystemTime;
 
-use node::validate_secret;
-use proxy_config::{ConfigSet, Diagnostic, Kind, validate_config};
+use node::{certificate_names, validate_secret};
+use proxy_config::{ConfigSet, Diagnostic, Environment, validate_config};
 use serde::Serialize;
 
 use crate::cmd::config::documents::Inputs;
 use crate::cmd::config::report::write_warnings;
 use crate::error::{CommandError, DiagnosticLine};
-use crate::output::age;
 use crate::output::{Format, Output, Report};
 
 /// Validate documents offline, as a complete config
@@ -28,7 +26,7 @@ pub(crate) struct Validate {
     #[arg(
         short,
         long,
-        value_name = "text|json",
+        value_name = "text|json|yaml",
         hide_possible_values = true,
         default_value = "text"
     )]
@@ -61,13 +59,8 @@ impl Validate {
     pub(crate) fn run(&self, output: &mut Output<'_>) -> Result<(), CommandError> {
         let loaded = self.inputs.load_for_validation(self.namespace.as_deref())?;
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
-        let validated = validate_config(&set).map_err(|mut diagnostics| {
-            // Link errors point at the resource. Clear that, so that `locate` finds the field.
-            diagnostics
-                .iter_mut()
-                .for_each(|diagnostic| diagnostic.location = None);
-            loaded.locate(CommandError::invalid(&diagnostics))
-        })?;
+        let validated = validate_config(&set)
+            .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))?;
         let invalid = loaded.resources.iter();
         let invalid = invalid.filter_map(|resource| validate_secret(resource).err());
         let invalid: Vec<_> = invalid
@@ -76,9 +69,11 @@ impl Validate {
         if !invalid.is_empty() {
             return Err(loaded.locate(CommandError::invalid_lines(invalid)));
         }
-        let mut warnings = loaded.warnings(&[], age::unix_seconds(SystemTime::now()));
-        let about_policy = validated.warnings().into_iter().filter(is_about_policy);
-        warnings.extend(about_policy.map(|warning| DiagnosticLine::from(&warning)));
+        let mut warnings = unlocated(validated.warnings_in(Environment {
+            nodes: None,
+            dns_names: Some(certificate_names),
+        }));
+        loaded.complete_warnings(&mut warnings);
         output.show(&ValidateReport {
             valid: true,
             resources: set.len(),
@@ -87,10 +82,15 @@ impl Validate {
     }
 }
 
-/// These warnings hold only for a complete config, which the documents of `apply` need not be.
-fn is_about_policy(warning: &Diagnostic) -> bool {
-    let kind = warning.resource.split('/').next().map(str::parse);
-    matches!(kind, Some(Ok(Kind::Authorization | Kind::Segment)))
+/// Drops the position of the resource, so that the more precise one of the field can be added.
+fn unlocated(diagnostics: Vec<Diagnostic>) -> Vec<DiagnosticLine> {
+    let line = |it| {
+        DiagnosticLine::from(&Diagnostic {
+            location: None,
+            ..it
+        })
+    };
+    diagnostics.into_iter().map(line).collect()
 }
 
 impl Report for ValidateReport {
@@ -143,7 +143,7 @@ mod tests {
         drop(output);
         let schema: serde_json::Value = serde_json::from_slice(&out).unwrap();
         let text = schema.to_string();
-        for kind in Kind::ALL {
+        for kind in proxy_config::Kind::ALL {
             assert!(text.contains(kind.as_str()), "{kind}");
         }
     }

@@ -9,6 +9,7 @@ use control_api::v1;
 use serde::Serialize;
 
 use crate::client::options::duration;
+use crate::client::queue;
 use crate::client::session::Session;
 use crate::cmd::inspect::status::state_label;
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
@@ -20,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WHOLE_CONFIG: &str = "config";
 
 /// The `--wait` option.
-#[derive(Debug, Clone, Copy, clap::Args)]
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct WaitFlag {
     /// Wait up to DURATION until every live node is SYNCED [default: 30s]
     #[arg(
@@ -72,8 +73,7 @@ pub(crate) async fn wait(
     let started = Instant::now();
     let mut last_note = String::new();
     loop {
-        let missing = match session
-            .status()
+        let missing = match queue::status_for(session, config_revision)
             .await
             .map(|status| progress(&status, config_revision))
         {
