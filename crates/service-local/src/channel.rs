@@ -1,24 +1,52 @@
-//! Sends and receives the messages of a session.
+//! Sends and receives the messages of a session, and their descriptors.
+//!
+//! Descriptors are sent with their message and no other. The kernel ends a read there, so they
+//! belong to the message that has the last byte of the read.
 
-use std::io;
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
 
+use rustix::io::Errno;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::Interest;
 use tokio::net::UnixStream;
 
+use crate::discard::discard;
+use crate::protocol::MAX_DESCRIPTORS;
+
 /// A longer message ends the session.
-const MAX_MESSAGE_BYTES: usize = 64 * 1024;
+const MAX_MESSAGE_BYTES: usize = 256 * 1024;
 /// The session ends if more than this waits for a peer that has stopped reading.
 const MAX_UNSENT_BYTES: usize = 256 * 1024;
-const READ_BYTES: usize = 512;
+/// The same limit for descriptors.
+const MAX_UNSENT_DESCRIPTORS: usize = 8 * MAX_DESCRIPTORS;
+const READ_BYTES: usize = 4096;
+/// For the kernel's `SCM_MAX_FD`. It would close descriptors that do not fit on the reading thread.
+const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(253));
 
 /// One end of a session. Sending never waits, so two peers that both send cannot deadlock.
 #[derive(Debug)]
 pub struct Channel {
     stream: UnixStream,
-    received: Vec<u8>,
-    unsent: Vec<u8>,
+    received: Buffer,
+    unsent: Buffer,
+    /// Those of the message that was received last.
+    descriptors: Vec<OwnedFd>,
+}
+
+/// One direction of the stream.
+#[derive(Debug, Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    /// Each with the index of a byte of its message.
+    descriptors: VecDeque<(usize, OwnedFd)>,
 }
 
 impl Channel {
@@ -26,51 +54,172 @@ impl Channel {
     pub fn new(stream: UnixStream) -> Self {
         Self {
             stream,
-            received: Vec::new(),
-            unsent: Vec::new(),
+            received: Buffer::default(),
+            unsent: Buffer::default(),
+            descriptors: Vec::new(),
         }
     }
 
     /// Queues a message, which [`Self::receive`] or [`Self::close`] writes.
     pub fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
-        if self.unsent.len() > MAX_UNSENT_BYTES {
+        self.send_with(message, Vec::new())
+    }
+
+    /// Queues a message with at most [`MAX_DESCRIPTORS`] descriptors.
+    pub fn send_with(
+        &mut self,
+        message: &impl Serialize,
+        descriptors: Vec<OwnedFd>,
+    ) -> io::Result<()> {
+        let unsent = &mut self.unsent;
+        let start = unsent.bytes.len();
+        if start > MAX_UNSENT_BYTES || unsent.descriptors.len() > MAX_UNSENT_DESCRIPTORS {
             return Err(io::Error::other("the peer has stopped reading"));
         }
-        self.unsent.extend(serde_json::to_vec(message)?);
-        self.unsent.push(b'\n');
+        if descriptors.len() > MAX_DESCRIPTORS {
+            return Err(too_many_descriptors());
+        }
+        unsent.bytes.extend(serde_json::to_vec(message)?);
+        unsent.bytes.push(b'\n');
+        unsent
+            .descriptors
+            .extend(descriptors.into_iter().map(|it| (start, it)));
         Ok(())
+    }
+
+    /// Whether so much is queued that a message that may be lost should be dropped.
+    pub fn is_congested(&self) -> bool {
+        self.unsent.bytes.len() > MAX_UNSENT_BYTES / 2
     }
 
     /// Waits for the next message while writing the queued ones. It is cancel safe.
     pub async fn receive<M: DeserializeOwned>(&mut self) -> io::Result<M> {
-        let (mut reader, mut writer) = self.stream.split();
+        let Self {
+            stream,
+            received,
+            unsent,
+            descriptors,
+        } = self;
+        discard(std::mem::take(descriptors));
         loop {
-            if let Some(message) = take_message(&mut self.received)? {
+            let length = received.bytes.len();
+            if let Some(message) = take_message(&mut received.bytes)? {
+                *descriptors = received.advance(length - received.bytes.len());
+                if descriptors.len() > MAX_DESCRIPTORS {
+                    return Err(too_many_descriptors());
+                }
                 return Ok(message);
             }
-            self.received.reserve(READ_BYTES);
+            if received.descriptors.len() > MAX_DESCRIPTORS {
+                return Err(too_many_descriptors());
+            }
+            let has_unsent = !unsent.bytes.is_empty();
             tokio::select! {
                 biased;
-                written = writer.write(&self.unsent), if !self.unsent.is_empty() => {
-                    // After a write error, the peer's last message may still be there to read.
-                    self.unsent.drain(..written.unwrap_or(self.unsent.len()));
-                }
-                read = reader.read_buf(&mut self.received) => {
-                    if read? == 0 {
-                        let closed = "the connection was closed";
-                        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, closed));
-                    }
-                }
+                done = stream.async_io(Interest::WRITABLE, || unsent.write(stream)), if has_unsent => done?,
+                done = stream.async_io(Interest::READABLE, || received.read(stream)) => done?,
             }
         }
     }
 
-    /// Writes as much of the queued messages as the socket takes without waiting, and closes it.
-    pub fn close(self) {
-        let flags = nix::libc::MSG_DONTWAIT | nix::libc::MSG_NOSIGNAL;
-        // The peer sees the end of the session even if this fails.
-        let _ = socket2::SockRef::from(&self.stream).send_with_flags(&self.unsent, flags);
+    /// The descriptors of the message that [`Self::receive`] returned last. There are none if this
+    /// process could not take them all.
+    pub fn descriptors(&self) -> &[OwnedFd] {
+        &self.descriptors
     }
+
+    /// Takes the [`Self::descriptors`]. Otherwise they are closed, without blocking this thread.
+    pub fn take_descriptors(&mut self) -> Vec<OwnedFd> {
+        std::mem::take(&mut self.descriptors)
+    }
+
+    /// Writes as much of the queued messages as the socket takes without waiting, and closes it.
+    pub fn close(mut self) {
+        // The peer sees the end of the session even if this fails.
+        while !self.unsent.bytes.is_empty() && self.unsent.write(&self.stream).is_ok() {}
+    }
+}
+
+impl Drop for Channel {
+    /// Empties the socket, since closing it would also close the descriptors in its queue.
+    fn drop(&mut self) {
+        let _ = rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Read);
+        discard(self.take_descriptors());
+        loop {
+            discard(self.received.descriptors.drain(..).map(|it| it.1));
+            self.received.bytes.clear();
+            if self.received.read(&self.stream).is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl Buffer {
+    /// Removes the descriptors of the `length` bytes that have left the buffer.
+    fn advance(&mut self, length: usize) -> Vec<OwnedFd> {
+        let count = self
+            .descriptors
+            .partition_point(|(index, _)| *index < length);
+        let removed = self.descriptors.drain(..count).map(|it| it.1).collect();
+        for (index, _) in &mut self.descriptors {
+            *index -= length;
+        }
+        removed
+    }
+
+    fn write(&mut self, stream: &UnixStream) -> io::Result<()> {
+        let due = self.descriptors.iter().take_while(|(index, _)| *index == 0);
+        let due: Vec<_> = due.map(|it| it.1.as_fd()).collect();
+        let end = match self.descriptors.front() {
+            // The whole line: after a short read, release 0.2 waits for further data.
+            Some((0, _)) => (self.bytes.iter().position(|it| *it == b'\n')).map_or(1, |it| it + 1),
+            Some((start, _)) => *start,
+            None => self.bytes.len(),
+        };
+        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        if !due.is_empty() && !control.push(SendAncillaryMessage::ScmRights(&due)) {
+            return Err(too_many_descriptors());
+        }
+        let bytes = [IoSlice::new(&self.bytes[..end])];
+        let written = match sendmsg(stream, &bytes, &mut control, SendFlags::NOSIGNAL) {
+            // The peer's last message may still be there to read.
+            Err(Errno::PIPE | Errno::CONNRESET) => self.bytes.len(),
+            result => result?,
+        };
+        self.bytes.drain(..written);
+        self.advance(written);
+        Ok(())
+    }
+
+    fn read(&mut self, stream: &UnixStream) -> io::Result<()> {
+        let mut bytes = [0; READ_BYTES];
+        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let slices = &mut [IoSliceMut::new(&mut bytes)];
+        let read = recvmsg(stream, slices, &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        if read.bytes == 0 {
+            let closed = "the connection was closed";
+            return Err(io::Error::new(ErrorKind::UnexpectedEof, closed));
+        }
+        self.bytes.extend_from_slice(&bytes[..read.bytes]);
+        let last = self.bytes.len() - 1;
+        for message in control.drain() {
+            if let RecvAncillaryMessage::ScmRights(descriptors) = message {
+                match read.flags.contains(ReturnFlags::CTRUNC) {
+                    true => discard(descriptors),
+                    false => self.descriptors.extend(descriptors.map(|it| (last, it))),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn too_many_descriptors() -> io::Error {
+    let problem = format!("a message has more than {MAX_DESCRIPTORS} descriptors");
+    io::Error::new(ErrorKind::InvalidData, problem)
 }
 
 /// Removes the first message from `buffer`, if it is complete.
@@ -78,7 +227,7 @@ pub(crate) fn take_message<M: DeserializeOwned>(buffer: &mut Vec<u8>) -> io::Res
     let end = buffer.iter().position(|byte| *byte == b'\n');
     if end.unwrap_or(buffer.len()) > MAX_MESSAGE_BYTES {
         let problem = format!("a message is longer than {MAX_MESSAGE_BYTES} bytes");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+        return Err(io::Error::new(ErrorKind::InvalidData, problem));
     }
     let Some(end) = end else {
         return Ok(None);
@@ -86,7 +235,7 @@ pub(crate) fn take_message<M: DeserializeOwned>(buffer: &mut Vec<u8>) -> io::Res
     let message = serde_json::from_slice(buffer.drain(..=end).as_slice());
     message
         .map(Some)
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 #[cfg(test)]
@@ -124,6 +273,66 @@ mod tests {
         assert!(b.receive::<u8>().await.is_err());
     }
 
+    fn sockets(count: usize) -> Vec<OwnedFd> {
+        let socket = |_| std::os::unix::net::UnixDatagram::unbound().unwrap().into();
+        (0..count).map(socket).collect()
+    }
+
+    fn inodes(sockets: &[OwnedFd]) -> Vec<u64> {
+        sockets
+            .iter()
+            .map(|it| rustix::fs::fstat(it).unwrap().st_ino)
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn descriptors_arrive_with_their_own_message() {
+        let (mut a, mut b) = pair();
+        let counts = [0, 1, MAX_DESCRIPTORS, MAX_DESCRIPTORS, 0, 0, 2];
+        for padding in [0, READ_BYTES] {
+            for sent in counts.map(sockets) {
+                a.send_with(&(inodes(&sent), " ".repeat(padding)), sent)
+                    .unwrap();
+            }
+        }
+        a.close();
+        for _ in 0..2 * counts.len() {
+            let (expected, _): (Vec<u64>, String) = b.receive().await.unwrap();
+            assert_eq!(inodes(&b.take_descriptors()), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unfinished_message_cannot_collect_descriptors() {
+        let (mut a, mut b) = pair();
+        assert!(a.send_with(&1, sockets(MAX_DESCRIPTORS + 1)).is_err());
+        a.unsent = Buffer {
+            bytes: vec![b' '; 100],
+            descriptors: (0..).zip(sockets(MAX_DESCRIPTORS + 1)).collect(),
+        };
+        a.close();
+        assert_eq!(
+            b.receive::<u8>().await.unwrap_err().kind(),
+            ErrorKind::InvalidData
+        );
+    }
+
+    #[tokio::test]
+    async fn descriptors_that_are_not_taken_do_not_linger() {
+        use rustix::net::sockopt::{set_socket_linger, socket_linger};
+
+        let ((mut a, mut b), sent) = (pair(), sockets(3));
+        for socket in &sent {
+            set_socket_linger(socket, Some(std::time::Duration::from_secs(9))).unwrap();
+            let copy = vec![socket.try_clone().unwrap()];
+            a.send_with(&" ".repeat(3 * READ_BYTES / 2), copy).unwrap();
+        }
+        a.close();
+        b.receive::<String>().await.unwrap();
+        drop(b);
+        assert!(sent.iter().all(|it| socket_linger(it) == Ok(None)));
+    }
+
     #[tokio::test]
     async fn both_buffers_are_limited() {
         let (mut a, mut b) = pair();
@@ -134,6 +343,6 @@ mod tests {
             received = b.receive::<String>() => received.unwrap_err(),
             received = a.receive::<String>() => panic!("{received:?}"),
         };
-        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
     }
 }

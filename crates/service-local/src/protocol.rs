@@ -1,7 +1,8 @@
-//! The messages between `skein run` and its node, one JSON document per line.
+//! The messages between a holder (`skein run` or `skein docker`) and its node, one JSON document
+//! per line.
 //!
-//! A connection is one session. `skein run` opens it, and the node accepts or refuses it. Closing
-//! the connection removes the instance. `skein run` outlives upgrades of its node, so both sides
+//! A connection is one session. The holder opens it, and the node accepts or refuses it. Closing
+//! the connection removes the instance. A holder outlives upgrades of its node, so both sides
 //! ignore fields and messages that they do not know.
 
 use std::collections::BTreeMap;
@@ -11,21 +12,72 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// A message from `skein run`.
+/// The most descriptors that one message carries.
+pub const MAX_DESCRIPTORS: usize = 16;
+
+/// A message from a holder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum RunMessage {
-    /// The first message.
+    /// The first message. [`Open::message`] chooses between this and [`Self::OpenExtended`].
     Open(Open),
+    /// The first message, if it has fields that a node must not ignore. Release 0.2 closes the
+    /// connection without a response.
+    ///
+    /// For a workload, the first descriptor is the listener for its calls. Any others are sockets
+    /// that the node only stores for [`Self::Reclaim`].
+    OpenExtended(Open),
+    /// Asks for the descriptors of a resumable workload of the same user. It is the only message
+    /// of its connection, and changes nothing.
+    Reclaim {
+        /// The workload's [`Workload::id`].
+        id: String,
+    },
+    /// Replaces the problems that the node reports for this connection, until it closes. Root and
+    /// the node's user may send it without opening a session.
+    Problems {
+        /// Each names its subject, the cause and the remedy.
+        problems: Vec<String>,
+    },
     /// The response to [`NodeMessage::FindSocket`].
     SocketFound {
         /// The id of the request.
         id: u64,
         /// Whether the command or one of its descendants holds the socket.
         found: bool,
+        /// If not, the users of the descendants that could not be inspected.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        hidden_users: Vec<u32>,
+    },
+    /// The response to [`NodeMessage::NeedSockets`]. Its descriptors are unconnected TCP sockets
+    /// of the workload, bound to their source address. It has none if they could not be made.
+    Sockets {
+        /// As in the request.
+        ipv6: bool,
+    },
+    /// Where a workload listens. It is sent in each session, and after each change.
+    Listening {
+        /// The address to dial for each of the instance's ports that has a listener.
+        addresses: Vec<SocketAddr>,
+    },
+    /// The result of the holder's own health check. It is sent in each session, and after each
+    /// change.
+    Health {
+        /// Why the instance is unhealthy, if it is.
+        problem: Option<String>,
+    },
+    /// A workload's DNS query.
+    Resolve {
+        /// Repeated in the response.
+        id: u64,
+        /// In lower case, without the final dot.
+        name: String,
     },
     /// Asks the node to drain the instance. The session keeps its identity.
     Drain,
+    /// Ends the session, also that of a resumable workload. The node sends its last warnings, and
+    /// closes the connection.
+    Close,
     /// A message of a later version.
     #[serde(other)]
     Unknown,
@@ -40,6 +92,21 @@ pub enum NodeMessage {
         /// The node's HTTP proxy for service calls.
         proxy: SocketAddr,
     },
+    /// In place of [`Self::Accepted`]: the node serves the workload's listener.
+    Attached {
+        /// The entries of the Service's `egress` list; `None` if it has no list.
+        egress: Option<Vec<String>>,
+        /// The names of Services that no pattern of `no_proxy` matches, up to a limit.
+        short_names: Vec<String>,
+    },
+    /// The Service's `egress` list has changed.
+    Egress {
+        /// As in [`Self::Attached`].
+        egress: Option<Vec<String>>,
+    },
+    /// The response to [`RunMessage::Reclaim`]. It carries copies of the descriptors with which
+    /// the workload was opened, in their order, or none if the node does not have the workload.
+    Reclaimed,
     /// The session is refused, or no longer permitted. The node then closes the connection.
     Refused(Refusal),
     /// The session is not yet accepted, or its instance is not yet registered.
@@ -47,9 +114,14 @@ pub enum NodeMessage {
         /// What the node is waiting for.
         reason: String,
     },
+    /// Something that the user should know, although the session continues.
+    Warning {
+        /// The cause and the remedy.
+        message: String,
+    },
     /// The instance is registered and healthy.
     Registered,
-    /// The instance is deregistered and has no request in flight.
+    /// The instance is deregistered, and its command can stop.
     Drained,
     /// Asks whether the command or one of its descendants holds a socket.
     FindSocket {
@@ -58,12 +130,26 @@ pub enum NodeMessage {
         /// The socket's inode number.
         inode: u32,
     },
+    /// Asks for sockets with which to dial the workload.
+    NeedSockets {
+        /// Their address family.
+        ipv6: bool,
+        /// At most [`MAX_DESCRIPTORS`].
+        count: usize,
+    },
+    /// The response to [`RunMessage::Resolve`].
+    Resolved {
+        /// The id of the request.
+        id: u64,
+        /// A `proxy_dns::server::Answer`, on which this crate cannot depend.
+        answer: serde_json::Value,
+    },
     /// A message of a later version.
     #[serde(other)]
     Unknown,
 }
 
-/// A request to run a command as a service.
+/// A request to run a command or a container as a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Open {
     /// The Service's namespace.
@@ -72,12 +158,42 @@ pub struct Open {
     pub service: String,
     /// The instance to register, unless the command only makes calls.
     pub instance: Option<Instance>,
+    /// Its network namespace, unless it shares the machine's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workload: Option<Workload>,
+}
+
+impl Open {
+    /// The message that opens the session. An older node accepts it only if it can serve all of it.
+    pub fn message(&self) -> RunMessage {
+        let is_extended = |it: &Instance| {
+            matches!(it.listen, Listen::Address(_))
+                || !it.ports.is_empty()
+                || it.name.is_some()
+                || it.reports_health
+        };
+        if self.workload.is_some() || self.instance.as_ref().is_some_and(is_extended) {
+            RunMessage::OpenExtended(self.clone())
+        } else {
+            RunMessage::Open(self.clone())
+        }
+    }
+}
+
+/// A network namespace, all of whose calls have the identity of one service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// Unique among the user's workloads on this machine, and the same in each of its sessions.
+    pub id: String,
+    /// It outlives its holder, as a container does. If the connection ends without
+    /// [`RunMessage::Close`], the node serves it for a while, and an equal request resumes it.
+    pub is_resumable: bool,
 }
 
 /// An instance that the command will serve.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// Where the command listens.
+    /// Where the command listens. The instance is registered once it does.
     pub listen: Listen,
     /// Labels for subsets.
     pub labels: BTreeMap<String, String>,
@@ -85,16 +201,52 @@ pub struct Instance {
     pub weight: u32,
     /// Any process of the user may hold the port, not only the command and its descendants.
     pub any_process: bool,
+    /// The further ports that it offers, and every offer of the port of `listen` if one has a name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<Port>,
+    /// Its DNS label; by default the node's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// It is unhealthy unless the latest [`RunMessage::Health`] has no problem.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reports_health: bool,
+}
+
+impl Instance {
+    /// An instance with the default settings.
+    pub fn new(listen: Listen) -> Self {
+        Self {
+            listen,
+            labels: BTreeMap::new(),
+            weight: 1,
+            any_process: false,
+            ports: Vec::new(),
+            name: None,
+            reports_health: false,
+        }
+    }
+}
+
+/// A TCP port that an instance offers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Port {
+    /// The name of the Service's port that it serves. Without one, it serves the ports whose
+    /// `target` is its number.
+    pub name: Option<String>,
+    /// The port on which the command listens.
+    pub number: u16,
 }
 
 /// Where a command listens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Listen {
-    /// A TCP port of 127.0.0.1 or ::1.
+    /// A TCP port of the workload, or else of 127.0.0.1 or ::1.
     Port(u16),
     /// The absolute path of a Unix socket.
     Unix(PathBuf),
+    /// An address that the node dials from the machine's network, such as a container's.
+    Address(SocketAddr),
 }
 
 impl fmt::Display for Listen {
@@ -102,6 +254,7 @@ impl fmt::Display for Listen {
         match self {
             Self::Port(port) => write!(f, "port {port}"),
             Self::Unix(path) => path.display().fmt(f),
+            Self::Address(address) => address.fmt(f),
         }
     }
 }
@@ -148,6 +301,29 @@ mod tests {
         let text = r#"{"type":"open","namespace":"default","service":"api","instance":{"listen":{"port":80},"labels":{"a":"b"},"weight":1,"any_process":false}}"#;
         let message: RunMessage = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&message).unwrap(), text);
+    }
+
+    #[test]
+    fn an_older_node_is_sent_only_what_it_can_serve() {
+        let kind = |change: fn(&mut Open, &mut Instance)| {
+            let mut open = serde_json::from_str(r#"{"namespace":"a","service":"b"}"#).unwrap();
+            let mut instance = Instance::new(Listen::Port(80));
+            change(&mut open, &mut instance);
+            open.instance = Some(instance);
+            serde_json::to_value(open.message()).unwrap()["type"].clone()
+        };
+        assert_eq!(kind(|_, it| it.weight = 2), "open");
+        for extended in [
+            kind(|it, _| {
+                it.workload = serde_json::from_str(r#"{"id":"","is_resumable":false}"#).ok()
+            }),
+            kind(|_, it| it.listen = Listen::Address(([192, 0, 2, 1], 80).into())),
+            kind(|_, it| it.ports = serde_json::from_str(r#"[{"number":81}]"#).unwrap()),
+            kind(|_, it| it.name = Some("a".to_owned())),
+            kind(|_, it| it.reports_health = true),
+        ] {
+            assert_eq!(extended, "open_extended");
+        }
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub fn is_enabled() -> bool {
 }
 
 /// The non-blocking sockets that `owner` stored for this endpoint, in this process or an earlier
-/// one. Any other inherited socket that would prevent binding the endpoint is closed.
+/// one. If there are none, any inherited socket that would prevent binding the endpoint is closed.
 pub fn take(owner: &str, endpoint: Endpoint) -> Vec<Socket> {
     lock().map_or_else(Vec::new, |mut store| store.take(owner, endpoint))
 }

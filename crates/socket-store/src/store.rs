@@ -51,8 +51,8 @@ impl<M: Manager> Store<M> {
 
     pub(crate) fn take(&mut self, owner: &str, endpoint: Endpoint) -> Vec<Socket> {
         let is_wanted = |entry: &Entry| entry.owner == owner && entry.endpoint == endpoint;
-        self.close_if(|entry| !entry.is_claimed && !is_wanted(entry) && entry.blocks(endpoint));
         let Some(entry) = self.entries.values_mut().find(|entry| is_wanted(entry)) else {
+            self.close_if(|entry| !entry.is_claimed && entry.blocks(endpoint));
             return Vec::new();
         };
         entry.is_claimed = true;
@@ -225,6 +225,24 @@ mod tests {
         store.manager.stored = std::mem::take(&mut store.manager.removed);
         let mut store = restart(store);
         assert!(store.take("listener", endpoint).is_empty() && store.manager.stored.is_empty());
+    }
+
+    #[test]
+    fn sockets_that_share_a_port_both_outlast_a_restart() {
+        let (mut store, specific) = with_listener("service");
+        let wildcard = tcp(SocketAddr::from(([0, 0, 0, 0], specific.address.port())));
+        store.take("service", specific)[0]
+            .set_reuse_port(true)
+            .unwrap();
+        let edge = Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        edge.set_reuse_address(true).unwrap();
+        edge.set_reuse_port(true).unwrap();
+        edge.bind(&wildcard.address.into()).unwrap();
+        edge.listen(1).unwrap();
+        store.add("listener", wildcard, &[edge.as_fd()]);
+        let mut store = restart(store);
+        assert_eq!(store.take("listener", wildcard).len(), 1);
+        assert_eq!(store.take("service", specific).len(), 1);
     }
 
     #[test]

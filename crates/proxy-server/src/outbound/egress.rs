@@ -4,7 +4,7 @@
 //! it never connects to this machine or to a link-local address on a caller's behalf. The addresses
 //! that were checked are the ones that are dialled, so a name cannot change in between.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -29,6 +29,8 @@ pub enum EgressError {
     Unresolved,
     /// The proxy does not connect to any of its addresses.
     Prohibited,
+    /// The same, but this one is on loopback, and so may be that of a service.
+    Loopback(Ipv4Addr),
 }
 
 /// Resolves names as the caller would have, with the C library.
@@ -72,9 +74,13 @@ fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, EgressError> {
         EgressError::Prohibited
     })?;
     let own: Vec<_> = interfaces.filter_map(|it| ip_of(&it)).collect();
+    let loopback = found.iter().find_map(|address| match address.ip() {
+        IpAddr::V4(ip) if ip.is_loopback() => Some(ip),
+        _ => None,
+    });
     found.retain(|address| is_remote(address.ip(), &own));
     match found.is_empty() {
-        true => Err(EgressError::Prohibited),
+        true => Err(loopback.map_or(EgressError::Prohibited, EgressError::Loopback)),
         false => Ok(found),
     }
 }
