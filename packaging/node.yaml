@@ -29,6 +29,10 @@ data-dir: /var/lib/skein
 ## Off loopback, the admin port serves only /ready and /metrics.
 #admin-addr: 0.0.0.0:9901
 
+## A forward proxy for the node's own calls to https URLs, such as ACME, and the hosts that skip it.
+#https-proxy: http://proxy.example.com:3128
+#no-proxy: [internal.example.com, 10.0.0.0/8]
+
 ## For calls between services: the port that other nodes call, and the local DNS server (or `off`).
 #service-bind: 0.0.0.0:7948
 #service-dns: 127.77.0.1:53
