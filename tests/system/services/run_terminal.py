@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 # tier: ci
 # summary: `skein run` under a shell's job control
+# needs: root ip nft
 """Checks job control through `skein run` in an interactive bash.
 
 A stand-in for the node accepts every session, and lets a drain finish when the test has seen it start.
@@ -51,10 +52,15 @@ class FakeNode:
         while True:
             session, _ = self.listener.accept()
             for line in session.makefile():
-                if json.loads(line)["type"] == "open":
-                    session.sendall(b'{"type":"accepted","proxy":"127.0.0.1:1"}\n')
-                else:
-                    self.draining.put(session)
+                match json.loads(line)["type"]:
+                    case "open":
+                        session.sendall(b'{"type":"accepted","proxy":"127.0.0.1:1"}\n')
+                    case "open_extended":
+                        session.sendall(b'{"type":"attached","egress":null,"short_names":[]}\n')
+                    case "drain":
+                        self.draining.put(session)
+                    case "close":
+                        session.shutdown(socket.SHUT_RDWR)
 
 
 class Shell:
@@ -89,13 +95,13 @@ class Shell:
 
 
 def check_job_control(shell: Shell, node: FakeNode) -> None:
-    for flags in "", "--port 1":
+    for flags in "", "--port 1", "--isolate", "--isolate --port 1":
         run = f'skein run api {flags} -- "$PYTHON" -c "$COMMAND"'
         shell.type(f"{run}\n", "<started>")
         shell.suspend()
         shell.type("fg\n", "<continued>")
         shell.type(CTRL_C)
-        if flags:
+        if "--port" in flags:
             session = node.draining.get(timeout=TIMEOUT_SECONDS)
             shell.expect("draining")
             assert "<interrupted>" not in shell.unread
@@ -110,7 +116,7 @@ def check_job_control(shell: Shell, node: FakeNode) -> None:
         shell.type("fg\n", "<continued>")
         shell.type("two\n", "<read two>")
         shell.type(CTRL_C, "<interrupted>", "<prompt 9>")
-        passed("an instance" if flags else "a caller")
+        passed(f"skein run api {flags}")
 
 
 def main() -> None:

@@ -1,107 +1,47 @@
 //! `skein run`: runs a command as a service.
 //!
-//! One of these processes stays beside every service, so it is kept small: it has one thread, and
-//! no traffic passes through it.
+//! One of these processes stays beside every service, so it is kept small: its work is on one
+//! thread, and no service call passes through it.
 
 mod child;
 mod environment;
 mod exec;
-mod session;
+mod flags;
+mod isolation;
+mod probe;
+mod progress;
+pub(crate) mod session;
 mod signals;
 mod supervisor;
+mod user;
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus};
-use std::time::Duration;
 
 use clap::Parser;
-use proxy_config::compiled::is_dns_label;
-use service_local::protocol::{Instance, Listen, Open};
-use service_local::{ProcessTree, SocketAddress};
+use proxy_config::compiled::SERVICE_DOMAIN;
+use service_local::ProcessTree;
+use service_local::protocol::Open;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use self::child::Child;
-use self::session::{Drain, Session};
+use self::exec::Launcher;
+use self::flags::OnlyRun;
+pub(crate) use self::flags::Run;
+use self::isolation::Isolation;
+use self::probe::Probe;
+use self::progress::Progress;
+use self::session::{Accepted, Identity, Session};
 use self::signals::Signals;
-use self::supervisor::Supervisor;
-use crate::client::options::{duration, label};
+use self::supervisor::{Drain, Supervisor};
+use self::user::Account;
 use crate::error::CommandError;
-use crate::output::{Format, Output};
+use crate::output::Output;
 
-/// Run a command as a service: with its identity, and as one of its instances
-#[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("listen").args(["port", "unix"]))]
-#[command(after_help = "\
-Examples:
-  skein run api --port 8000 -- ./api-server          # an instance, which listens on 127.0.0.1
-  skein run web -- curl http://api.skein/v1/items    # only a caller
-  skein run api --unix /run/api/http.sock --label version=v2 -- ./api-server
-
-It needs a node on this machine, and no login. The command and its descendants call other services
-through `http_proxy`, which is set for them, or through the node's DNS server.
-
-Signals are passed on to the command; SIGTERM and SIGINT first drain the instance, unless they are
-repeated. The exit code is the command's: 126 if it cannot be executed, and 127 if it is not found.")]
-pub(crate) struct Run {
-    /// Name of the Service, or NAMESPACE/NAME
-    service: String,
-    /// Loopback port that the command listens on; registers an instance once it is ready
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
-    port: Option<u16>,
-    /// Register the port even if another process of this user listens on it, as for `docker run -p`
-    #[arg(long, requires = "port")]
-    any_process: bool,
-    /// Unix socket that the command listens on, instead of a port
-    #[arg(long, value_name = "PATH")]
-    unix: Option<PathBuf>,
-    /// Label of the instance, for subsets; repeatable
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label, requires = "listen")]
-    labels: Vec<(String, String)>,
-    /// Load-balancing weight of the instance [default: 1]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), requires = "listen")]
-    weight: Option<u32>,
-    /// Namespace of the Service [default: `default`]
-    #[arg(long, value_name = "NAME")]
-    namespace: Option<String>,
-    /// How long to wait for the service's certificate before giving up
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    start_timeout: Duration,
-    /// How long to wait for requests in flight before signalling the command
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    drain_timeout: Duration,
-    /// The node's --service-socket: @NAME or a path
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        env = "SKEIN_SERVICE_SOCKET",
-        default_value_t
-    )]
-    socket: SocketAddress,
-    /// User that the node runs as, unless that is root or this user
-    #[arg(
-        long,
-        value_name = "USER",
-        env = "SKEIN_NODE_USER",
-        default_value = "skein"
-    )]
-    node_user: String,
-    /// Output format for errors; standard output belongs to the command
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t)]
-    output: Format,
-    /// The command and its arguments
-    #[arg(last = true, required = true)]
-    command: Vec<OsString>,
-}
-
-/// The command line with no other command than `run`.
-#[derive(Parser)]
-enum OnlyRun {
-    Run(Run),
-}
-
-/// Runs a valid `skein run`, or its child, without building the parser of all other commands, whose
-/// memory would stay resident. Returns `None` for any other command line.
+/// Runs a valid `skein run`, or a child of it, without building the parser of all other commands,
+/// whose memory would stay resident. Returns `None` for any other command line.
 pub(crate) fn dispatch(arguments: &[OsString]) -> Option<ExitCode> {
     match arguments {
         [name, rest @ ..] if name == exec::PROGRAM_NAME => exec::run(rest),
@@ -109,7 +49,8 @@ pub(crate) fn dispatch(arguments: &[OsString]) -> Option<ExitCode> {
             let OnlyRun::Run(run) = OnlyRun::try_parse_from(arguments).ok()?;
             Some(run.run())
         }
-        _ => None,
+        _ => service_netns::create::run_helper(arguments)
+            .map(|result| result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)),
     }
 }
 
@@ -133,82 +74,142 @@ impl Run {
         let open = self.request()?;
         let is_instance = open.instance.is_some();
         let tree = ProcessTree::become_root().map_err(failed_to_start)?;
-        let node = session::Node {
-            socket: self.socket.clone(),
-            user: self.node_user.clone(),
+        let mut node = self.node.clone();
+        let (isolation, identity) = if self.isolate {
+            let domain = format!("{}.{SERVICE_DOMAIN}", open.namespace);
+            let (isolation, attachment) = isolation::set_up(self, domain, &mut node).await?;
+            (Some(isolation), Identity::Namespace(Box::new(attachment)))
+        } else {
+            self.switch_user()?;
+            (None, Identity::Descendants(tree))
         };
-        let mut session = Session::new(node, open, tree, Output::standard(self.output));
-        let accepted = session.start(self.start_timeout).await?;
+        let output = || Output::standard(self.output);
+        let session = Session::new(node, open.clone(), identity);
+        let mut progress = Progress::new(session, open.service.clone(), output());
+        let accepted = progress.start(self.start_timeout).await?;
 
-        let signals = Signals::intercept(is_instance).map_err(failed_to_start)?;
-        let mut command = exec::command(&self.command);
-        let own_hosts = environment::own_hosts();
-        command.envs(environment::variables(accepted.proxy, &own_hosts, |name| {
-            std::env::var(name).ok()
-        }));
-        let child = Child::spawn(command, is_instance).map_err(failed_to_start)?;
-        let mut supervisor = Supervisor {
-            child,
-            signals,
-            output: Output::standard(self.output),
+        let launcher = Launcher {
+            variables: self.variables(&open, &accepted, &mut progress),
+            namespace: isolation.as_ref().map(|it| it.namespace.clone()),
         };
-        let drain = Drain::default();
+        let mut supervisor = Supervisor {
+            signals: Signals::intercept(is_instance).map_err(failed_to_start)?,
+            child: Child::spawn(&launcher, &self.command, is_instance).map_err(failed_to_start)?,
+            output: output(),
+        };
+        if self.isolate {
+            isolation::raise_descriptor_limit();
+        }
+        let probe = self.probe_command.as_deref().map(|script| Probe {
+            script,
+            interval: self.probe_interval,
+            launcher: &launcher,
+            child: supervisor.child.other.clone(),
+        });
+        let (drain, health) = (Drain::default(), watch::Sender::new(None));
         let status = tokio::select! {
-            never = session.maintain(accepted, &drain) => match never {},
+            never = progress.maintain(&drain, health.subscribe()) => match never {},
+            never = async {
+                match &probe {
+                    Some(probe) => probe.run(&health).await,
+                    None => std::future::pending().await,
+                }
+            } => match never {},
             status = async {
                 if is_instance {
                     supervisor.wait_with_drain(&drain, self.drain_timeout).await
                 } else {
+                    lifecycle::supervisor::ready();
                     supervisor.wait().await
                 }
             } => status,
         };
+        match isolation {
+            Some(isolation) => self.finish(isolation, &mut progress, &supervisor).await,
+            None => progress.close().await,
+        }
         status.map_err(|error| CommandError::failed(format!("lost track of the command: {error}")))
     }
 
-    fn request(&self) -> Result<Open, CommandError> {
-        let (namespace, service) = match (self.service.split_once('/'), self.namespace.as_deref()) {
-            (Some((named, _)), Some(flag)) if named != flag => {
-                return Err(CommandError::usage(format!(
-                    "{} is not in the namespace {flag}; omit --namespace",
-                    self.service
-                )));
+    /// The command's variables. Warns of the traffic that they misdirect.
+    fn variables(
+        &self,
+        open: &Open,
+        accepted: &Accepted,
+        progress: &mut Progress,
+    ) -> Vec<(&'static str, OsString)> {
+        let Open {
+            namespace, service, ..
+        } = open;
+        let current = |name: &str| std::env::var(name).ok();
+        let mut variables = match accepted.proxy {
+            Some(proxy) if !self.no_proxy_env => {
+                if let Some(conflict) = environment::conflict(proxy, current) {
+                    progress.warn(&conflict);
+                    let problem = format!("`skein run {namespace}/{service}`: {conflict}");
+                    progress.session.set_problem(problem);
+                }
+                if open.instance.is_some() {
+                    progress.warn(environment::HOST_HEADER_WARNING);
+                }
+                environment::variables(proxy, &environment::own_hosts(), current)
             }
-            (Some(qualified), _) => qualified,
-            (None, flag) => (
-                flag.unwrap_or(proxy_config::DEFAULT_NAMESPACE),
-                &*self.service,
-            ),
+            Some(_) => environment::exceptions(&[], current),
+            None => {
+                let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+                let host = host.trim().to_ascii_lowercase();
+                if host != *service && accepted.short_names.contains(&host) {
+                    progress.warn(&format!(
+                        "`{host}` is this machine's host name, so it leads to the command itself; \
+                         call that Service by its .{SERVICE_DOMAIN} name"
+                    ));
+                }
+                if let Some(warning) = environment::loopback_proxy(current) {
+                    progress.warn(&warning);
+                }
+                environment::exceptions(&environment::inside_hosts(&accepted.short_names), current)
+            }
         };
-        if let Some(bad) = [namespace, service].iter().find(|it| !is_dns_label(it)) {
-            return Err(CommandError::usage(format!(
-                "`{bad}` cannot name a Service or its namespace; use lower-case letters, digits \
-                 and `-`"
-            )));
+        // It overrides the search list of resolv.conf.
+        if let Some(list) = current("LOCALDOMAIN").filter(|_| self.isolate) {
+            variables.push((
+                "LOCALDOMAIN",
+                format!("{namespace}.{SERVICE_DOMAIN} {list}"),
+            ));
         }
-        let listen = match &self.unix {
-            Some(path) => Some(Listen::Unix(absolute(path)?)),
-            None => self.port.map(Listen::Port),
-        };
-        Ok(Open {
-            namespace: namespace.to_owned(),
-            service: service.to_owned(),
-            instance: listen.map(|listen| Instance {
-                listen,
-                labels: self.labels.iter().cloned().collect(),
-                weight: self.weight.unwrap_or(1),
-                any_process: self.any_process,
-            }),
-        })
+        if let Some(name) = open.instance.as_ref().and_then(|it| it.name.as_ref()) {
+            let host = format!("{name}.{service}.{namespace}.instances.{SERVICE_DOMAIN}");
+            variables.push(("SKEIN_INSTANCE_HOST", host));
+        }
+        let variables = variables
+            .into_iter()
+            .map(|(name, value)| (name, value.into()));
+        variables
+            .chain(self.user.iter().flat_map(Account::variables))
+            .collect()
     }
-}
 
-/// The node has another working directory.
-fn absolute(path: &std::path::Path) -> Result<PathBuf, CommandError> {
-    let invalid = |error| CommandError::usage(format!("--unix {}: {error}", path.display()));
-    let absolute = std::path::absolute(path).map_err(invalid)?;
-    std::os::unix::net::SocketAddr::from_pathname(&absolute).map_err(invalid)?;
-    Ok(absolute)
+    /// Ends the processes that an isolated command has left, and delivers what they all sent.
+    async fn finish(&self, isolation: Isolation, progress: &mut Progress, supervisor: &Supervisor) {
+        progress.session.drain();
+        tokio::select! {
+            () = isolation.reaper.finish(self.drain_timeout) => {}
+            () = supervisor.interrupted() => {}
+            () = async { loop { progress.session.next().await; } } => {}
+        }
+        let is_delivered = tokio::select! {
+            biased;
+            flushed = timeout(self.drain_timeout, progress.flush()) => flushed.is_ok(),
+            () = supervisor.interrupted() => false,
+        };
+        if !is_delivered {
+            progress.warn(
+                "some of what the command sent may be lost: the node or an outside host has not \
+                 accepted it",
+            );
+        }
+        telemetry::flush_log();
+    }
 }
 
 fn failed_to_start(error: std::io::Error) -> CommandError {
@@ -224,44 +225,4 @@ fn exit_like(status: ExitStatus) -> ExitCode {
     let code = status.code().or_else(|| Some(128 + status.signal()?));
     code.and_then(|code| u8::try_from(code).ok())
         .map_or(ExitCode::FAILURE, ExitCode::from)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn request(line: &str) -> Result<Open, String> {
-        let arguments = ["skein", "run"].into_iter().chain(line.split(' '));
-        let OnlyRun::Run(run) = OnlyRun::try_parse_from(arguments).map_err(|it| it.to_string())?;
-        run.request().map_err(|error| error.message)
-    }
-
-    #[test]
-    fn the_namespace_comes_from_the_name_or_the_flag() {
-        let caller = request("web -- curl --port 1").unwrap();
-        assert_eq!((&*caller.namespace, caller.instance), ("default", None));
-        let qualified = request("shop/api --unix api.sock -- server").unwrap();
-        assert_eq!(
-            request("api --namespace shop --unix api.sock -- server").as_ref(),
-            Ok(&qualified)
-        );
-        let path = std::env::current_dir().unwrap().join("api.sock");
-        assert_eq!(qualified.instance.unwrap().listen, Listen::Unix(path));
-    }
-
-    #[test]
-    fn invalid_command_lines_are_refused() {
-        for (line, expected) in [
-            ("api", "<COMMAND>"),
-            ("api --port 0 -- a", "--port"),
-            ("api --port 1 --unix s -- a", "cannot be used with"),
-            ("api --label a=b -- a", "--port"),
-            ("api.skein -- a", "cannot name a Service"),
-            ("a/api --namespace b -- a", "omit --namespace"),
-            (&format!("api --unix {} -- a", "s".repeat(108)), "--unix"),
-        ] {
-            let error = request(line).unwrap_err();
-            assert!(error.contains(expected), "{line}: {error}");
-        }
-    }
 }

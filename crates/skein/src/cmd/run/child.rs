@@ -4,17 +4,22 @@
 //! usual. An instance gets a group of its own, so that Ctrl-C reaches it only after the drain. It
 //! is given the terminal when it tries to read or configure it.
 
+use std::cell::RefCell;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::process::ExitStatus;
+use std::rc::Rc;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getsid};
 use rustix::process::{WaitOptions, wait};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use tokio::signal::unix::{self, SignalKind};
+use tokio::sync::oneshot;
 
+use super::exec::Launcher;
 use super::signals::{self, Received};
 
 /// The running command.
@@ -24,19 +29,50 @@ pub(super) struct Child {
     /// It was sent a signal that usually ends a process.
     is_stopping: bool,
     state_changes: unix::Signal,
+    pub(super) other: OtherChild,
+}
+
+/// Passes on the exit status of one other child, because [`Child::wait`] reaps them all.
+#[derive(Clone, Default)]
+pub(super) struct OtherChild(Rc<RefCell<Option<Awaited>>>);
+
+struct Awaited {
+    pid: Pid,
+    status: oneshot::Sender<ExitStatus>,
+}
+
+impl OtherChild {
+    pub(super) fn exit_of(&self, pid: Pid) -> oneshot::Receiver<ExitStatus> {
+        let (status, receiver) = oneshot::channel();
+        self.0.replace(Some(Awaited { pid, status }));
+        receiver
+    }
+
+    fn on_change(&self, pid: Pid, status: ExitStatus) {
+        let has_exited = |it: &mut Awaited| it.pid == pid && status.stopped_signal().is_none();
+        if let Some(awaited) = self.0.borrow_mut().take_if(has_exited) {
+            let _ = awaited.status.send(status);
+        }
+    }
 }
 
 impl Child {
-    pub(super) fn spawn(mut command: Command, has_own_group: bool) -> io::Result<Self> {
+    pub(super) fn spawn(
+        launcher: &Launcher,
+        line: &[OsString],
+        has_own_group: bool,
+    ) -> io::Result<Self> {
         let state_changes = unix::signal(SignalKind::child())?;
+        let mut command = launcher.command(line);
         if has_own_group {
             command.process_group(0);
         }
         Ok(Self {
-            pid: Pid::from_raw(command.spawn()?.id().cast_signed()),
+            pid: launcher.spawn(command)?,
             has_own_group,
             is_stopping: false,
             state_changes,
+            other: OtherChild::default(),
         })
     }
 
@@ -72,7 +108,10 @@ impl Child {
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         loop {
             while let Some((pid, status)) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED)? {
-                if pid.as_raw_pid() != self.pid.as_raw() {
+                let pid = Pid::from_raw(pid.as_raw_pid());
+                if pid != self.pid {
+                    self.other
+                        .on_change(pid, ExitStatus::from_raw(status.as_raw()));
                     continue;
                 }
                 match status.stopping_signal() {

@@ -8,7 +8,9 @@ use std::io;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::process::{Command, ExitCode};
 
+use nix::unistd::Pid;
 use rustix::process::{Signal, set_parent_process_death_signal};
+use service_netns::Namespace;
 
 use super::signals;
 use crate::output::{Format, Output};
@@ -21,20 +23,40 @@ pub(super) const PROGRAM_NAME: &str = "skein-exec";
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
-/// A child process that becomes `command`.
-pub(super) fn command(command: &[OsString]) -> Command {
-    // This path still works after an upgrade has replaced the file.
-    let mut child = Command::new("/proc/self/exe");
-    child
-        .arg0(PROGRAM_NAME)
-        .arg(std::process::id().to_string())
-        .args(command)
-        .env_remove(PARENT_VARIABLE);
-    child
+/// systemd's sockets and watchdog are only for the process that these variables name.
+pub(super) const PID_VARIABLES: [&str; 2] = ["LISTEN_PID", "WATCHDOG_PID"];
+
+/// Starts the service's processes.
+pub(super) struct Launcher {
+    pub(super) variables: Vec<(&'static str, OsString)>,
+    pub(super) namespace: Option<Namespace>,
 }
 
-/// Executes the command, and returns only on failure. Returns `None` if [`command`] did not make
-/// these arguments.
+impl Launcher {
+    /// A child process that becomes the command `line`.
+    pub(super) fn command(&self, line: &[OsString]) -> Command {
+        // This path still works after an upgrade has replaced the file.
+        let mut child = Command::new("/proc/self/exe");
+        child
+            .arg0(PROGRAM_NAME)
+            .arg(std::process::id().to_string())
+            .args(line)
+            .envs(self.variables.iter().cloned())
+            .env_remove(PARENT_VARIABLE);
+        child
+    }
+
+    pub(super) fn spawn(&self, mut command: Command) -> io::Result<Pid> {
+        let child = match &self.namespace {
+            Some(namespace) => namespace.run(move || command.spawn())??,
+            None => command.spawn()?,
+        };
+        Ok(Pid::from_raw(child.id().cast_signed()))
+    }
+}
+
+/// Executes the command, and returns only on failure. Returns `None` if [`Launcher::command`] did
+/// not make these arguments.
 pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
     let [parent, program, arguments @ ..] = arguments else {
         return None;
@@ -49,7 +71,15 @@ pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
     let _ = rustix::thread::disable_transparent_huge_pages(false);
     signals::restore();
 
-    let error = Command::new(program).args(arguments).exec();
+    let mut command = Command::new(program);
+    for name in PID_VARIABLES {
+        if std::env::var(name).is_ok_and(|pid| pid.parse() == Ok(parent)) {
+            command.env(name, std::process::id().to_string());
+        }
+    }
+    // An optional second check of `LISTEN_PID`, which would still name the parent.
+    command.env_remove("LISTEN_PIDFDID");
+    let error = command.args(arguments).exec();
     let message = format!("skein: failed to run {}: {error}", program.display());
     Output::standard(Format::Text).note(&message);
     Some(ExitCode::from(match error.kind() {

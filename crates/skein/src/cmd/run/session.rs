@@ -1,59 +1,80 @@
-//! The session of `skein run` with its node, which is reopened whenever it ends.
+//! A holder's session with its node, which is reopened whenever it ends.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
 use service_local::protocol::{NodeMessage, Open, Refusal, RefusalKind, RunMessage};
 use service_local::{Channel, ProcessTree, SocketAddress};
-use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use service_netns::Attachment;
+use service_netns::create::PeerUsers;
+use tokio::time::{Instant, sleep_until};
 
 use crate::error::{CommandError, ErrorKind};
-use crate::output::Output;
 
-/// How long a node that is starting or restarting may take to open its socket.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Well below the time for which a restarted node waits for its sessions.
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
+/// The least time between two attempts. Calls wait for the session, so it is short.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_AFTER_REFUSAL: Duration = Duration::from_secs(1);
+/// Release 0.2 closes the connection on a request that it does not know. So does a node that is
+/// stopping, but not this many times in a row.
+const MAX_IGNORED_REQUESTS: u32 = 10;
 
-/// Where the node is, and who runs it.
-pub(super) struct Node {
-    pub(super) socket: SocketAddress,
-    /// A name or a uid.
-    pub(super) user: String,
+// Where the node is, and who runs it.
+#[derive(Debug, Clone, clap::Args)]
+#[group(skip)]
+pub(crate) struct Node {
+    /// The node's --service-socket: @NAME or a path
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "SKEIN_SERVICE_SOCKET",
+        default_value_t
+    )]
+    socket: SocketAddress,
+    /// User that the node runs as, unless that is root or this user
+    #[arg(
+        long,
+        value_name = "USER",
+        env = "SKEIN_NODE_USER",
+        default_value = "skein"
+    )]
+    node_user: String,
+    #[arg(skip)]
+    pub(super) peer_users: Option<Arc<PeerUsers>>,
 }
 
-/// A session that the node has accepted.
-pub(super) struct Accepted {
-    channel: Channel,
-    /// The node's HTTP proxy.
-    pub(super) proxy: SocketAddr,
+/// What has the service's identity.
+pub(crate) enum Identity {
+    Descendants(ProcessTree),
+    Namespace(Box<Attachment>),
 }
 
-/// The request to drain the instance, and its completion. Each happens once.
-#[derive(Default)]
-pub(super) struct Drain {
-    requested: Notify,
-    finished: Notify,
+/// What happened to a session.
+pub(crate) enum Event {
+    Accepted(Accepted),
+    /// What the node is waiting for.
+    Waiting(String),
+    Registered,
+    Drained,
+    Warning(String),
+    /// The session has ended, or an attempt to open it has failed. Another attempt follows.
+    Failed(SessionError),
 }
 
-impl Drain {
-    pub(super) fn request(&self) {
-        self.requested.notify_one();
-    }
-
-    pub(super) async fn finished(&self) {
-        self.finished.notified().await;
-    }
+/// What the node sends when it accepts a session.
+pub(crate) struct Accepted {
+    /// The node's HTTP proxy, unless the identity is a namespace.
+    pub(super) proxy: Option<SocketAddr>,
+    /// The names of Services that have no common suffix, such as `api` and `api.shop`.
+    pub(super) short_names: Vec<String>,
 }
 
-/// An error from opening a session.
+/// Why there is no session.
 #[derive(Debug, thiserror::Error)]
-enum SessionError {
+pub(crate) enum SessionError {
     #[error(
         "failed to connect to a node at {0}: {1}; start a node on this machine, or pass its \
          --service-socket as --socket"
@@ -63,15 +84,27 @@ enum SessionError {
     Untrusted(SocketAddress, u32),
     #[error("lost the connection to the node: {0}")]
     Lost(#[from] io::Error),
+    #[error(
+        "the node does not understand the request; upgrade it to 0.3 for --isolate, containers, \
+         several or named ports, --name, --address and --probe-command"
+    )]
+    Unsupported,
     #[error(transparent)]
     Refused(Refusal),
+}
+
+impl SessionError {
+    /// Whether a restart of the node explains it.
+    pub(super) fn is_transient(&self) -> bool {
+        matches!(self, Self::Connect(..) | Self::Lost(_))
+    }
 }
 
 impl From<SessionError> for CommandError {
     fn from(error: SessionError) -> Self {
         let kind = match &error {
             SessionError::Connect(..) | SessionError::Lost(_) => ErrorKind::Unreachable,
-            SessionError::Untrusted(..) => ErrorKind::Failed,
+            SessionError::Untrusted(..) | SessionError::Unsupported => ErrorKind::Failed,
             SessionError::Refused(refusal) => match refusal.kind {
                 RefusalKind::NotFound => ErrorKind::NotFound,
                 RefusalKind::Denied => ErrorKind::Refused,
@@ -82,173 +115,225 @@ impl From<SessionError> for CommandError {
     }
 }
 
-/// The client's side of a session.
-pub(super) struct Session {
+/// The holder's side of a session.
+pub(crate) struct Session {
     node: Node,
     open: Open,
-    tree: ProcessTree,
-    output: Output<'static>,
-    last_note: String,
+    identity: Identity,
+    connection: Option<Connection>,
+    next_attempt: Instant,
+    /// How many connections in a row the node has closed without a message.
+    ignored_requests: u32,
+    health: Option<RunMessage>,
+    problems: Option<RunMessage>,
+    /// [`Event::Drained`] is still to come.
+    is_draining: bool,
+}
+
+struct Connection {
+    channel: Channel,
+    has_response: bool,
+    is_accepted: bool,
 }
 
 impl Session {
-    pub(super) fn new(node: Node, open: Open, tree: ProcessTree, output: Output<'static>) -> Self {
+    pub(crate) fn new(node: Node, open: Open, identity: Identity) -> Self {
         Self {
             node,
             open,
-            tree,
-            output,
-            last_note: String::new(),
+            identity,
+            connection: None,
+            next_attempt: Instant::now(),
+            ignored_requests: 0,
+            health: None,
+            problems: None,
+            is_draining: false,
         }
     }
 
-    /// Opens the first session, before the command starts.
-    pub(super) async fn start(&mut self, limit: Duration) -> Result<Accepted, CommandError> {
-        let started = Instant::now();
-        let attempts = async {
-            loop {
-                match self.open().await {
-                    Err(SessionError::Connect(..) | SessionError::Lost(_))
-                        if started.elapsed() + RECONNECT_INTERVAL < CONNECT_TIMEOUT.min(limit) =>
-                    {
-                        sleep(RECONNECT_INTERVAL).await;
-                    }
-                    result => return result,
-                }
+    /// Opens or serves the session until something happens. It is cancel safe.
+    pub(crate) async fn next(&mut self) -> Event {
+        loop {
+            match self.step().await {
+                Ok(None) => {}
+                Ok(Some(event)) => return event,
+                Err(error) => return Event::Failed(self.on_error(error)),
             }
+        }
+    }
+
+    /// Reports why the instance is unhealthy, or that it is not, in this and later sessions.
+    pub(crate) fn set_health(&mut self, problem: Option<String>) {
+        let message = RunMessage::Health { problem };
+        if self.health.as_ref() != Some(&message) {
+            self.send(&message);
+            self.health = Some(message);
+        }
+    }
+
+    /// Has `skein doctor` show a problem, in this and later sessions.
+    pub(super) fn set_problem(&mut self, problem: String) {
+        let problems = vec![problem];
+        let message = RunMessage::Problems { problems };
+        self.send(&message);
+        self.problems = Some(message);
+    }
+
+    /// Removes the instance for good, and keeps the identity.
+    pub(crate) fn drain(&mut self) {
+        if self.open.instance.take().is_none() {
+            return;
+        }
+        self.is_draining = true;
+        match &self.connection {
+            Some(connection) if connection.is_accepted => self.send(&RunMessage::Drain),
+            _ => self.disconnect(),
+        }
+    }
+
+    /// Ends the session, so that the node does not wait for it to resume.
+    pub(crate) fn close(self) {
+        if let Some(Connection { mut channel, .. }) = self.connection {
+            let _ = channel.send(&RunMessage::Close);
+            channel.close();
+        }
+    }
+
+    /// Asks the node to send its last warnings and end the session. Returns whether there is one.
+    pub(super) fn request_close(&mut self) -> bool {
+        self.send(&RunMessage::Close);
+        self.connection.as_ref().is_some_and(|it| it.is_accepted)
+    }
+
+    pub(super) fn attachment(&self) -> Option<&Attachment> {
+        match &self.identity {
+            Identity::Descendants(_) => None,
+            Identity::Namespace(attachment) => Some(attachment),
+        }
+    }
+
+    async fn step(&mut self) -> Result<Option<Event>, SessionError> {
+        let Some(connection) = &mut self.connection else {
+            // Without a session, no request reaches the instance.
+            if std::mem::take(&mut self.is_draining) {
+                return Ok(Some(Event::Drained));
+            }
+            self.connect().await?;
+            return Ok(None);
         };
-        let Ok(result) = timeout(limit, attempts).await else {
-            let cause = match &*self.last_note {
-                "" => "waiting for the node",
-                note => note,
-            };
-            let message =
-                format!("timed out {cause}; see `skein doctor`, or raise --start-timeout");
-            return Err(CommandError::failed(message));
+        let channel = &mut connection.channel;
+        let message = match &mut self.identity {
+            Identity::Descendants(_) => channel.receive().await?,
+            Identity::Namespace(attachment) => attachment.receive(channel).await?,
         };
-        Ok(result?)
-    }
-
-    /// Serves the session, and opens another after a restart of the node or a refusal.
-    pub(super) async fn maintain(mut self, first: Accepted, drain: &Drain) -> Infallible {
-        let mut channel = first.channel;
-        if self.open.instance.is_none() {
-            lifecycle::supervisor::ready();
-        }
-        loop {
-            let Err(error) = self.serve(&mut channel, drain).await;
-            drop(channel);
-            self.note(format!("{error}; the command keeps running"));
-            let accepted = loop {
-                if self.open.instance.is_none() {
-                    // Without a session, no request reaches the instance.
-                    drain.finished.notify_one();
-                }
-                tokio::select! {
-                    accepted = self.reopen() => break accepted,
-                    () = drain.requested.notified() => self.open.instance = None,
-                }
-            };
-            self.note("reconnected to the node".to_owned());
-            if accepted.proxy != first.proxy {
-                let proxy = accepted.proxy;
-                self.note(format!(
-                    "the node's proxy moved to {proxy}; restart the command"
-                ));
+        connection.has_response = true;
+        let mut accept = |proxy, short_names| {
+            connection.is_accepted = true;
+            for message in self.health.iter().chain(&self.problems) {
+                channel.send(message)?;
             }
-            channel = accepted.channel;
-        }
-    }
-
-    async fn reopen(&mut self) -> Accepted {
-        let mut reported = String::new();
-        let mut delay = RECONNECT_INTERVAL;
-        loop {
-            sleep(delay).await;
-            delay = match self.open().await {
-                Ok(accepted) => return accepted,
-                Err(SessionError::Connect(..) | SessionError::Lost(_)) => RECONNECT_INTERVAL,
-                Err(error) => {
-                    if reported != error.to_string() {
-                        reported = error.to_string();
-                        self.note(format!("{error}; the command keeps running"));
-                    }
-                    RETRY_AFTER_REFUSAL
-                }
-            };
-        }
-    }
-
-    async fn open(&mut self) -> Result<Accepted, SessionError> {
-        let socket = &self.node.socket;
-        let stream = socket.connect().await;
-        let stream = stream.map_err(|error| SessionError::Connect(socket.clone(), error))?;
-        // Any user can bind an abstract socket, and would then receive the command's requests.
-        let uid = stream.peer_cred()?.uid();
-        if !self.node.may_run_as(uid) {
-            return Err(SessionError::Untrusted(socket.clone(), uid));
-        }
-        let mut channel = Channel::new(stream);
-        channel.send(&RunMessage::Open(self.open.clone()))?;
-        loop {
-            match channel.receive().await? {
-                NodeMessage::Accepted { proxy } => return Ok(Accepted { channel, proxy }),
-                NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),
-                NodeMessage::Waiting { reason } => self.note(format!("waiting for {reason}")),
-                _ => {}
+            io::Result::Ok(Event::Accepted(Accepted { proxy, short_names }))
+        };
+        Ok(Some(match message {
+            NodeMessage::Accepted { proxy } => accept(Some(proxy), Vec::new())?,
+            NodeMessage::Attached { short_names, .. } => accept(None, short_names)?,
+            NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),
+            NodeMessage::Waiting { reason } => Event::Waiting(reason),
+            NodeMessage::Warning { message } => Event::Warning(message),
+            NodeMessage::Registered => Event::Registered,
+            NodeMessage::Drained if self.is_draining => {
+                self.is_draining = false;
+                Event::Drained
             }
-        }
-    }
-
-    async fn serve(
-        &mut self,
-        channel: &mut Channel,
-        drain: &Drain,
-    ) -> Result<Infallible, SessionError> {
-        loop {
-            let message = tokio::select! {
-                message = channel.receive() => message?,
-                () = drain.requested.notified() => {
-                    self.open.instance = None;
-                    channel.send(&RunMessage::Drain)?;
-                    continue;
+            NodeMessage::FindSocket { id, inode } => {
+                if let Identity::Descendants(tree) = &mut self.identity {
+                    channel.send(&tree.respond(id, inode))?;
                 }
-            };
-            match message {
-                NodeMessage::FindSocket { id, inode } => {
-                    let found = self.tree.holds_socket(inode);
-                    channel.send(&RunMessage::SocketFound { id, found })?;
-                }
-                NodeMessage::Registered => {
-                    lifecycle::supervisor::ready();
-                    self.note(format!(
-                        "registered as an instance of {}",
-                        self.open.service
-                    ));
-                }
-                NodeMessage::Waiting { reason } => self.note(format!("waiting for {reason}")),
-                NodeMessage::Drained => drain.finished.notify_one(),
-                NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),
-                NodeMessage::Accepted { .. } | NodeMessage::Unknown => {}
+                return Ok(None);
             }
+            _ => return Ok(None),
+        }))
+    }
+
+    async fn connect(&mut self) -> Result<(), SessionError> {
+        sleep_until(self.next_attempt).await;
+        self.next_attempt = Instant::now() + RECONNECT_INTERVAL;
+        let mut channel = self.node.connect().await?;
+        let descriptors = self.attachment().map(Attachment::descriptors).transpose()?;
+        channel.send_with(&self.open.message(), descriptors.unwrap_or_default())?;
+        self.connection = Some(Connection {
+            channel,
+            has_response: false,
+            is_accepted: false,
+        });
+        Ok(())
+    }
+
+    fn on_error(&mut self, mut error: SessionError) -> SessionError {
+        let is_extended = matches!(self.open.message(), RunMessage::OpenExtended(_));
+        self.ignored_requests = match &self.connection {
+            Some(connection) if is_extended && !connection.has_response => {
+                self.ignored_requests.saturating_add(1)
+            }
+            _ => 0,
+        };
+        if self.ignored_requests >= MAX_IGNORED_REQUESTS {
+            error = SessionError::Unsupported;
+        }
+        // A node that is shutting down is unavailable, and its successor follows at once.
+        let is_unavailable =
+            matches!(&error, SessionError::Refused(it) if it.kind == RefusalKind::Unavailable);
+        if let (SessionError::Refused(_), Some(attachment)) = (&error, self.attachment())
+            && !is_unavailable
+        {
+            attachment.reset_queued_calls();
+        }
+        let was_accepted = self.connection.as_ref().is_some_and(|it| it.is_accepted);
+        if !(error.is_transient() || is_unavailable && was_accepted) {
+            self.next_attempt = Instant::now() + RETRY_AFTER_REFUSAL;
+        }
+        self.disconnect();
+        error
+    }
+
+    /// Sends a message if the session is accepted. If the node has stopped reading, the next
+    /// session carries the state.
+    fn send(&mut self, message: &RunMessage) {
+        let connection = self.connection.as_mut().filter(|it| it.is_accepted);
+        if connection.is_some_and(|it| it.channel.send(message).is_err()) {
+            self.disconnect();
         }
     }
 
-    /// Writes a line to standard error, unless it repeats the previous one.
-    fn note(&mut self, note: String) {
-        if note != self.last_note {
-            self.output.note(&format!("skein: {note}"));
-            self.last_note = note;
+    fn disconnect(&mut self) {
+        self.connection = None;
+        if let Identity::Namespace(attachment) = &mut self.identity {
+            attachment.disconnected();
         }
     }
 }
 
 impl Node {
+    /// Connects to the node's service socket.
+    pub(crate) async fn connect(&self) -> Result<Channel, SessionError> {
+        let stream = self.socket.connect().await;
+        let stream = stream.map_err(|error| SessionError::Connect(self.socket.clone(), error))?;
+        // Any user can bind an abstract socket, and would then receive the command's requests.
+        let uid = match &self.peer_users {
+            Some(peer_users) => peer_users.uid(stream.as_fd())?,
+            None => stream.peer_cred()?.uid(),
+        };
+        if !self.may_run_as(uid) {
+            return Err(SessionError::Untrusted(self.socket.clone(), uid));
+        }
+        Ok(Channel::new(stream))
+    }
+
     fn may_run_as(&self, uid: u32) -> bool {
-        let by_name = || Some(User::from_name(&self.user).ok()??.uid.as_raw());
+        let by_name = || Some(User::from_name(&self.node_user).ok()??.uid.as_raw());
         uid == 0
             || uid == geteuid().as_raw()
-            || self.user.parse().ok().or_else(by_name) == Some(uid)
+            || self.node_user.parse().ok().or_else(by_name) == Some(uid)
     }
 }
 
@@ -260,7 +345,8 @@ mod tests {
     fn trusts_root_this_user_and_the_nodes_user() {
         let node = |user: &str| Node {
             socket: SocketAddress::default(),
-            user: user.to_owned(),
+            node_user: user.to_owned(),
+            peer_users: None,
         };
         let other = geteuid().as_raw() + 1;
         assert!(node("no-such-user").may_run_as(0));

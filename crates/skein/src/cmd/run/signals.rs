@@ -6,7 +6,7 @@
 use std::io;
 use std::os::fd::AsFd;
 
-use nix::sys::signal::{SigSet, Signal, kill, raise};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
 use tokio::net::unix::pipe;
@@ -46,7 +46,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Starts to receive signals. The process must have only this thread.
+    /// Starts to receive signals. Any other thread must have been started in [`blocked`].
     pub(super) fn intercept(with_job_control: bool) -> io::Result<Self> {
         let job_control = JOB_CONTROL.into_iter().filter(|_| with_job_control);
         let set: SigSet = FORWARDED.into_iter().chain(job_control).collect();
@@ -79,6 +79,16 @@ impl Signals {
             is_from_terminal: info.ssi_code == nix::libc::SI_KERNEL,
         })
     }
+}
+
+/// Runs `start` so that the threads and processes that it starts receive none of these signals.
+pub(super) fn blocked<T>(start: impl FnOnce() -> T) -> T {
+    let set: SigSet = FORWARDED.into_iter().chain(JOB_CONTROL).collect();
+    let previous = set.thread_swap_mask(SigmaskHow::SIG_BLOCK);
+    let result = start();
+    // Both fail only for an invalid argument.
+    let _ = previous.and_then(|mask| mask.thread_set_mask());
+    result
 }
 
 /// Unblocks the intercepted signals, in the child.

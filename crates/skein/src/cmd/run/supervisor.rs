@@ -5,9 +5,9 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use tokio::sync::Notify;
 
 use super::child::Child;
-use super::session::Drain;
 use super::signals::{Received, Signals};
 use crate::output::Output;
 
@@ -20,6 +20,13 @@ pub(super) struct Supervisor {
     pub(super) child: Child,
     pub(super) signals: Signals,
     pub(super) output: Output<'static>,
+}
+
+/// The request to drain the instance, and its completion. Each happens once.
+#[derive(Default)]
+pub(super) struct Drain {
+    pub(super) requested: Notify,
+    pub(super) finished: Notify,
 }
 
 /// Why [`Supervisor::next_stop`] returned.
@@ -55,11 +62,11 @@ impl Supervisor {
         self.output
             .note("skein: draining; repeat the signal to stop at once");
         let started = Instant::now();
-        drain.request();
+        drain.requested.notify_one();
         loop {
             let remaining = timeout.saturating_sub(started.elapsed());
             tokio::select! {
-                drained = tokio::time::timeout(remaining, drain.finished()) => {
+                drained = tokio::time::timeout(remaining, drain.finished.notified()) => {
                     if drained.is_err() {
                         self.output.note("skein: the drain timed out; stopping the command");
                     }
@@ -74,6 +81,17 @@ impl Supervisor {
         }
         self.child.forward(held_back);
         self.wait().await
+    }
+
+    /// Waits for a new SIGTERM or SIGINT after the command has ended.
+    pub(super) async fn interrupted(&self) {
+        let started = Instant::now();
+        while let Ok(received) = self.signals.next().await {
+            let is_stop = matches!(received.signal, Signal::SIGTERM | Signal::SIGINT);
+            if is_stop && started.elapsed() >= DUPLICATE_WINDOW {
+                return;
+            }
+        }
     }
 
     /// Passes other signals on until the command ends or is asked to. It is cancel safe.
