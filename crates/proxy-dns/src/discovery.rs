@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use proxy_config::DnsName;
-use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, Labels};
+use proxy_config::compiled::{AddressCounts, DiscoveryTarget, Endpoint, EndpointSource, Labels};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -359,16 +359,17 @@ impl Entry {
 
     fn endpoints(&self, name: &DnsName) -> (DiscoveryTarget, Arc<[Endpoint]>) {
         let hostname: Arc<str> = name.hostname().into();
-        let mut addresses: BTreeMap<_, u32> = BTreeMap::new();
+        let mut addresses: BTreeMap<_, AddressCounts> = BTreeMap::new();
         for found in &self.state.endpoints {
-            *addresses.entry(found.record()).or_default() += 1;
+            let counts = addresses.entry(found.record()).or_default();
+            *counts = counts.with(found.address);
         }
-        let source = |found: &ResolvedEndpoint| match (name, addresses[&found.record()]) {
-            (DnsName::Service(_), addresses @ 2..) => EndpointSource::SrvTarget {
+        let source = |found: &ResolvedEndpoint| match name {
+            DnsName::Service(_) => EndpointSource::SrvTarget {
                 name: name.clone(),
-                addresses,
+                addresses: addresses[&found.record()],
             },
-            _ => EndpointSource::Resolved(name.clone()),
+            DnsName::Host { .. } => EndpointSource::Resolved(name.clone()),
         };
         let endpoint = |found: &ResolvedEndpoint| Endpoint {
             address: found.address,

@@ -2,14 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::RecordType;
 use proxy_config::compiled::ResourceName;
 
 use crate::message::{EDNS_PAYLOAD_BYTES, Request, Response};
-use crate::server::query::{Action, Transport, handle};
-use crate::server::{InstanceRecord, Zone};
+use crate::server::{self, Answer, InstanceRecord, Scope, Transport, Zone, look_up_from};
 use crate::settings::{Settings, absolute_name};
 
 type Target = fn(&[u8]);
@@ -21,48 +20,71 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("dns_query", query),
 ];
 
-/// The services `api`, with three instances, `large`, with 100, and `closed`, whose address never
-/// opens.
+/// The services `api`, with three instances, `large`, with 100, `closed`, whose address never
+/// opens, and `store/db` and `com/example`, whose two instances are reached through the mesh.
 pub(crate) struct SampleZone;
 
 impl Zone for SampleZone {
-    fn address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
-        let is_open = &*service.name != "closed" && self.instances(service).is_some();
-        is_open.then_some(Ipv4Addr::new(127, 77, 0, 9))
+    /// The last byte of an instance's address is the length of its name.
+    async fn addresses(
+        &self,
+        service: &ResourceName,
+        instances: &[Option<&str>],
+    ) -> Option<Vec<Ipv4Addr>> {
+        let address = |name: &Option<&str>| {
+            let host = name.and_then(|it| it.len().try_into().ok());
+            Ipv4Addr::new(127, 77, 0, host.unwrap_or(9))
+        };
+        (&*service.name != "closed").then(|| instances.iter().map(address).collect())
     }
 
-    fn open<'a>(&'a self, _: &'a ResourceName) -> BoxFuture<'a, ()> {
-        Box::pin(std::future::ready(()))
+    fn port(&self, service: &ResourceName, name: Option<&str>) -> Option<u16> {
+        match (&*service.to_string(), name) {
+            ("api" | "large" | "closed" | "localhost" | "store/db" | "com/example", None) => {
+                Some(80)
+            }
+            ("store/db", Some("admin")) => Some(9000),
+            _ => None,
+        }
     }
 
-    fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>> {
-        let instance = |ip: IpAddr, port| InstanceRecord {
+    fn instances(&self, service: &ResourceName, _: Option<&str>) -> Vec<InstanceRecord> {
+        let instance = |name: &str, ip: Option<IpAddr>, port| InstanceRecord {
+            name: name.to_owned(),
             ip,
             port,
             weight: 1,
             priority: 0,
         };
-        let on_port = |port| instance([10, 0, 0, 1].into(), Some(port));
-        let without_port = instance([0xfd00, 0, 0, 0, 0, 0, 0, 1].into(), None);
-        match (&*service.namespace, &*service.name) {
-            ("default", "api") => Some(vec![on_port(8000), on_port(8001), without_port]),
-            ("default", "large") => Some((8000..8100).map(on_port).collect()),
-            ("default", "closed") => Some(Vec::new()),
-            _ => None,
+        let on_port = |port| instance("m1", Some([10, 0, 0, 1].into()), Some(port));
+        let without_port = instance("m2", Some([0xfd00, 0, 0, 0, 0, 0, 0, 1].into()), None);
+        match &*service.name {
+            "api" => vec![on_port(8000), on_port(8001), without_port],
+            "large" => (8000..8100).map(on_port).collect(),
+            "db" | "example" => vec![instance("m1", None, None), instance("db-0", None, None)],
+            _ => Vec::new(),
         }
     }
 
     fn has_namespace(&self, namespace: &str) -> bool {
-        namespace == "default"
+        matches!(namespace, "default" | "store" | "com")
     }
 }
 
 fn query(bytes: &[u8]) {
     let client = ([127, 0, 0, 1], 5000).into();
-    if let Action::Respond(response) = handle(bytes, &SampleZone, Transport::Udp, client) {
-        assert_eq!(response[..2], bytes[..2], "the ID is kept");
-        assert!(response.len() <= EDNS_PAYLOAD_BYTES.into());
-    }
+    let response = match server::Query::parse(bytes, Transport::Udp, client) {
+        Ok(query) => {
+            let answer = look_up_from(&SampleZone, "store", query.name()).now_or_never();
+            let answer = answer.expect("the sample never waits");
+            assert!(query.scope() != Scope::Outside || answer == Answer::Outside);
+            query.respond(&answer)
+        }
+        Err(Some(response)) => response,
+        Err(None) => return,
+    };
+    assert_eq!(response[..2], bytes[..2], "the ID is kept");
+    assert!(response.len() <= EDNS_PAYLOAD_BYTES.into());
 }
 
 /// The input is two bytes of flags, six of record counts, and the sections after the question.

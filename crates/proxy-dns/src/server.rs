@@ -1,10 +1,8 @@
-//! The node's DNS server, over UDP and TCP.
-//!
-//! It is authoritative for `skein.`, and forwards other names for clients on loopback, so that it
-//! can be the first server in `/etc/resolv.conf` without being an open resolver.
+//! A DNS server over UDP and TCP, for a node or for one workload, and the names of the mesh.
 
-mod forward;
-pub(crate) mod query;
+mod answer;
+pub mod forward;
+mod query;
 #[cfg(test)]
 mod tests;
 mod zone;
@@ -12,22 +10,22 @@ mod zone;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use hickory_resolver::proto::op::ResponseCode;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
 
-use forward::{Forwarder, read_frame, write_frame};
-use query::{Action, Transport};
-pub use zone::{InstanceRecord, Zone};
+pub use answer::{Answer, Records, SrvTarget};
+use forward::{read_frame, write_frame};
+pub use query::{Query, Transport, name_exists};
+pub use zone::{InstanceRecord, PROBE_NAME, Scope, Zone, look_up, look_up_from};
 
-/// The most UDP queries that wait for another server or for an address. Further ones get SERVFAIL.
-const FORWARDS_MAX: usize = 256;
+/// The most UDP queries that wait for their response. Further ones get SERVFAIL if they would wait.
+const WAITING_MAX: usize = 512;
 /// The most TCP connections. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 64;
 /// How long a TCP client may take to send a query, or to read a response.
@@ -37,72 +35,73 @@ const QUERY_BYTES_MAX: usize = 4096;
 /// The pause after a socket error, such as running out of file descriptors.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
+/// Decides the responses of a [`Server`].
+pub trait Handler: Sync {
+    /// The encoded response. It may wait for a limited time, and may be cancelled.
+    fn handle(&self, query: &Query) -> impl Future<Output = Vec<u8>> + Send;
+}
+
 /// A bound DNS server.
 #[derive(Debug)]
 pub struct Server {
     udp: UdpSocket,
     tcp: TcpListener,
-    address: SocketAddr,
 }
 
 impl Server {
-    /// Binds `address` for UDP and TCP.
+    /// A server on these sockets.
     ///
     /// # Errors
-    /// The port is taken, or needs privileges.
-    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
-        let tcp = TcpListener::bind(address).await?;
-        let address = tcp.local_addr()?;
-        let udp = UdpSocket::bind(address).await?;
-        Ok(Self { udp, tcp, address })
+    /// A socket cannot be registered with the runtime.
+    pub fn from_std(udp: std::net::UdpSocket, tcp: std::net::TcpListener) -> io::Result<Self> {
+        udp.set_nonblocking(true)?;
+        tcp.set_nonblocking(true)?;
+        Ok(Self {
+            udp: UdpSocket::from_std(udp)?,
+            tcp: TcpListener::from_std(tcp)?,
+        })
     }
 
-    /// The bound address.
-    pub fn local_addr(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Serves until it is dropped. Names outside `skein.` go to `upstreams`, or if that is empty,
-    /// to the other servers in `/etc/resolv.conf`.
-    pub async fn run(self, zone: Arc<dyn Zone>, upstreams: Vec<SocketAddr>) -> Infallible {
-        let forwarder = Forwarder::new(self.address, upstreams);
+    /// Serves until it is dropped.
+    pub async fn run(self, handler: &impl Handler) -> Infallible {
         tokio::select! {
-            never = self.serve_udp(&*zone, &forwarder) => never,
-            never = self.serve_tcp(&*zone, &forwarder) => never,
+            never = self.serve_udp(handler) => never,
+            never = self.serve_tcp(handler) => never,
         }
     }
 
-    async fn serve_udp(&self, zone: &dyn Zone, forwarder: &Forwarder) -> Infallible {
-        let mut forwards = FuturesUnordered::new();
+    async fn serve_udp(&self, handler: &impl Handler) -> Infallible {
+        let mut waiting = FuturesUnordered::new();
         let mut buffer = vec![0; QUERY_BYTES_MAX];
         loop {
             let received = tokio::select! {
-                received = self.udp.recv_from(&mut buffer) => received,
-                Some(()) = forwards.next() => continue,
+                Some(()) = waiting.next() => continue,
+                received = self.udp.peek_from(&mut buffer) => received,
             };
             let Ok((length, client)) = received else {
                 sleep(ERROR_PAUSE).await;
                 continue;
             };
-            let response = match query::handle(&buffer[..length], zone, Transport::Udp, client) {
-                Action::Ignore => continue,
-                Action::Respond(response) => response,
-                Action::Forward(query) | Action::Open(query, _)
-                    if forwards.len() >= FORWARDS_MAX =>
-                {
-                    query.error(ResponseCode::ServFail)
+            match Query::parse(&buffer[..length], Transport::Udp, client) {
+                Ok(query) if waiting.len() >= WAITING_MAX => {
+                    let ready = handler.handle(&query).now_or_never();
+                    let response = ready.unwrap_or_else(|| query.error(ResponseCode::ServFail));
+                    self.send(&response, client).await;
                 }
-                action => {
-                    forwards.push(async move {
-                        let response = perform(action, zone, forwarder, Transport::Udp).await;
-                        if let Some(response) = response {
-                            self.send(&response, client).await;
-                        }
+                Ok(query) => {
+                    let mut responding = Box::pin(async move {
+                        let response = handler.handle(&query).await;
+                        self.send(&response, client).await;
                     });
-                    continue;
+                    if responding.as_mut().now_or_never().is_none() {
+                        waiting.push(responding);
+                    }
                 }
-            };
-            self.send(&response, client).await;
+                Err(Some(response)) => self.send(&response, client).await,
+                Err(None) => {}
+            }
+            // Removed only now, so that the next process responds if this one exits first.
+            let _ = self.udp.try_recv_from(&mut buffer);
         }
     }
 
@@ -112,7 +111,7 @@ impl Server {
         }
     }
 
-    async fn serve_tcp(&self, zone: &dyn Zone, forwarder: &Forwarder) -> Infallible {
+    async fn serve_tcp(&self, handler: &impl Handler) -> Infallible {
         let mut connections = FuturesUnordered::new();
         loop {
             let accepted = tokio::select! {
@@ -121,7 +120,7 @@ impl Server {
             };
             match accepted {
                 Ok((stream, client)) => {
-                    connections.push(serve_connection(stream, client, zone, forwarder));
+                    connections.push(serve_connection(stream, client, handler));
                 }
                 Err(_) => sleep(ERROR_PAUSE).await,
             }
@@ -129,35 +128,17 @@ impl Server {
     }
 }
 
-/// The response that `action` leads to, if any.
-async fn perform(
-    action: Action,
-    zone: &dyn Zone,
-    forwarder: &Forwarder,
-    transport: Transport,
-) -> Option<Vec<u8>> {
-    match action {
-        Action::Ignore => None,
-        Action::Respond(response) => Some(response),
-        Action::Forward(query) => Some(forwarder.forward(&query, transport).await),
-        Action::Open(query, service) => {
-            zone.open(&service).await;
-            Some(query::respond(&query.message, zone, transport, true))
-        }
-    }
-}
-
 async fn serve_connection(
     mut stream: TcpStream,
     client: SocketAddr,
-    zone: &dyn Zone,
-    forwarder: &Forwarder,
+    handler: &impl Handler,
 ) -> io::Result<()> {
     loop {
         let message = timeout(TCP_TIMEOUT, read_frame(&mut stream)).await??;
-        let action = query::handle(&message, zone, Transport::Tcp, client);
-        let Some(response) = perform(action, zone, forwarder, Transport::Tcp).await else {
-            return stream.shutdown().await;
+        let response = match Query::parse(&message, Transport::Tcp, client) {
+            Ok(query) => handler.handle(&query).await,
+            Err(Some(response)) => response,
+            Err(None) => return stream.shutdown().await,
         };
         timeout(TCP_TIMEOUT, write_frame(&mut stream, &response)).await??;
     }

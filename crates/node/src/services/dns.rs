@@ -1,14 +1,17 @@
-//! Runs the DNS server for `skein.` while the config has Services.
+//! Runs the node's DNS server while the config has Services.
+//!
+//! It is authoritative for `skein.`, and forwards other names for clients on loopback, so that it
+//! can be the server in `/etc/resolv.conf` without being an open resolver. Its sockets are in the
+//! descriptor store, where queries wait while the node restarts.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use proxy_config::Address;
-use proxy_config::compiled::{Endpoint, ResourceName};
-use proxy_dns::server::{InstanceRecord, Server, Zone};
+use proxy_dns::server::forward::Forwarder;
+use proxy_dns::server::{Answer, Handler, Query, Server};
+use socket_store::{Endpoint, Transport};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -16,6 +19,15 @@ use crate::services::catalog::Catalog;
 
 /// The wait after the address could not be bound.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The sockets' owner in the descriptor store.
+const OWNER: &str = "service-dns";
+/// How long systemd may take to close its copy of a socket at an earlier address.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
+
+/// Closes the stored sockets, unless they are at the address that this process serves.
+pub(super) fn release_stored(served: Option<SocketAddr>) {
+    socket_store::retain(OWNER, |stored| Some(stored.address) == served);
+}
 
 /// The task that binds and serves.
 pub(super) struct DnsTask {
@@ -32,15 +44,27 @@ impl DnsTask {
     /// depend on it for other names.
     pub(super) async fn run(self) {
         let mut active = self.catalog.active.clone();
+        let was_running = !socket_store::take(OWNER, self.endpoint(Transport::Udp)).is_empty();
+        let mut awaits_release = socket_store::is_enabled();
         loop {
-            let needed = active.wait_for(|it| !it.compiled.config.services.is_empty());
+            let needed =
+                active.wait_for(|it| was_running || !it.compiled.config.services.is_empty());
             if needed.await.map(drop).is_err() {
                 return std::future::pending().await;
             }
-            match Server::bind(self.address).await {
+            match self.bind() {
                 Ok(server) => {
                     self.error.send_replace(None);
-                    match server.run(Arc::new(self.catalog), self.upstreams).await {}
+                    let handler = NodeHandler {
+                        catalog: self.catalog,
+                        forwarder: Forwarder::new(self.address, self.upstreams),
+                    };
+                    match server.run(&handler).await {}
+                }
+                Err(error) if error.kind() == ErrorKind::AddrInUse && awaits_release => {
+                    awaits_release = false;
+                    sleep(RELEASE_TIME).await;
+                    continue;
                 }
                 // A retry would take the port from its owner as soon as that restarts.
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
@@ -51,6 +75,25 @@ impl DnsTask {
             }
             sleep(RETRY_DELAY).await;
         }
+    }
+
+    /// Takes both sockets from the descriptor store, or else binds and stores both.
+    fn bind(&self) -> io::Result<Server> {
+        let take = |transport| socket_store::take(OWNER, self.endpoint(transport)).pop();
+        if let (Some(udp), Some(tcp)) = (take(Transport::Udp), take(Transport::Tcp)) {
+            return Server::from_std(udp.into(), tcp.into());
+        }
+        release_stored(None);
+        let tcp = TcpListener::bind(self.address)?;
+        let udp = UdpSocket::bind(tcp.local_addr()?)?;
+        socket_store::add(OWNER, self.endpoint(Transport::Udp), &[udp.as_fd()]);
+        socket_store::add(OWNER, self.endpoint(Transport::Tcp), &[tcp.as_fd()]);
+        Server::from_std(udp, tcp)
+    }
+
+    fn endpoint(&self, transport: Transport) -> Endpoint {
+        let address = self.address;
+        Endpoint { transport, address }
     }
 
     fn report(&self, error: &io::Error, remedy: &str) {
@@ -65,44 +108,18 @@ impl DnsTask {
     }
 }
 
-impl Zone for Catalog {
-    fn address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
-        self.listeners.borrow().address_of(service)
-    }
-
-    fn open<'a>(&'a self, service: &'a ResourceName) -> BoxFuture<'a, ()> {
-        let (proxy, service) = (Arc::clone(&self.proxy), service.clone());
-        // In a task of its own, because it must not be cancelled.
-        let opening = tokio::spawn(async move { proxy.open_service_address(&service).await });
-        Box::pin(async move { drop(opening.await) })
-    }
-
-    fn instances(&self, service: &ResourceName) -> Option<Vec<InstanceRecord>> {
-        let config = self.config();
-        let instances = self.instances_of(config.services.get(service)?).into_iter();
-        let usable = instances.filter(|it| it.condition.is_eligible());
-        Some(usable.filter_map(|it| record(&it.endpoint)).collect())
-    }
-
-    fn has_namespace(&self, namespace: &str) -> bool {
-        let config = self.config();
-        let mut services = config.services.values();
-        services.any(|service| *service.name.namespace == *namespace)
-    }
+struct NodeHandler {
+    catalog: Catalog,
+    forwarder: Forwarder,
 }
 
-fn record(endpoint: &Endpoint) -> Option<InstanceRecord> {
-    let instance = endpoint.instance.as_ref()?;
-    let listens = match instance.address {
-        Address::Ip(address) => Some(address),
-        Address::Unix(_) | Address::Name(_) => None,
-    };
-    let is_routable = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
-    let own_ip = listens.map(|address| address.ip()).filter(is_routable);
-    Some(InstanceRecord {
-        ip: own_ip.unwrap_or_else(|| instance.via.ip()),
-        port: listens.map(|address| address.port()),
-        weight: endpoint.weight,
-        priority: endpoint.priority,
-    })
+impl Handler for NodeHandler {
+    async fn handle(&self, query: &Query) -> Vec<u8> {
+        let is_local = query.client().ip().to_canonical().is_loopback();
+        match self.catalog.answer(query, is_local).await {
+            answer if !is_local => query.respond_without_recursion(&answer),
+            Answer::Outside => self.forwarder.forward(query, query.transport()).await,
+            answer => query.respond(&answer),
+        }
+    }
 }

@@ -1,105 +1,177 @@
-//! Decides what to do with a received message, and encodes the response. Does no I/O.
+//! Decodes a query, and encodes its response. Does no I/O.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use hickory_resolver::proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
-use hickory_resolver::proto::rr::{DNSClass, RecordType};
+use hickory_resolver::proto::rr::rdata::{SOA, SRV};
+use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_resolver::proto::serialize::binary::{BinDecodable as _, BinDecoder};
-use proxy_config::compiled::ResourceName;
+use proxy_config::compiled::{SERVICE_DOMAIN, is_service_domain};
 
-use super::zone::{self, Zone};
+use super::answer::{Answer, Records};
+use super::zone::Scope;
 use crate::message::EDNS_PAYLOAD_BYTES;
+
+/// In seconds, also for absent names: a new Service or a failed instance shows soon.
+const TTL: u32 = 5;
 
 /// How a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Transport {
+pub enum Transport {
+    /// In a datagram.
     Udp,
+    /// On a connection.
     Tcp,
-}
-
-/// What to do with a message.
-#[derive(Debug)]
-pub(crate) enum Action {
-    /// It is not a query. Responding to a response could start a loop.
-    Ignore,
-    Respond(Vec<u8>),
-    /// It asks for a name outside the zone.
-    Forward(Box<Query>),
-    /// It asks for the address of this service, which has to be opened before [`respond`].
-    Open(Box<Query>, ResourceName),
 }
 
 /// A query with one question.
 #[derive(Debug)]
-pub(crate) struct Query {
+pub struct Query {
     pub(super) bytes: Vec<u8>,
     pub(super) message: Message,
+    name: String,
+    transport: Transport,
+    client: SocketAddr,
 }
 
 impl Query {
+    /// Decodes a message.
+    ///
+    /// # Errors
+    /// The response to a malformed query. Any other message gets none, which could start a loop.
+    pub fn parse(
+        bytes: &[u8],
+        transport: Transport,
+        client: SocketAddr,
+    ) -> Result<Self, Option<Vec<u8>>> {
+        let header = Header::read(&mut BinDecoder::new(bytes)).ok();
+        let Some(header) = header.filter(|it| it.message_type == MessageType::Query) else {
+            return Err(None);
+        };
+        let reject = |code| Some(encode(&Message::error_msg(header.id, header.op_code, code)));
+        if header.op_code != OpCode::Query {
+            return Err(reject(ResponseCode::NotImp));
+        }
+        let message = match Message::from_vec(bytes) {
+            Ok(message) if message.queries.len() == 1 => message,
+            _ => return Err(reject(ResponseCode::FormErr)),
+        };
+        // A dot within a label must not pass for the end of one.
+        let text = |label| String::from_utf8_lossy(label).replace('.', "?");
+        let labels: Vec<_> = message.queries[0].name.iter().map(text).collect();
+        Ok(Self {
+            bytes: bytes.to_vec(),
+            name: labels.join(".").to_ascii_lowercase(),
+            message,
+            transport,
+            client,
+        })
+    }
+
+    /// The name, in lower case and without the final dot.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the name can be one of the mesh, if a workload asks.
+    pub fn scope(&self) -> Scope {
+        Scope::of(&self.name)
+    }
+
+    /// How it arrived.
+    pub fn transport(&self) -> Transport {
+        self.transport
+    }
+
+    /// Its sender.
+    pub fn client(&self) -> SocketAddr {
+        self.client
+    }
+
+    /// Whether it asks for A records.
+    pub fn wants_ipv4(&self) -> bool {
+        self.message.queries[0].query_type == RecordType::A
+    }
+
+    /// The response with the records of the type that was asked for. An outside name is refused.
+    pub fn respond(&self, answer: &Answer) -> Vec<u8> {
+        self.response(answer, true)
+    }
+
+    /// The same, for a client whose other queries are not forwarded.
+    pub fn respond_without_recursion(&self, answer: &Answer) -> Vec<u8> {
+        self.response(answer, false)
+    }
+
     pub(super) fn error(&self, code: ResponseCode) -> Vec<u8> {
         let mut response = empty_response(&self.message, code);
         response.metadata.recursion_available = true;
         encode(&response)
     }
-}
 
-pub(crate) fn handle(
-    bytes: &[u8],
-    zone: &dyn Zone,
-    transport: Transport,
-    client: SocketAddr,
-) -> Action {
-    let header = Header::read(&mut BinDecoder::new(bytes)).ok();
-    let Some(header) = header.filter(|it| it.message_type == MessageType::Query) else {
-        return Action::Ignore;
-    };
-    let reject =
-        |code| Action::Respond(encode(&Message::error_msg(header.id, header.op_code, code)));
-    if header.op_code != OpCode::Query {
-        return reject(ResponseCode::NotImp);
+    fn response(&self, answer: &Answer, offers_recursion: bool) -> Vec<u8> {
+        let message = &self.message;
+        let empty = |code| empty_response(message, code);
+        let mut response = match answer {
+            Answer::Outside => empty(ResponseCode::Refused),
+            _ if message.version() > 0 => empty(ResponseCode::BADVERS),
+            _ if message.queries[0].query_class != DNSClass::IN => empty(ResponseCode::Refused),
+            Answer::Unavailable => empty(ResponseCode::ServFail),
+            Answer::Absent => self.authoritative(ResponseCode::NXDomain, &Records::default()),
+            Answer::Found(records) | Answer::Fallback(records) => {
+                self.authoritative(ResponseCode::NoError, records)
+            }
+        };
+        response.metadata.recursion_available = offers_recursion;
+        let limit = match self.transport {
+            Transport::Udp => message.max_payload().min(EDNS_PAYLOAD_BYTES),
+            Transport::Tcp => u16::MAX,
+        };
+        encode_within(response, limit.into())
     }
-    let message = match Message::from_vec(bytes) {
-        Ok(message) if message.queries.len() == 1 => message,
-        _ => return reject(ResponseCode::FormErr),
-    };
-    if !client.ip().to_canonical().is_loopback() {
-        return Action::Respond(respond(&message, zone, transport, false));
-    }
-    let question = &message.queries[0];
-    let wants_address = question.query_type == RecordType::A;
-    let labels = zone::labels_in_zone(&question.name);
-    let bytes = bytes.to_vec();
-    let Some(labels) = labels else {
-        return Action::Forward(Box::new(Query { bytes, message }));
-    };
-    match zone::unopened_service(zone, &labels) {
-        Some(service) if wants_address => Action::Open(Box::new(Query { bytes, message }), service),
-        _ => Action::Respond(respond(&message, zone, transport, true)),
-    }
-}
 
-/// The response from the zone as it is, to a query with one question.
-pub(super) fn respond(
-    message: &Message,
-    zone: &dyn Zone,
-    transport: Transport,
-    is_local: bool,
-) -> Vec<u8> {
-    let question = &message.queries[0];
-    let mut response = match zone::labels_in_zone(&question.name) {
-        Some(_) if message.version() > 0 => empty_response(message, ResponseCode::BADVERS),
-        Some(labels) if question.query_class == DNSClass::IN => {
-            authoritative_response(message, &labels, zone)
+    fn authoritative(&self, code: ResponseCode, records: &Records) -> Message {
+        let question = &self.message.queries[0];
+        let record = |name: &Name, data| Record::from_rdata(name.clone(), TTL, data);
+        let address = |name: &Name, ip: IpAddr| record(name, RData::from(ip));
+        let mut response = empty_response(&self.message, code);
+        response.metadata.authoritative = true;
+        let addresses = records.addresses.iter();
+        response.answers = addresses.map(|ip| address(&question.name, *ip)).collect();
+        for target in &records.targets {
+            let Ok(host) = Name::from_labels(target.host.split('.').map(str::as_bytes)) else {
+                continue;
+            };
+            let additional = target.address.map(|ip| address(&host, ip));
+            let additional = additional.filter(|it| !response.additionals.contains(it));
+            response.additionals.extend(additional);
+            let srv = SRV::new(target.priority, target.weight, target.port, host);
+            (response.answers).push(record(&question.name, RData::SRV(srv)));
         }
-        _ => empty_response(message, ResponseCode::Refused),
-    };
-    response.metadata.recursion_available = is_local;
-    let limit = match transport {
-        Transport::Udp => message.max_payload().min(EDNS_PAYLOAD_BYTES),
-        Transport::Tcp => u16::MAX,
-    };
-    encode_within(response, limit.into())
+        let is_origin = self.name == SERVICE_DOMAIN;
+        response.answers.extend(is_origin.then(start_of_authority));
+        (response.answers).retain(|it| it.record_type() == question.query_type);
+        if response.answers.is_empty() {
+            response.additionals.clear();
+            if is_origin || is_service_domain(&self.name) {
+                response.add_authority(start_of_authority());
+            }
+        }
+        response
+    }
+}
+
+/// Whether a response reports that its name exists, with or without records of the type.
+pub fn name_exists(response: &[u8]) -> bool {
+    let header = Header::read(&mut BinDecoder::new(response));
+    header.is_ok_and(|header| header.response_code == ResponseCode::NoError)
+}
+
+/// The zone's SOA record, which tells resolvers how long to cache an absence (RFC 2308).
+fn start_of_authority() -> Record {
+    let origin = Name::from_labels([SERVICE_DOMAIN]).expect("a valid label");
+    let soa = SOA::new(origin.clone(), origin.clone(), 1, 3600, 600, 86_400, TTL);
+    Record::from_rdata(origin, TTL, RData::SOA(soa))
 }
 
 fn empty_response(query: &Message, code: ResponseCode) -> Message {
@@ -111,24 +183,6 @@ fn empty_response(query: &Message, code: ResponseCode) -> Message {
         edns.set_max_payload(EDNS_PAYLOAD_BYTES);
         response.set_edns(edns);
     }
-    response
-}
-
-fn authoritative_response(query: &Message, labels: &[String], zone: &dyn Zone) -> Message {
-    let question = &query.queries[0];
-    let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-    let found = zone::look_up(zone, &question.name, &labels, question.query_type);
-    let code = match found {
-        Some(_) => ResponseCode::NoError,
-        None => ResponseCode::NXDomain,
-    };
-    let found = found.unwrap_or_default();
-    let mut response = empty_response(query, code);
-    response.metadata.authoritative = true;
-    if found.answers.is_empty() {
-        response.add_authority(zone::start_of_authority());
-    }
-    (response.answers, response.additionals) = (found.answers, found.additionals);
     response
 }
 
