@@ -9,5 +9,6 @@ pub use crate::kind::authorization::pattern::CallerPattern;
 pub use crate::kind::authorization::rule::{CallRuleSpec, Rule};
 pub use crate::kind::authorization::{Authorization, AuthorizationSpec};
 pub use crate::kind::segment::{Segment, SegmentSpec};
+pub use crate::kind::service::port::CallPort;
 pub use crate::kind::virtual_host::service_hosts::{routed_services, unauthorized_routes};
 pub use crate::policy::default_authorization::{DefaultAction, DefaultAuthorizationSpec};

@@ -4,21 +4,27 @@
 //! re-exports; each type is defined next to its spec.
 
 pub use crate::kind::cluster::Cluster;
+pub use crate::kind::cluster::dns_family::{AddressCounts, DnsFamily};
 pub use crate::kind::cluster::endpoint::{
     DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource,
 };
-pub use crate::kind::cluster::instance::{Instance, ServiceProtocol, ServiceTarget};
+pub use crate::kind::cluster::instance::{
+    Instance, InstanceDetails, LocalPort, ServiceProtocol, ServiceTarget, default_instance_name,
+    is_workload_ip, sole_offer, workload_ip,
+};
+pub use crate::kind::cluster::offer::{Offer, PortSelector};
 pub use crate::kind::defaults::Defaults;
-pub use crate::kind::listener::clients::{ClientSettings, ClientTimeouts};
+pub use crate::kind::listener::clients::{ClientSettings, ClientTimeouts, HeadSize};
 pub use crate::kind::listener::passthrough::{ClientHelloInfo, TlsRoute, TlsRoutes};
 pub use crate::kind::listener::{
     HttpListener, Listener, Protocol, TcpListener, TlsPassthrough, UdpListener,
 };
 pub use crate::kind::plugin::Plugin;
-pub use crate::kind::service::Service;
 pub use crate::kind::service::caller::{Caller, EDGE};
+pub use crate::kind::service::port::{PortRef, ServicePort};
 pub use crate::kind::service::static_instance::StaticInstance;
 pub use crate::kind::service::user::UnixUser;
+pub use crate::kind::service::{ProbeMode, Service};
 pub use crate::kind::split::{Split, SplitTarget};
 pub use crate::kind::virtual_host::action::Action;
 pub use crate::kind::virtual_host::mirror::Mirror;
@@ -33,10 +39,14 @@ pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;
 pub use crate::policy::edition::Edition;
+pub use crate::policy::forwarded::{
+    ForwardingPolicy, ORIGIN_HEADERS, UntrustedHeaders, is_forwarded_header, resembles,
+};
 pub use crate::policy::hash::{HashOn, HashPolicy, NewCookie};
 pub use crate::policy::headers::template::{HeaderTemplate, Variable};
 pub use crate::policy::headers::{HeaderChange, HeaderChanges};
 pub use crate::policy::health_check::{HealthCheck, HealthCheckKind};
+pub use crate::policy::http2::Http2Options;
 pub use crate::policy::limits::{Limits, TunnelLimits};
 pub use crate::policy::outlier::{FailurePercentage, OutlierDetection, SuccessRate};
 pub use crate::policy::proxy_protocol::{ProxyProtocol, ProxyProtocolPolicy, ProxyProtocolVersion};
@@ -44,8 +54,10 @@ pub use crate::policy::redirect::{Redirect, RequestUrl};
 pub use crate::policy::retry::compiled::{
     BackOff, GrpcStatuses, PolicySource, RetriableResponses, RetryDecision, RetryOn, RetryPolicy,
 };
+pub use crate::policy::rewrite::response::{Origins, ResponseRewrite};
 pub use crate::policy::rewrite::substitution::RewriteError;
 pub use crate::policy::rewrite::{HostChange, PathChange, Rewrite};
+pub use crate::policy::sni_domains::SniDomains;
 pub use crate::policy::subset::{SubsetFallback, Subsets};
 pub use crate::policy::tls::downstream::{ClientCertificate, ForwardedClientCert, ListenerTls};
 pub use crate::policy::tls::managed::{
@@ -65,5 +77,6 @@ pub use crate::value::path::{EscapedSlashes, UrlRules};
 pub use crate::value::percent::Percent;
 pub use crate::value::selector::TargetNode;
 pub use crate::value::service_host::{
-    SERVICE_DOMAIN, is_dns_label, is_service_domain, parse_server_name, service_of_host,
+    InstanceHost, SERVICE_DOMAIN, is_dns_label, is_service_domain, parse_server_name,
+    service_of_host,
 };

@@ -56,6 +56,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("log_format", log_format),
     ("routes", routes),
     ("hosts_and_paths", hosts_and_paths),
+    ("response_rewrite", crate::policy::rewrite::response::fuzz),
     ("registration", registration),
 ];
 
@@ -107,7 +108,8 @@ fn node() -> TargetNode {
 fn check_compiles(set: &ConfigSet) {
     let node = node();
     let compiled = compile(set, &node, None, ConfigRevision(1));
-    assert_eq!(validate_config(set).is_ok(), compiled.rejected.is_empty());
+    let warnings = validate_config(set).map(|it| it.warnings());
+    assert_eq!(warnings.is_ok(), compiled.rejected.is_empty());
     let again = compile(set, &node, Some(&compiled), ConfigRevision(2));
     let changes = diff(&compiled.config, &again.config);
     assert!(changes.open.is_empty() && changes.close.is_empty());

@@ -4,6 +4,7 @@
 //! The cost of a lookup depends on the request, not on the number of routes. The exceptions are
 //! routes that the index cannot distinguish: those that differ only in inverted conditions or share
 //! eight requirements (`bucket`), and expressions without a distinct literal (`bucket::patterns`).
+//! For a gRPC-Web call, the router also tries the routes with `match.grpc` one by one.
 
 mod bucket;
 pub(crate) mod conditions;

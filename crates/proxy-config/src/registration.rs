@@ -185,6 +185,10 @@ impl RegistrationFields {
             Some((text(name), text(value)))
         });
         let instance = endpoint.instance.as_deref();
+        let mut labels = pairs.collect();
+        if let Some(instance) = instance {
+            instance.details.write_labels(&mut labels);
+        }
         Self {
             address: instance.map_or(Address::Ip(endpoint.address), |it| it.address.clone()),
             instance: instance.map(InstanceFields::of),
@@ -192,13 +196,13 @@ impl RegistrationFields {
             // The zone was validated when it was parsed.
             zone: endpoint.zone.as_ref().and_then(|zone| zone.parse().ok()),
             priority: endpoint.priority,
-            labels: pairs.collect(),
+            labels,
             hostname: endpoint.hostname.as_ref().map(text),
             draining: known.draining,
         }
     }
 
-    fn registration(self, id: &Arc<str>) -> Result<Registration, String> {
+    fn registration(mut self, id: &Arc<str>) -> Result<Registration, String> {
         if self.weight == 0 {
             return Err("weight: value is 0; set at least 1, or use `draining`".to_owned());
         }
@@ -208,7 +212,8 @@ impl RegistrationFields {
         if self.labels.keys().any(String::is_empty) {
             return Err("labels: a label name is empty; use a name such as version".to_owned());
         }
-        let instance = (self.instance).map(|fields| fields.instance(id, self.address.clone()));
+        let instance = (self.instance)
+            .map(|fields| fields.instance(id, self.address.clone(), &mut self.labels));
         let instance = instance.transpose()?;
         let address = match (self.address, &instance) {
             (Address::Ip(_) | Address::Unix(_), Some(instance)) => instance.identity(),

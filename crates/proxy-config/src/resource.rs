@@ -13,8 +13,9 @@ pub use crate::kind::rollout_policy::{
     LowTrafficAction, RolloutPolicySpec, StageSpec, ThresholdsSpec,
 };
 pub use crate::kind::secret::SecretSpec;
+pub use crate::kind::service::ServiceSpec;
+pub use crate::kind::service::port::{NamedPortSpec, PortName, PortSpec, ServiceProtocolSpec};
 pub use crate::kind::service::static_instance::StaticInstanceSpec;
-pub use crate::kind::service::{ServiceProtocolSpec, ServiceSpec};
 pub use crate::kind::split::{Target, Targets};
 pub use crate::kind::virtual_host::VirtualHostSpec;
 pub use crate::kind::virtual_host::expect::Expectation;
@@ -38,6 +39,7 @@ pub use crate::policy::outlier::OutlierSpec;
 pub use crate::policy::proxy_protocol::{ProxyProtocolFields, ProxyProtocolSpec};
 pub use crate::policy::redirect::{RedirectSpec, Scheme};
 pub use crate::policy::retry::{BackOffSpec, RetryCondition, RetrySpec};
+pub use crate::policy::rewrite::response::ResponseRewriteSpec;
 pub use crate::policy::rewrite::{RegexRewriteSpec, RewriteSpec};
 pub use crate::policy::subset::{FallbackPolicy, SubsetsSpec};
 pub use crate::policy::tls::downstream::{

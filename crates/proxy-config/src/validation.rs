@@ -28,6 +28,8 @@ pub(crate) struct Report {
     /// Fields that have no effect, but that version 0.1 accepted. They are rejected in new writes
     /// only, because stored resources must keep loading after an upgrade.
     pub(crate) ignored: Vec<FieldError>,
+    /// Fields that are valid, but probably mistakes.
+    pub(crate) warnings: Vec<FieldError>,
 }
 
 impl Report {
@@ -84,6 +86,12 @@ impl Validator<'_> {
     pub(crate) fn reject_new_if(self, is_invalid: bool, message: impl Display) {
         if is_invalid {
             self.report.borrow_mut().ignored.push(self.error(message));
+        }
+    }
+
+    pub(crate) fn warn_if(self, is_suspect: bool, message: impl Display) {
+        if is_suspect {
+            self.report.borrow_mut().warnings.push(self.error(message));
         }
     }
 

@@ -5,14 +5,18 @@
 //! to every server (`attachment`), over which that server asks for reports (`agents`).
 
 mod agents;
+mod assessment_log;
 mod attachment;
 mod local;
 mod peer_port;
+mod replayer;
 mod reporters;
 mod traffic_log;
 pub(crate) mod wire;
 
 pub(crate) use attachment::attach_to_servers;
 pub(crate) use local::{LocalReports, ReportPart};
+pub(crate) use replayer::Replayer;
+pub(crate) use reporters::impact::{Prepared, ProposalRequest, Proposals};
 pub(crate) use reporters::{Fetched, Reporters, XDS_ROLE};
 pub(crate) use traffic_log::TrafficLog;

@@ -23,7 +23,7 @@ use crate::kind::listener::{HttpListener, Listener, Protocol};
 use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
-use crate::matching::headers::{HeaderList, Headers as _, first_scheme};
+use crate::matching::headers::{Headers as _, first_scheme};
 use crate::pipeline::compile::CompiledConfig;
 use crate::policy::hash::HashOn;
 use crate::policy::headers::HeaderChanges;
@@ -100,9 +100,11 @@ impl Explanation {
             }
             _ => request.host.clone(),
         };
-        let headers: HeaderList = request.headers.iter().cloned().collect();
-        let is_trusted = http.clients.trusted_hops(&config.defaults) > 0;
-        let headers = headers.with_implicit_headers(&host_header, scheme, is_trusted);
+        let forwarding = http.clients.forwarding(&config.defaults, config.edition());
+        let request = &request.without_untrusted_headers(forwarding);
+        let headers = request.routed_headers(forwarding);
+        let keeps_scheme = forwarding.trusts_any() || http.clients.is_transparent();
+        let headers = headers.with_implicit_headers(&host_header, scheme, keeps_scheme);
         let view = RequestView {
             host: &host,
             path: &path.normalized,
@@ -115,17 +117,21 @@ impl Explanation {
             .virtual_host(&host_header)
             .ok_or_else(|| format!("404: no virtual host of this listener serves {host}"))?;
         self.virtual_host = Some(ExplainedHost::new(virtual_host));
-        let chosen = virtual_host.route(&view);
+        let preflight = virtual_host.preflight_route(&http.filters, &view);
+        let chosen = preflight.or_else(|| virtual_host.route_with_filters(&http.filters, &view));
         self.try_routes(virtual_host, &view, chosen.map(|route| route.index));
         let route = chosen.ok_or("404: no route matches")?;
         self.filters = ExplainedFilter::all(&http.filters, &route.filters);
+        if let Some(index) = preflight.map(|route| route.index) {
+            return Ok(format!("routes[{index}] responds to the CORS preflight"));
+        }
         let hash_input = HashInput {
             policies: &route.hash,
             hashes_mutated_header: hashes_mutated_header(http, route),
             host: &host_header,
             headers: &request.headers,
             query,
-            trusted_hops: http.clients.trusted_hops(&config.defaults),
+            client: request.client(forwarding),
         };
         self.chosen = Some(ExplainedRoute::new(http, route, &hash_input, live));
         let forwarded = headers.value("x-forwarded-proto").unwrap_or_default();
@@ -176,6 +182,8 @@ impl Explanation {
                     mismatch: conditions
                         .check(request)
                         .err()
+                        // The chosen route may accept gRPC-Web.
+                        .filter(|_| !(conditions.grpc && Some(index) == chosen))
                         .map(|error| error.to_string()),
                 });
             }
@@ -199,8 +207,12 @@ fn with_rewrite(
         }
         _ => change.apply(url.host, |name| request.header(name.as_str())),
     };
+    let response = match route.rewrite.response {
+        Some(_) => "; redirects and cookies are rewritten",
+        None => "",
+    };
     match route.rewrite.path.apply(url.path) {
-        Ok(path) => format!("{action}, as {path} for host {host}{change}"),
+        Ok(path) => format!("{action}, as {path} for host {host}{change}{response}"),
         Err(error) => format!("respond 500: {error}"),
     }
 }
@@ -267,7 +279,11 @@ pub fn explain_live(
         _ if is_service_call(config, request) => explanation.call_service(config, request, live),
         Err(outcome) => outcome,
         Ok(listener) => {
-            explanation.listener = Some(ExplainedListener::new(listener, &config.defaults));
+            explanation.listener = Some(ExplainedListener::new(
+                listener,
+                &config.defaults,
+                config.edition(),
+            ));
             if listener.router().is_none() {
                 explanation.filters =
                     ExplainedFilter::all(listener.filters(), &RouteFilters::default());
@@ -277,6 +293,9 @@ pub fn explain_live(
                 Protocol::Udp(udp) => explanation.proxy_connection(&udp.to, udp.idle_timeout, live),
                 Protocol::TlsPassthrough(tls) => {
                     explanation.proxy_tls_connection(tls, request, live)
+                }
+                Protocol::Http(_) if config.refuses_at_edge(&request.host) => {
+                    "404: hosts under .skein are served only to services".to_owned()
                 }
                 Protocol::Http(http) => check_scheme(listener, request)
                     .and_then(|()| explanation.walk(config, http, request, live))

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, ResourceKind};
+use super::{Kind, ResourceKind, Spec};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
-use crate::kind::resource::{Metadata, ResourceId};
+use crate::kind::resource::{Metadata, Resource, ResourceId};
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::name::{Name, ResourceName};
@@ -51,6 +51,21 @@ pub struct AuthorizationSpec {
 }
 
 impl AuthorizationSpec {
+    /// A deny rule would silently stop applying if its port were misspelt or renamed.
+    fn check_ports(&self, service: &Resource) -> Option<String> {
+        let Spec::Service(spec) = &service.spec else {
+            return None;
+        };
+        self.rules().find_map(|(effect, index, rule)| {
+            let mut ports = rule.ports.iter().flatten();
+            let port = ports.find(|it| spec.find_port(Some(it)).is_none())?;
+            let id = service.id();
+            Some(format!(
+                "{id} has no port `{port}`; add it there, or remove it from {effect}[{index}]"
+            ))
+        })
+    }
+
     /// Every rule, with its list and its index there.
     pub(crate) fn rules(&self) -> impl Iterator<Item = (Effect, usize, &CallRuleSpec)> {
         let lists = [(Effect::Deny, &self.deny), (Effect::Allow, &self.allow)];
@@ -88,15 +103,18 @@ impl ResourceKind for AuthorizationSpec {
     /// Callers are not among them, so that a rule cannot keep another namespace from deleting its
     /// Service. An unknown caller is a warning.
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
-        let mut references = Vec::from_iter(self.service.as_ref().map(|service| Dependency {
-            target: ResourceId {
-                kind: Kind::Service,
-                name: service.within(namespace),
-            },
-            written: service,
-            path: "service".to_owned(),
-            is_namespace_local: true,
-            rules: Vec::new(),
+        let mut references = Vec::from_iter(self.service.as_ref().map(|service| {
+            Dependency {
+                target: ResourceId {
+                    kind: Kind::Service,
+                    name: service.within(namespace),
+                },
+                written: service,
+                path: "service".to_owned(),
+                is_namespace_local: true,
+                rules: Vec::new(),
+            }
+            .require(|_, service| self.check_ports(service))
         }));
         for (effect, index, rule) in self.rules() {
             references.extend(rule.references(effect, index));

@@ -1,8 +1,10 @@
 //! The `Cluster` kind: a group of upstream endpoints and the policies for using them.
 
 pub(crate) mod discovery;
+pub(crate) mod dns_family;
 pub(crate) mod endpoint;
 pub(crate) mod instance;
+pub(crate) mod offer;
 mod validate;
 
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use crate::policy::balance::{Balance, SlowStart, SlowStartSpec};
 use crate::policy::connections::{Connections, ConnectionsSpec};
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
 use crate::policy::health_check::{CheckedCluster, HealthCheck, HealthCheckSpec};
+use crate::policy::http2::{Http2Options, Http2Spec};
 use crate::policy::limits::{Limits, LimitsSpec, TunnelLimits};
 use crate::policy::outlier::{OutlierDetection, OutlierSpec};
 use crate::policy::proxy_protocol::ProxyProtocolVersion;
@@ -31,8 +34,10 @@ use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::name::{Reference, ResourceName};
 use crate::value::units::{Size, Time};
+use dns_family::DnsFamily;
 use endpoint::{Endpoint, EndpointLookup, EndpointSpec};
 use instance::ServiceTarget;
+use offer::PortSelector;
 
 // Envoy's defaults.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -44,7 +49,7 @@ const DEFAULT_OVERPROVISIONING: u32 = 140;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSpec {
-    /// The static endpoints: `ip:port`; `host:port` for all A and AAAA records of a host;
+    /// The static endpoints: `ip:port`; `host:port` for the A and AAAA records of a host;
     /// `srv:_service._tcp.domain` for the targets, ports, priorities and weights of SRV records; or
     /// `unix:/path` for a socket on the node. A socket may be a different server on each node, so
     /// each node checks its health separately. The long form adds weight, zone, priority and
@@ -53,6 +58,12 @@ pub struct ClusterSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<EndpointSpec>,
+    /// Which addresses of each host name or SRV target in `endpoints` are used.
+    ///
+    /// Default: `all`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub dns_family: DnsFamily,
     /// Also uses the endpoints registered for this service, under the store keys
     /// `/skein/endpoints/NAMESPACE/SERVICE/ID`. Write `namespace/service` for a service in another
     /// namespace.
@@ -65,6 +76,12 @@ pub struct ClusterSpec {
     /// Default: `h1`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: UpstreamHttp,
+    /// For `http: h2` and `auto`: the stream limit and flow-control windows.
+    ///
+    /// Default: `{}`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub http2: Http2Spec,
     /// Over HTTP/1.1, keeps the case of header names in both directions, for peers that compare
     /// them case-sensitively. Names that Skein adds, or that arrive over HTTP/2, are written
     /// `Like-This`. Trailers stay in lower case. If `false`, all names are sent in lower case.
@@ -215,8 +232,10 @@ impl ResourceKind for ClusterSpec {
     fn compile(&self, context: &CompileContext<'_>) -> Option<Cluster> {
         let Self {
             ref endpoints,
+            dns_family,
             ref service,
             http,
+            ref http2,
             preserve_header_case,
             forward_expect,
             max_response_head_size,
@@ -251,10 +270,12 @@ impl ResourceKind for ClusterSpec {
         Some(Cluster {
             key: format!("{}/{}", name.namespace, name.name).into(),
             endpoints: endpoints.iter().filter_map(EndpointSpec::compile).collect(),
-            lookups: EndpointLookup::all(service.as_ref(), endpoints, &name.namespace),
+            lookups: EndpointLookup::all(service.as_ref(), endpoints, dns_family, &name.namespace),
             name,
             service: None,
+            port: None,
             http,
+            http2: http2.compile(),
             http_options: http_options
                 .with_head_limits(max_response_head_size, max_response_headers),
             balance,
@@ -324,12 +345,16 @@ pub struct Cluster {
     pub key: Arc<str>,
     /// Set for the outbound cluster of a Service, whose endpoints are all instances.
     pub service: Option<ServiceTarget>,
+    /// Set for both clusters of a Service's port, which use only the instances that offer it.
+    pub port: Option<PortSelector>,
     /// The static endpoints in config order, followed by the discovered ones.
     pub endpoints: Box<[Endpoint]>,
     /// Where further endpoints are discovered.
     pub lookups: Box<[EndpointLookup]>,
     /// The upstream HTTP version.
     pub http: UpstreamHttp,
+    /// Settings for HTTP/2 connections.
+    pub http2: Http2Options,
     /// Options for upstream HTTP messages.
     pub http_options: HttpOptions,
     /// The load balancing policy.

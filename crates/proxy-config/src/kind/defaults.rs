@@ -14,12 +14,14 @@ use crate::kind::secret::secret_dependency;
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
+use crate::policy::forwarded::validate_trusted_proxies;
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::tls::managed::AcmeSpec;
 use crate::policy::tracing::{Tracing, TracingSpec};
 use crate::validation::Validator;
 use crate::value::name::{DEFAULT_NAMESPACE, Name};
+use crate::value::network::{Network, NetworkSet};
 use crate::value::path::EscapedSlashes;
 use crate::value::units::{Size, Time};
 use crate::value::url::HttpUrl;
@@ -58,7 +60,13 @@ pub struct DefaultsSpec {
     /// Default: `5s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
-    /// The number of proxies in front of Skein whose `x-forwarded-for` is trusted.
+    /// The `trusted_proxies` of listeners that set neither it nor `trusted_hops`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub trusted_proxies: Option<Vec<Network>>,
+    /// The `trusted_hops` of listeners that set neither it nor `trusted_proxies`.
     ///
     /// Default: `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,6 +144,13 @@ pub struct DefaultsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub authorization: Option<DefaultAuthorizationSpec>,
+    /// Each node keeps a sample of the last 15 minutes' traffic in memory, to predict the impact of
+    /// a change. `false` stops that and clears the sample.
+    ///
+    /// Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub traffic_sample: Option<bool>,
 }
 
 impl ResourceKind for DefaultsSpec {
@@ -149,6 +164,7 @@ impl ResourceKind for DefaultsSpec {
             max_request_body: _,
             retry,
             connect_timeout,
+            trusted_proxies,
             trusted_hops: _,
             access_log,
             escaped_slashes: _,
@@ -162,6 +178,7 @@ impl ResourceKind for DefaultsSpec {
             tracing,
             acme,
             authorization,
+            traffic_sample: _,
         } = self;
         at.field("name").reject_if(
             metadata.name != Name::default() || metadata.namespace != Name::default(),
@@ -177,6 +194,7 @@ impl ResourceKind for DefaultsSpec {
         if let Some(logs) = access_log {
             logs.validate(at.field("access_log"));
         }
+        validate_trusted_proxies(trusted_proxies.as_deref(), at.field("trusted_proxies"));
         at.field("connect_timeout").nonzero_time(*connect_timeout);
         at.field("head_timeout").nonzero_time(*head_timeout);
         at.field("idle_timeout").nonzero_time(*idle_timeout);
@@ -245,6 +263,7 @@ impl CompiledDefaults {
             max_request_body,
             ref retry,
             connect_timeout,
+            ref trusted_proxies,
             trusted_hops,
             ref access_log,
             escaped_slashes,
@@ -259,12 +278,14 @@ impl CompiledDefaults {
             ref acme,
             // Compiled with the Authorizations, in `pipeline::authorization`.
             authorization: _,
+            traffic_sample,
         } = *spec;
         let built_in = Defaults::default();
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
         let max_head_bytes = max_head_size.and_then(|size| usize::try_from(size.0).ok());
         let settings = Defaults {
             edition,
+            trusted_proxies: trusted_proxies.as_deref().map(NetworkSet::new),
             trusted_hops: trusted_hops.unwrap_or(built_in.trusted_hops),
             access_logs: access_log
                 .as_ref()
@@ -279,6 +300,7 @@ impl CompiledDefaults {
             request_timeout: or(request_timeout, built_in.request_timeout),
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
             tracing: tracing.as_ref().and_then(|it| it.compile()).map(Arc::new),
+            traffic_sample: traffic_sample.unwrap_or(built_in.traffic_sample),
         };
         let retry = retry
             .as_ref()
@@ -305,6 +327,8 @@ pub struct Defaults {
     pub edition: Option<Edition>,
     /// The number of proxies in front whose `x-forwarded-for` is trusted.
     pub trusted_hops: u32,
+    /// The peers whose forwarded headers are trusted.
+    pub trusted_proxies: Option<NetworkSet>,
     /// The access logs; empty if there are none.
     pub access_logs: Arc<[AccessLog]>,
     /// How `%2F` and `%5C` in paths are handled.
@@ -325,6 +349,8 @@ pub struct Defaults {
     pub drain_timeout: Duration,
     /// The tracing settings; `None` if tracing is disabled.
     pub tracing: Option<Arc<Tracing>>,
+    /// Whether the proxy keeps a sample of its traffic.
+    pub traffic_sample: bool,
 }
 
 impl Default for Defaults {
@@ -332,6 +358,7 @@ impl Default for Defaults {
         Self {
             edition: None,
             trusted_hops: 0,
+            trusted_proxies: None,
             access_logs: Arc::default(),
             escaped_slashes: EscapedSlashes::default(),
             lenient_urls: false,
@@ -342,6 +369,7 @@ impl Default for Defaults {
             request_timeout: Duration::ZERO,
             drain_timeout: Duration::from_secs(30),
             tracing: None,
+            traffic_sample: true,
         }
     }
 }

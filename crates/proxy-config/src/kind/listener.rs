@@ -2,6 +2,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod passthrough;
+mod protocol;
 mod validate;
 
 use std::collections::BTreeMap;
@@ -19,22 +20,28 @@ use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
 use crate::kind::secret::secret_dependency;
-use crate::kind::split::{Split, Targets, Traffic};
+use crate::kind::split::{Targets, Traffic};
 use crate::kind::virtual_host::router::Router;
 use crate::policy::connections::ConnectionKeepaliveSpec;
-use crate::policy::headers::{HeaderChanges, HeadersSpec};
+use crate::policy::forwarded::UntrustedHeaders;
+use crate::policy::headers::HeadersSpec;
+use crate::policy::http2::Http2Spec;
 use crate::policy::proxy_protocol::{ProxyProtocolPolicy, ProxyProtocolSpec};
+use crate::policy::sni_domains::SniDomains;
 use crate::policy::tls::downstream::{ListenerTls, ListenerTlsSpec};
 use crate::policy::tls::managed::{ListenerIssuer, certified_domain};
 use crate::validation::Validator;
 use crate::value::bind::Bind;
+use crate::value::host::Authority;
 use crate::value::is_default;
 use crate::value::name::ResourceName;
+use crate::value::network::{Network, NetworkSet};
 use crate::value::path::EscapedSlashes;
 use crate::value::selector::TargetNode;
 use crate::value::units::Time;
-use clients::ClientSettings;
-use passthrough::{TlsRouteSpec, TlsRoutes};
+use clients::{ClientRole, ClientSettings};
+use passthrough::TlsRouteSpec;
+pub use protocol::{HttpListener, Protocol, TcpListener, TlsPassthrough, UdpListener};
 
 // Envoy's defaults.
 const DEFAULT_TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -100,11 +107,33 @@ pub struct ListenerSpec {
     /// Default: from Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<Time>,
-    /// For `http`: the number of proxies in front whose `x-forwarded-for` is trusted.
+    /// For `http`: the addresses of the proxies in front, whose forwarded headers are trusted. The
+    /// client is the last entry of `x-forwarded-for` that is not among them.
     ///
-    /// Default: from Defaults.
+    /// Default: from Defaults, unless the listener sets `trusted_hops`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub trusted_proxies: Option<Vec<Network>>,
+    /// For `http`: the number of proxies in front. The client is this entry of `x-forwarded-for`,
+    /// counted from the end. Without `trusted_proxies`, a number above 0 trusts every peer.
+    ///
+    /// Default: from Defaults, unless the listener sets `trusted_proxies`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trusted_hops: Option<u32>,
+    /// For `http`: what happens to `forwarded`, `x-forwarded-*`, `x-real-ip` and similar headers from
+    /// a peer that is not a trusted proxy.
+    ///
+    /// Default: `remove`; in edition v0.2 without `trusted_proxies`, they are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub untrusted_forwarded_headers: Option<UntrustedHeaders>,
+    /// For `http` with `tls`: responds 421 if the most specific entry for a request's host is not
+    /// also that for the connection's SNI. Hosts that match no entry are not restricted.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub sni_domains: Vec<Authority>,
     /// For `http`: how `%2F` and `%5C` in paths are handled.
     ///
     /// Default: from Defaults.
@@ -116,6 +145,12 @@ pub struct ListenerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub lenient_urls: Option<bool>,
+    /// For `http`: the stream limit and flow-control windows of HTTP/2 clients.
+    ///
+    /// Default: `{}`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub http2: Http2Spec,
     /// For `http`: PING keepalive for HTTP/2 clients.
     ///
     /// Default: disabled.
@@ -200,6 +235,7 @@ impl ResourceKind for ListenerSpec {
     }
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<ListenerTemplate> {
+        // `client_settings` compiles the fields that are bound to `_`.
         let Self {
             bind,
             protocol,
@@ -208,13 +244,17 @@ impl ResourceKind for ListenerSpec {
             ref routes,
             ref to,
             idle_timeout,
-            head_timeout,
-            stream_idle_timeout,
-            request_timeout,
-            trusted_hops,
-            escaped_slashes,
-            lenient_urls,
-            ref connection_keepalive,
+            head_timeout: _,
+            stream_idle_timeout: _,
+            request_timeout: _,
+            trusted_proxies: _,
+            trusted_hops: _,
+            untrusted_forwarded_headers: _,
+            sni_domains: _,
+            escaped_slashes: _,
+            lenient_urls: _,
+            ref http2,
+            connection_keepalive: _,
             ref headers,
             ref filters,
         } = *self;
@@ -227,18 +267,10 @@ impl ResourceKind for ListenerSpec {
         let protocol = match protocol {
             ListenerProtocol::Http => Protocol::Http(HttpListener {
                 router: Arc::default(),
+                http2: http2.compile(),
                 headers: headers.compile(),
                 filters,
-                clients: ClientSettings {
-                    head_timeout: head_timeout.map(|time| time.0),
-                    idle_timeout: idle_timeout.map(|time| time.0),
-                    stream_idle_timeout: stream_idle_timeout.map(|time| time.0),
-                    request_timeout: request_timeout.map(|time| time.0),
-                    trusted_hops,
-                    escaped_slashes,
-                    lenient_urls,
-                    keepalive: connection_keepalive.as_ref().map(|spec| spec.compile()),
-                },
+                clients: self.client_settings(),
             }),
             ListenerProtocol::Tcp => Protocol::Tcp(TcpListener {
                 to: to?,
@@ -273,6 +305,26 @@ impl ResourceKind for ListenerSpec {
 impl ListenerSpec {
     pub(crate) fn is_http(&self) -> bool {
         self.protocol == ListenerProtocol::Http
+    }
+
+    fn client_settings(&self) -> ClientSettings {
+        ClientSettings {
+            head_timeout: self.head_timeout.map(|time| time.0),
+            idle_timeout: self.idle_timeout.map(|time| time.0),
+            stream_idle_timeout: self.stream_idle_timeout.map(|time| time.0),
+            request_timeout: self.request_timeout.map(|time| time.0),
+            trusted_hops: self.trusted_hops,
+            trusted_proxies: self.trusted_proxies.as_deref().map(NetworkSet::new),
+            untrusted_headers: self.untrusted_forwarded_headers,
+            sni_domains: SniDomains::new(&self.sni_domains).map(Arc::new),
+            role: ClientRole::Edge,
+            escaped_slashes: self.escaped_slashes,
+            lenient_urls: self.lenient_urls,
+            keepalive: self
+                .connection_keepalive
+                .as_ref()
+                .map(|spec| spec.compile()),
+        }
     }
 
     fn compile_tls(
@@ -385,75 +437,4 @@ impl Listener {
             (Protocol::TlsPassthrough(_), _) => "TLS passthrough",
         }
     }
-}
-/// A listener's protocol.
-#[derive(Debug, Clone)]
-pub enum Protocol {
-    /// HTTP/1.1 and HTTP/2, routed by host and path.
-    Http(HttpListener),
-    /// TCP proxying.
-    Tcp(TcpListener),
-    /// UDP proxying, with one session per client.
-    Udp(UdpListener),
-    /// TLS routed by SNI, without termination.
-    TlsPassthrough(TlsPassthrough),
-}
-
-impl Protocol {
-    fn filters(&self) -> &FilterList {
-        match self {
-            Self::Http(http) => &http.filters,
-            Self::Tcp(tcp) => &tcp.filters,
-            Self::Udp(udp) => &udp.filters,
-            Self::TlsPassthrough(passthrough) => &passthrough.filters,
-        }
-    }
-}
-
-/// The settings of an HTTP listener.
-#[derive(Debug, Clone)]
-pub struct HttpListener {
-    /// Finds the route of a request.
-    pub router: Arc<Router>,
-    /// The listener's header mutations, which are applied first.
-    pub headers: HeaderChanges,
-    /// The listener's filters, which run first.
-    pub filters: FilterList,
-    /// Settings for downstream clients.
-    pub clients: ClientSettings,
-}
-
-/// The settings of a TCP listener.
-#[derive(Debug, Clone)]
-pub struct TcpListener {
-    /// The target clusters.
-    pub to: Split,
-    /// The filters that a connection must pass.
-    pub filters: FilterList,
-    /// Closes a connection with no traffic in either direction; `None` disables it.
-    pub idle_timeout: Option<Duration>,
-}
-
-/// The settings of a UDP listener.
-#[derive(Debug, Clone)]
-pub struct UdpListener {
-    /// The target clusters.
-    pub to: Split,
-    /// The filters that a session must pass.
-    pub filters: FilterList,
-    /// Ends a session with no traffic in either direction; `None` disables it.
-    pub idle_timeout: Option<Duration>,
-}
-
-/// The settings of a TLS passthrough listener.
-#[derive(Debug, Clone)]
-pub struct TlsPassthrough {
-    /// Routes by SNI and ALPN.
-    pub routes: TlsRoutes,
-    /// The target of connections that match no route; `None` closes them.
-    pub to: Option<Split>,
-    /// The filters that a connection must pass.
-    pub filters: FilterList,
-    /// Closes a connection with no traffic in either direction; `None` disables it.
-    pub idle_timeout: Option<Duration>,
 }

@@ -1,23 +1,24 @@
 //! The `Service` kind: a workload that has an identity, and that other services call by name.
 //!
-//! A call is two proxy hops, so a Service compiles to two clusters. The *outbound* one holds the
+//! A call is two proxy hops, so each port compiles to two clusters. The *outbound* one holds the
 //! registered instances of the whole mesh, and the *local* one those of the receiving node.
 
 pub(crate) mod caller;
+mod clusters;
+pub(crate) mod port;
 pub(crate) mod static_instance;
 pub(crate) mod user;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use model::NodeName;
+use model::{EgressRule, NodeName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind};
-use crate::kind::cluster::endpoint::{DiscoveryTarget, EndpointLookup};
-use crate::kind::cluster::instance::{ServiceProtocol, ServiceTarget};
-use crate::kind::cluster::{Cluster, ClusterSpec};
+use crate::kind::cluster::Cluster;
+use crate::kind::cluster::instance::ServiceProtocol;
 use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::{Claim, Dependency};
@@ -27,26 +28,23 @@ use crate::policy::health_check::{CheckedCluster, HealthCheck, HealthCheckSpec};
 use crate::policy::limits::LimitsSpec;
 use crate::policy::outlier::OutlierSpec;
 use crate::policy::retry::compiled::RetryPolicy;
-use crate::policy::subset::{SubsetFallback, Subsets, SubsetsSpec};
+use crate::policy::subset::SubsetsSpec;
 use crate::policy::upgrade::Upgrades;
-use crate::policy::upstream_http::UpstreamHttp;
 use crate::validation::Validator;
 use crate::value::http::UpgradeName;
 use crate::value::is_default;
 use crate::value::labels::Labels;
-use crate::value::name::ResourceName;
+use crate::value::name::{Name, ResourceName};
 use crate::value::selector::NodeSelector;
 use crate::value::service_host::{hosts_of, is_dns_label};
 use crate::value::units::Time;
 use caller::EDGE;
+use port::{DeclaredPort, PortRef, PortSpec, ServicePort, ServiceProtocolSpec};
 use static_instance::{StaticInstance, StaticInstanceSpec};
 use user::UnixUser;
 
-const DEFAULT_PORT: u16 = 80;
-/// Each port is a listening socket on every node.
-const PORTS_MAX: usize = 16;
-/// The local cluster takes the calls of all nodes, each of which has applied `limits` already.
-const LOCAL_LIMIT: u32 = 65_536;
+/// The list travels to the holder of a workload in one message.
+const EGRESS_RULES_MAX: usize = 200;
 
 /// A workload that other services call as `NAME.skein`, or as `NAME.NAMESPACE.skein`, over mutual
 /// TLS. Every node can call it; its `nodes` are the nodes that may run it. The name and the
@@ -60,12 +58,13 @@ pub struct ServiceSpec {
     /// Default: `http`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: ServiceProtocolSpec,
-    /// The ports that callers dial on the service's address; at most 16. All lead to the same
-    /// instances, whichever port those listen on. Required for `tcp`.
+    /// The ports that callers dial on the service's address; at most 16. All plain numbers lead to
+    /// an instance's first port, whatever its number, and are the default port. Without any, the
+    /// first named port is the default. Required for `tcp`.
     ///
     /// Default: `[80]`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ports: Vec<u16>,
+    pub ports: Vec<PortSpec>,
     /// The Unix user that may run the service, by name or uid. Root always may.
     ///
     /// Default: the user that the node runs as.
@@ -77,11 +76,31 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<StaticInstanceSpec>,
     /// The active health check. The node that runs an instance checks it, and shares the result
-    /// with the mesh.
+    /// with the mesh. `{ tcp: false }` opens no connection: an instance is healthy while it listens.
     ///
-    /// Default: `{ tcp: true }`.
+    /// Default: `{ tcp: false }` for an isolated instance or a container, otherwise `{ tcp: true }`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Box<HealthCheckSpec>>,
+    /// The port that `probe` checks. The result applies to all ports.
+    ///
+    /// Default: the default port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub probe_port: Option<PortRef>,
+    /// The hosts outside the mesh that isolated instances and containers may connect to; at most
+    /// 200. An empty list allows none.
+    ///
+    /// Default: any host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub egress: Option<Vec<EgressRule>>,
+    /// The namespaces whose listeners and edge routes may call the Service, besides its own and
+    /// `default`.
+    ///
+    /// Default: none with edition v0.3 if an Authorization covers the Service, otherwise all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub edge_namespaces: Option<Vec<Name>>,
     /// The allowed HTTP upgrades of calls from other services, unless their route lists its own.
     ///
     /// Default: `[websocket]`.
@@ -92,7 +111,8 @@ pub struct ServiceSpec {
     /// Default: `least_request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: Balance,
-    /// Circuit breaker limits, per calling node.
+    /// Circuit breaker limits, per calling node. `requests` limits HTTP calls and `tunnels` TCP
+    /// connections; `connections` counts the shared connections between nodes. Each port has its own.
     ///
     /// Default: `{}`.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -102,6 +122,21 @@ pub struct ServiceSpec {
     /// Default: `connect_timeout` of Defaults (`5s`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
+    /// How long calls that no instance has received wait for one to return, counted from the start
+    /// of the outage. This bridges a restart of the only instance or of its node. `0s` fails them at
+    /// once.
+    ///
+    /// Default: `10s`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub instance_wait: Option<Time>,
+    /// How long established connections and streams outlast a loss of contact between the caller's
+    /// node and the instance's, 5s to 24h. New calls avoid such an instance within seconds.
+    ///
+    /// Default: `15m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub outage_timeout: Option<Time>,
     /// A pooled connection that has been idle this long is not reused.
     ///
     /// Default: `1h`.
@@ -136,32 +171,6 @@ pub struct ServiceSpec {
     pub prefer_zone: Option<bool>,
 }
 
-/// What the instances of a Service speak.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum ServiceProtocolSpec {
-    /// HTTP/1.1.
-    #[default]
-    Http,
-    /// HTTP/2 with prior knowledge (h2c).
-    Http2,
-    /// The same as `http2`.
-    Grpc,
-    /// Any TCP protocol. Routes, and rules on methods and paths, do not apply.
-    Tcp,
-}
-
-impl ServiceProtocolSpec {
-    /// The protocol, without the synonym.
-    pub fn compile(self) -> ServiceProtocol {
-        match self {
-            Self::Http => ServiceProtocol::Http,
-            Self::Http2 | Self::Grpc => ServiceProtocol::Http2,
-            Self::Tcp => ServiceProtocol::Tcp,
-        }
-    }
-}
-
 impl ResourceKind for ServiceSpec {
     const KIND: Kind = Kind::Service;
     type Compiled = Service;
@@ -173,16 +182,25 @@ impl ResourceKind for ServiceSpec {
             self.is_tcp() && self.ports.is_empty(),
             "a tcp Service has no default port; list the ports that callers dial, such as [5432]",
         );
-        at_ports.max_entries(self.ports.len(), PORTS_MAX, "remove some");
-        at_ports.unique(&self.ports);
-        for (index, port) in self.ports.iter().enumerate() {
-            at_ports.item(index).in_range(Some(*port), 1..=u16::MAX);
-        }
+        PortSpec::validate_all(&self.ports, at_ports);
+        at.field("probe_port").reject_if(
+            self.find_port(self.probe_port.as_ref()).is_none(),
+            "the Service has no such port; use one of its `ports`",
+        );
+        let egress = self.egress.as_deref().unwrap_or_default();
+        at.field("egress")
+            .max_entries(egress.len(), EGRESS_RULES_MAX, "use wildcards or networks");
+        at.field("edge_namespaces")
+            .unique(self.edge_namespaces.iter().flatten());
+        let ports = self.declared_ports();
         let nodes = metadata.nodes.as_ref();
-        StaticInstanceSpec::validate_all(&self.instances, nodes, at.field("instances"));
+        StaticInstanceSpec::validate_all(&self.instances, nodes, &ports, at.field("instances"));
         if let Some(probe) = &self.probe {
             let at = at.field("probe");
-            probe.validate(at);
+            // Only a Service knows `tcp: false`.
+            let mut active = probe.clone();
+            active.tcp = probe.tcp.map(|_| true);
+            active.validate(at);
             at.field("hold_new_endpoints").reject_if(
                 probe.hold_new_endpoints.is_some(),
                 "an instance never gets calls before it passes a check; remove this field",
@@ -198,6 +216,11 @@ impl ResourceKind for ServiceSpec {
                  tcp`",
             );
         }
+        at.field("outage_timeout").reject_if(
+            self.outage_timeout
+                .is_some_and(|it| !(5..=86_400).contains(&it.0.as_secs())),
+            "out of range; set 5s to 24h",
+        );
         self.outbound_spec().validate_settings(at);
     }
 
@@ -211,9 +234,21 @@ impl ResourceKind for ServiceSpec {
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<Service> {
         let (name, metadata) = (context.resource.name(), &context.resource.metadata);
-        let local = self.compile_local(context)?;
+        let declared = self.declared_ports();
+        let compile = |(index, port)| self.compile_port(port, index == 0, context);
+        let all_ports: Box<[_]> = declared
+            .iter()
+            .enumerate()
+            .map(compile)
+            .collect::<Option<_>>()?;
+        let is_probed = |port: &ServicePort| {
+            self.probe_port
+                .as_ref()
+                .is_none_or(|it| it.matches(port.as_called()))
+        };
+        let probe_port = all_ports.iter().position(is_probed)?;
         let checked = CheckedCluster {
-            http: local.http,
+            http: all_ports[probe_port].local.http,
             tls_spec: None,
             tls: None,
             proxy_protocol: None,
@@ -224,113 +259,57 @@ impl ResourceKind for ServiceSpec {
         let defaults = CompiledDefaults::from_outputs(context.outputs);
         Some(Service {
             name,
-            protocol: self.protocol.compile(),
-            ports: match &*self.ports {
-                [] => [DEFAULT_PORT].into(),
-                ports => ports.into(),
-            },
+            protocol: all_ports[0].protocol,
+            ports: all_ports
+                .iter()
+                .flat_map(|it| &it.numbers)
+                .copied()
+                .collect(),
             labels: Labels::from(&metadata.labels),
             nodes: metadata.nodes.clone(),
             user: self.user.clone(),
-            instances: self.instances.iter().map(|it| it.compile()).collect(),
+            instances: self
+                .instances
+                .iter()
+                .map(|it| it.compile(&declared))
+                .collect(),
             probe: probe.compile(checked, context)?,
             upgrades: (self.upgrades.as_deref()).map_or_else(Upgrades::websocket, Upgrades::new),
             retry: defaults.inherited.retry.clone(),
-            outbound: Arc::new(self.compile_outbound(context)?),
-            local: Arc::new(local),
+            probe_mode: self.probe_mode(),
+            probe_port,
+            egress: self.egress.as_deref().map(Arc::from),
+            outbound: all_ports[0].outbound.clone(),
+            local: all_ports[0].local.clone(),
+            all_ports,
         })
     }
 }
 
 impl ServiceSpec {
+    /// Whether no port takes HTTP.
     pub(crate) fn is_tcp(&self) -> bool {
-        self.protocol == ServiceProtocolSpec::Tcp
+        self.declared_ports().iter().all(DeclaredPort::is_tcp)
     }
 
-    /// The settings that a Service shares with a Cluster. They have the same field names.
-    fn outbound_spec(&self) -> ClusterSpec {
-        let Self {
-            protocol: _,
-            ports: _,
-            user: _,
-            instances: _,
-            probe: _,
-            upgrades: _,
-            balance,
-            limits,
-            connect_timeout,
-            idle_timeout,
-            panic_threshold,
-            slow_start,
-            outlier,
-            subsets,
-            prefer_zone,
-        } = self;
-        ClusterSpec {
-            http: UpstreamHttp::H2,
-            balance: *balance,
-            limits: limits.clone(),
-            connect_timeout: *connect_timeout,
-            idle_timeout: *idle_timeout,
-            // In panic mode, calls would go to nodes that are known to be down.
-            panic_threshold: Some(panic_threshold.unwrap_or(0)),
-            slow_start: slow_start.clone(),
-            outlier: outlier.clone(),
-            subsets: subsets.clone(),
-            prefer_zone: prefer_zone.unwrap_or(true),
-            ..ClusterSpec::default()
+    /// At least one port, starting with the default one.
+    pub(crate) fn declared_ports(&self) -> Vec<DeclaredPort> {
+        PortSpec::declare(&self.ports, self.protocol)
+    }
+
+    /// The port that `wanted` refers to, or without one the default port.
+    pub(crate) fn find_port(&self, wanted: Option<&PortRef>) -> Option<DeclaredPort> {
+        let mut ports = self.declared_ports().into_iter();
+        ports.find(|port| wanted.is_none_or(|it| it.matches(port.as_called())))
+    }
+
+    fn probe_mode(&self) -> ProbeMode {
+        match &self.probe {
+            None => ProbeMode::Default,
+            Some(probe) if probe.tcp == Some(false) => ProbeMode::Passive,
+            Some(_) => ProbeMode::Active,
         }
     }
-
-    fn compile_outbound(&self, context: &CompileContext<'_>) -> Option<Cluster> {
-        let name = context.resource.name();
-        let origin = DiscoveryTarget::Service(name.clone());
-        let mut cluster = compile_cluster(&self.outbound_spec(), "service", origin, context)?;
-        // Discovery adds a key for each label of the instances.
-        cluster.subsets.get_or_insert_with(|| Subsets {
-            keys: Box::default(),
-            fallback: SubsetFallback::None,
-        });
-        let protocol = self.protocol.compile();
-        cluster.service = Some(ServiceTarget { name, protocol });
-        Some(cluster)
-    }
-
-    fn compile_local(&self, context: &CompileContext<'_>) -> Option<Cluster> {
-        let at_least = |limit: Option<u32>| Some(limit.unwrap_or(0).max(LOCAL_LIMIT));
-        let spec = ClusterSpec {
-            http: match self.protocol.compile() {
-                ServiceProtocol::Http2 => UpstreamHttp::H2,
-                ServiceProtocol::Http | ServiceProtocol::Tcp => UpstreamHttp::H1,
-            },
-            limits: LimitsSpec {
-                connections: at_least(self.limits.requests),
-                pending: at_least(self.limits.requests),
-                requests: at_least(self.limits.requests),
-                tunnels: at_least(self.limits.tunnels),
-                ..LimitsSpec::default()
-            },
-            connect_timeout: self.connect_timeout,
-            idle_timeout: self.idle_timeout,
-            ..ClusterSpec::default()
-        };
-        let origin = DiscoveryTarget::LocalInstances(context.resource.name());
-        compile_cluster(&spec, "local", origin, context)
-    }
-}
-
-/// Compiles one of a Service's clusters as `ROLE:NAME`. No resource can have a colon in its name.
-fn compile_cluster(
-    spec: &ClusterSpec,
-    role: &str,
-    origin: DiscoveryTarget,
-    context: &CompileContext<'_>,
-) -> Option<Cluster> {
-    let mut cluster = spec.compile(context)?;
-    cluster.name.name = format!("{role}:{}", cluster.name.name).into();
-    cluster.key = format!("{}/{}", cluster.name.namespace, cluster.name.name).into();
-    cluster.lookups = [EndpointLookup::unmodified(origin)].into();
-    Some(cluster)
 }
 
 fn validate_name(metadata: &Metadata, at: Validator<'_>) {
@@ -352,15 +331,28 @@ fn validate_name(metadata: &Metadata, at: Validator<'_>) {
     );
 }
 
+/// Whether a node connects to its instances to check them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProbeMode {
+    /// The Service has no `probe`. The node connects unless the instance's holder watches it.
+    Default,
+    /// It runs the Service's `probe`.
+    Active,
+    /// It never connects.
+    Passive,
+}
+
 /// A compiled Service.
 #[derive(Debug)]
 pub struct Service {
     /// The Service's name.
     pub name: ResourceName,
-    /// What its instances speak.
+    /// What its instances speak on the default port.
     pub protocol: ServiceProtocol,
-    /// The ports that callers dial on its address; at least one.
+    /// The numbers of all its ports; at least one.
     pub ports: Box<[u16]>,
+    /// Its ports, starting with the default one.
+    pub all_ports: Box<[ServicePort]>,
     /// The labels of the resource.
     pub labels: Labels,
     /// The nodes that may run it; `None` allows all.
@@ -371,17 +363,53 @@ pub struct Service {
     pub instances: Box<[StaticInstance]>,
     /// The check that a node runs on its own instances.
     pub probe: HealthCheck,
+    /// Whether that check runs.
+    pub probe_mode: ProbeMode,
+    /// The index of the port that it checks.
+    probe_port: usize,
+    /// The outside hosts that its workloads may reach; `None` allows all.
+    pub egress: Option<Arc<[EgressRule]>>,
     /// The upgrades of the default route.
     pub upgrades: Upgrades,
     /// The retry policy of the default route.
     pub retry: Arc<RetryPolicy>,
-    /// The registered instances, reached through their nodes' service ports.
+    /// The outbound cluster of the default port.
     pub outbound: Arc<Cluster>,
-    /// This node's instances, by their real addresses.
+    /// The local cluster of the default port.
     pub local: Arc<Cluster>,
 }
 
 impl Service {
+    /// The port of calls and routes that name none.
+    pub fn default_port(&self) -> &ServicePort {
+        &self.all_ports[0]
+    }
+
+    /// The port that callers reach by dialling `number`.
+    pub fn port(&self, number: u16) -> Option<&ServicePort> {
+        self.all_ports
+            .iter()
+            .find(|it| it.numbers.contains(&number))
+    }
+
+    /// The same on the proxy port, where any other number leads to the default port.
+    pub fn port_or_default(&self, number: Option<u16>) -> &ServicePort {
+        number
+            .and_then(|it| self.port(it))
+            .unwrap_or_else(|| self.default_port())
+    }
+
+    /// The port that `wanted` refers to, or without one the default port.
+    pub fn find_port(&self, wanted: Option<&PortRef>) -> Option<&ServicePort> {
+        let mut ports = self.all_ports.iter();
+        ports.find(|port| wanted.is_none_or(|it| it.matches(port.as_called())))
+    }
+
+    /// The port that the probe checks.
+    pub fn probed_port(&self) -> &ServicePort {
+        &self.all_ports[self.probe_port]
+    }
+
     /// The shortest host name, such as `api.skein`.
     pub fn host(&self) -> String {
         hosts_of(&self.name).next().unwrap_or_default()

@@ -20,6 +20,7 @@ use crate::kind::cluster::Cluster;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
+use crate::kind::service::port::PortRef;
 use crate::syntax::decode::json::TextOrNumber;
 use crate::validation::Validator;
 use crate::value::labels::Labels;
@@ -29,6 +30,9 @@ pub(crate) use destination::{Destination, Traffic, cluster_dependency};
 
 /// The key of `to: { service: NAME }`. With a number as its value, it names a cluster.
 const SERVICE_KEY: &str = "service";
+/// Beside `service: NAME`, the key of its port. Otherwise it names a cluster too.
+const PORT_KEY: &str = "port";
+const PORT_WITHOUT_SERVICE: &str = "only a Service has ports; set `service`, or remove `port`";
 
 /// Weighted clusters, sorted, with each cluster and subset at most once. The weights sum to a
 /// non-zero `u32`. A slice, because a `BTreeMap` allocates for eleven entries and most routes have
@@ -52,7 +56,7 @@ impl Targets {
 impl Serialize for Targets {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match &*self.0 {
-            [only] if only.service.is_some() && only.subset.is_empty() => {
+            [only] if only.service.is_some() && only.port.is_none() && only.subset.is_empty() => {
                 out.collect_map([(SERVICE_KEY, &only.service)])
             }
             all if !self.is_plain() => all.serialize(out),
@@ -80,8 +84,12 @@ impl<'de> Visitor<'de> for AnyForm {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Self::Value, A::Error> {
-        let mut targets = Vec::new();
+        let (mut targets, mut port) = (Vec::new(), None);
         while let Some(key) = input.next_key::<Reference>()? {
+            if key.to_string() == PORT_KEY {
+                port = Some((key, input.next_value::<TextOrNumber>()?.0));
+                continue;
+            }
             if key.to_string() != SERVICE_KEY {
                 targets.push(Target::cluster(key, input.next_value()?));
                 continue;
@@ -92,10 +100,21 @@ impl<'de> Visitor<'de> for AnyForm {
                 Err(_) => Target {
                     cluster: None,
                     service: Some(value.parse().map_err(A::Error::custom)?),
+                    port: None,
                     subset: BTreeMap::new(),
                     weight: 1,
                 },
             });
+        }
+        if let Some((key, value)) = port {
+            match (
+                targets.iter_mut().find(|it| it.service.is_some()),
+                value.parse(),
+            ) {
+                (Some(target), _) => target.port = Some(value.parse().map_err(A::Error::custom)?),
+                (None, Ok(weight)) => targets.push(Target::cluster(key, weight)),
+                (None, Err(_)) => return Err(A::Error::custom(PORT_WITHOUT_SERVICE)),
+            }
         }
         if targets.len() > 1 && targets.iter().any(|target| target.service.is_some()) {
             return Err(A::Error::custom(
@@ -114,15 +133,26 @@ impl<'de> Visitor<'de> for AnyForm {
 impl<'de> Deserialize<'de> for Targets {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let mut targets = input.deserialize_any(AnyForm)?;
+        if targets
+            .iter()
+            .any(|it| it.port.is_some() && it.service.is_none())
+        {
+            return Err(D::Error::custom(PORT_WITHOUT_SERVICE));
+        }
         if targets.iter().any(|target| target.destination().is_none()) {
             return Err(D::Error::custom(
                 "a target needs exactly one of `cluster` and `service`; set one",
             ));
         }
         targets.sort_unstable();
-        let keys = targets
-            .iter()
-            .map(|target| (&target.cluster, &target.service, &target.subset));
+        let keys = targets.iter().map(|target| {
+            (
+                &target.cluster,
+                &target.service,
+                &target.port,
+                &target.subset,
+            )
+        });
         if keys.collect::<BTreeSet<_>>().len() < targets.len() {
             return Err(D::Error::custom(
                 "a cluster is listed twice with the same subset; add up the weights",
@@ -166,7 +196,10 @@ impl JsonSchema for Targets {
                 },
                 {
                     "type": "object", "required": [SERVICE_KEY], "additionalProperties": false,
-                    "properties": { "service": { "type": "string", "x-since": "0.2" } },
+                    "properties": {
+                        "service": { "type": "string", "x-since": "0.2" },
+                        "port": { "type": ["string", "integer"], "x-since": "0.3" },
+                    },
                 },
                 { "type": "array", "minItems": 1, "items": target },
             ],
@@ -189,6 +222,12 @@ pub struct Target {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub service: Option<Reference>,
+    /// The port of the Service.
+    ///
+    /// Default: its default port, or in a VirtualHost for `NAME.skein:PORT`, that number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub port: Option<PortRef>,
     /// Uses only the endpoints with these labels, such as `{ version: v2 }`. They are merged with
     /// the route's `subset`, and the result must match one of the cluster's `subsets`. A Service
     /// has a subset for every single label.
@@ -208,13 +247,15 @@ impl Target {
         Self {
             cluster: Some(cluster),
             service: None,
+            port: None,
             subset: BTreeMap::new(),
             weight,
         }
     }
 
     fn destination(&self) -> Option<Destination<'_>> {
-        Destination::either(self.cluster.as_ref(), self.service.as_ref())
+        Destination::either(self.cluster.as_ref(), self.service.as_ref())?
+            .with_port(self.port.as_ref())
     }
 
     /// The route's subset labels, overridden by this target's.
@@ -245,6 +286,7 @@ impl Targets {
         for Target {
             cluster: _,
             service: _,
+            port: _,
             subset,
             weight: _,
         } in self.iter()
@@ -290,6 +332,7 @@ impl Targets {
             let Target {
                 cluster: _,
                 service: _,
+                port: _,
                 subset: _,
                 weight,
             } = target;
@@ -315,7 +358,10 @@ impl Targets {
 }
 
 /// A subset that the cluster does not define would always use the fallback.
-fn check_subset(cluster: &Resource, labels: &BTreeMap<String, String>) -> Option<String> {
+pub(crate) fn check_subset(
+    cluster: &Resource,
+    labels: &BTreeMap<String, String>,
+) -> Option<String> {
     let subsets = match &cluster.spec {
         Spec::Cluster(spec) => spec.subsets.as_ref(),
         Spec::Service(spec) if labels.len() > 1 => spec.subsets.as_ref(),

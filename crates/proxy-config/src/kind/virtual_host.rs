@@ -6,6 +6,7 @@ pub(crate) mod mirror;
 pub(crate) mod route;
 pub(crate) mod router;
 pub(crate) mod service_hosts;
+mod shadowing;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -184,7 +185,7 @@ impl ResourceKind for VirtualHostSpec {
             return;
         };
         self.lint_skipped_filters(at);
-        for (index, earlier) in host.unreachable() {
+        for (index, earlier) in shadowing::shadowed_routes(&host) {
             at.field("routes").item(index).reject(format_args!(
                 "this route can never match, because routes[{earlier}] matches all its requests \
                  first; move it before that route, or remove it"
@@ -232,6 +233,13 @@ pub(crate) fn attaches(resource: &Resource, listener: &ResourceName) -> bool {
         }),
         _ => false,
     }
+}
+
+/// Whether `listener` is an http listener that serves the virtual host `host` on some node.
+pub(crate) fn may_serve(listener: &Resource, host: &Resource) -> bool {
+    matches!(&listener.spec, Spec::Listener(spec) if spec.is_http())
+        && attaches(host, &listener.name())
+        && may_overlap(listener.nodes(), host.nodes())
 }
 
 fn check_listener_is_http(_: &Resource, listener: &Resource) -> Option<String> {

@@ -66,6 +66,15 @@ impl Conditions {
 
     /// As [`Conditions::check`], for a path that is known to match.
     pub(crate) fn check_beyond_path(&self, request: &RequestView<'_>) -> Result<(), Mismatch<'_>> {
+        self.check_rest(request, self.grpc)
+    }
+
+    /// Whether a request would match if its content type counted as gRPC's.
+    pub(crate) fn matches_as_grpc(&self, request: &RequestView<'_>) -> bool {
+        self.path.matches(request.path) && self.check_rest(request, false).is_ok()
+    }
+
+    fn check_rest(&self, request: &RequestView<'_>, needs_grpc: bool) -> Result<(), Mismatch<'_>> {
         if !self.methods.is_empty()
             && !self
                 .methods
@@ -74,7 +83,7 @@ impl Conditions {
         {
             return Err(Mismatch::Method(&self.methods));
         }
-        if self.grpc && !is_grpc(request) {
+        if needs_grpc && !is_grpc(request) {
             return Err(Mismatch::Grpc);
         }
         let fails = |header: &&HeaderCondition| {
@@ -126,6 +135,15 @@ fn is_grpc(request: &RequestView<'_>) -> bool {
     })
 }
 
+/// Holds for at least the calls that the `grpc_web` filter translates.
+pub(crate) fn is_grpc_web(request: &RequestView<'_>) -> bool {
+    const PREFIX: &str = "application/grpc-web";
+    request.headers.value("content-type").is_some_and(|value| {
+        let start = value.trim_ascii_start().get(..PREFIX.len());
+        start.is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
+    })
+}
+
 impl PathCondition {
     /// Whether `path` matches.
     pub fn matches(&self, path: &str) -> bool {
@@ -151,7 +169,7 @@ impl PathCondition {
             (Self::Prefix(_), Self::Regex(theirs)) => theirs
                 .head()
                 .is_some_and(|head| self.matches(&format!("{head}/"))),
-            (Self::Template(ours), Self::Template(theirs)) => ours.is_equivalent(theirs),
+            (Self::Template(ours), Self::Template(theirs)) => ours.covers(theirs),
             (Self::Regex(ours), Self::Regex(theirs)) => ours == theirs,
             (Self::Exact(_) | Self::Template(_) | Self::Regex(_), _) => false,
         }

@@ -157,6 +157,7 @@ impl MatchSpec {
             ("path_regex", path_regex.is_some()),
             ("grpc", grpc.is_some()),
         ]);
+        self.warn_of_wildcards(at);
         at.field("methods").unique(methods);
         for (index, header) in headers.iter().enumerate() {
             let at = at.field("headers").item(index);
@@ -172,6 +173,36 @@ impl MatchSpec {
                 at.reject_duplicate(&parameter.name);
             }
         }
+    }
+
+    /// The wildcards of shells and web frameworks are ordinary characters here.
+    fn warn_of_wildcards(&self, at: Validator<'_>) {
+        let is_wildcard = |it: &&str| it.contains('*') || it.starts_with([':', '{']);
+        let template = self.path_template.as_ref().map(PathTemplate::example);
+        for (field, path) in [
+            ("path", self.path.as_ref().map(PathText::as_str)),
+            (
+                "path_prefix",
+                self.path_prefix.as_ref().map(PathText::as_str),
+            ),
+            ("path_template", template.as_deref()),
+        ] {
+            let segment = path.and_then(|path| path.split('/').skip(1).find(is_wildcard));
+            at.field(field).warn_if(
+                segment.is_some(),
+                format_args!(
+                    "`{}` is not a wildcard, and matches only itself; write `path_prefix: /a` for \
+                     everything below /a, `path_template: /a/{{id}}`, or a `path_regex`",
+                    segment.unwrap_or_default()
+                ),
+            );
+        }
+        let regex = self.path_regex.as_deref().map_or("", Pattern::as_str);
+        at.field("path_regex").warn_if(
+            regex.contains("/*"),
+            "in a regular expression, `/*` matches only slashes; write `/.*` for any path below, \
+             or `/?` for an optional slash",
+        );
     }
 
     pub(crate) fn compile(&self) -> Conditions {

@@ -106,7 +106,8 @@ impl HeaderCondition {
 }
 
 impl QueryCondition {
-    pub(crate) fn matches(&self, query: &str) -> bool {
+    /// Whether this query, without its question mark, matches.
+    pub fn matches(&self, query: &str) -> bool {
         query_value(query, &self.name).is_some_and(|value| self.value.matches(&value))
     }
 

@@ -6,6 +6,7 @@
 mod authorization;
 pub(crate) mod managed;
 mod services;
+pub(crate) mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,8 +31,10 @@ use crate::pipeline::link::Linked;
 use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
 use crate::policy::edition::Edition;
+use crate::value::host::normalize_host;
 use crate::value::name::ResourceName;
 use crate::value::selector::TargetNode;
+use crate::value::service_host::is_service_domain;
 
 /// The maximum number of resources in a mesh. A change that would exceed it is rejected.
 pub const RESOURCES_MAX: usize = 100_000;
@@ -62,6 +65,14 @@ pub struct CompiledConfig {
 }
 
 impl CompiledConfig {
+    /// Whether listeners refuse requests with this host. A service that passed one on through the
+    /// proxy port would call the Service that the client chose, with its own identity.
+    pub fn refuses_at_edge(&self, host: &str) -> bool {
+        !self.services.is_empty()
+            && self.edition() >= Edition::V0_3
+            && normalize_host(host).is_ok_and(|host| is_service_domain(&host))
+    }
+
     /// The edition whose defaults apply.
     pub fn edition(&self) -> Edition {
         self.defaults.edition.unwrap_or(self.first_edition)
@@ -119,14 +130,6 @@ impl Validated {
         project(self.linked.clone(), target, previous, config_revision)
     }
 
-    /// Harmless problems, such as a route that can never match.
-    pub fn warnings(&self) -> Vec<Diagnostic> {
-        let mut warnings = self.linked.warnings();
-        warnings.extend(managed::uncertified_domains(&self.linked.applied));
-        warnings.extend(authorization::warnings(&self.linked.applied));
-        warnings
-    }
-
     /// An error for each host under `.skein` that would move to the edge listeners, because the
     /// last Service of `older` is gone. Only admission checks this: a node may skip versions, and
     /// must accept any config that is valid by itself.
@@ -139,6 +142,19 @@ impl Validated {
         let hosts = self.linked.service_hosts();
         let hosts = hosts.filter_map(|id| self.resources().resource(id));
         hosts.map(|host| host.diagnostic("domains", text)).collect()
+    }
+
+    /// An error for each edge route that a Service does not permit, among those that the change from
+    /// `older` affects. Only admission checks this, because linking does not know the edition.
+    pub fn foreign_edge_routes_since(&self, older: &Self, edition: Edition) -> Vec<Diagnostic> {
+        if !self.resources().has_services() {
+            return Vec::new();
+        }
+        let services = self.linked.rerouted_services(&older.linked);
+        services
+            .iter()
+            .flat_map(|id| self.linked.foreign_edge_routes(id, edition))
+            .collect()
     }
 
     /// The resources.

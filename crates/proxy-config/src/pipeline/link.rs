@@ -5,6 +5,7 @@
 //! cost is proportional to the change, thanks to an index of references. Linking does not depend on
 //! the node, and treats all kinds alike through their references and claims.
 
+mod edge_routes;
 mod index;
 mod service_hosts;
 #[cfg(test)]

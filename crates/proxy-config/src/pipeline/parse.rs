@@ -15,6 +15,7 @@ use crate::diagnostic::{Diagnostic, Location};
 use crate::kind::resource::{Metadata, RESOURCE_BYTES_MAX, Resource, ResourceId, SCHEMA};
 use crate::kind::{Kind, Spec};
 use crate::syntax::decode::{FieldError, Input, decode};
+use crate::syntax::documents::unwrapped;
 use crate::syntax::root_cause::with_root_cause;
 use crate::syntax::tree::json::parse_json;
 use crate::syntax::tree::yaml::parse_yaml;
@@ -89,7 +90,7 @@ pub fn parse_trees(source: &str, text: &str) -> Result<Vec<Node>, Vec<Diagnostic
 
 fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
-    let documents = parse_trees(source, text)?;
+    let documents = unwrapped(parse_trees(source, text)?);
     let (mut resources, mut errors) = (Vec::new(), Vec::new());
     for (index, document) in documents.into_iter().enumerate() {
         match reader.read(document, &format!("{source}: document {}", index + 1)) {
@@ -238,13 +239,13 @@ impl Reader {
                 tree,
             ));
         }
+        if let Some((what, product)) = foreign_config(tree) {
+            let text = format!("this is {what}; convert it with `skein import {product}`");
+            return Err(error("", &text, tree));
+        }
         let Some(node) = tree.field("kind") else {
-            let text = match tree.field("static_resources") {
-                Some(_) => {
-                    "this is an Envoy bootstrap file; write one document for each Listener, \
-                            VirtualHost and Cluster, as docs/migrate/coming-from.md shows"
-                        .to_owned()
-                }
+            let text = match tree.field("resource") {
+                Some(_) => "there is an unknown field beside `resource`; move it in there".into(),
                 None => format!("`kind` is missing; {}", Kind::suggest("")),
             };
             return Err(error("", &text, tree));
@@ -297,6 +298,27 @@ impl Reader {
             }
             None => Ok((kind, label)),
         }
+    }
+}
+
+/// Recognises another product's document. Returns what it is, and the importer for it.
+fn foreign_config(tree: &Node) -> Option<(&'static str, &'static str)> {
+    let has = |name| tree.field(name).is_some();
+    let version = tree.field("apiVersion").and_then(Node::text);
+    let bootstrap = [
+        "static_resources",
+        "staticResources",
+        "dynamic_resources",
+        "dynamicResources",
+    ];
+    match version {
+        Some(it) if it.contains(".istio.io/") => Some(("an Istio resource", "istio")),
+        Some(it) if it.starts_with("gateway.networking.") => {
+            Some(("a Gateway API resource", "gateway-api"))
+        }
+        _ if has("kind") => None,
+        _ if bootstrap.into_iter().any(has) => Some(("an Envoy bootstrap file", "envoy")),
+        _ => None,
     }
 }
 

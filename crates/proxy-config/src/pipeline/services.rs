@@ -96,11 +96,14 @@ impl Services {
         })
     }
 
-    /// Adds or replaces a Service. `routes` receives its calls, unless it is a TCP service.
-    pub(super) fn insert(&mut self, service: &Arc<Service>, routes: &Arc<VirtualHost>) {
-        let routes = (service.protocol != ServiceProtocol::Tcp).then_some(routes);
+    /// Adds a Service. `routes` has the virtual host of each of its ports, which TCP ones ignore.
+    pub(super) fn insert(&mut self, service: &Arc<Service>, routes: &[Arc<VirtualHost>]) {
+        let router = Arc::make_mut(&mut self.router);
         for host in hosts_of(&service.name) {
-            Arc::make_mut(&mut self.router).set_exact(&host, routes);
+            for (index, (port, routes)) in service.all_ports.iter().zip(routes).enumerate() {
+                let routes = (port.protocol != ServiceProtocol::Tcp).then_some(routes);
+                router.set_exact(&host, port.named_number().filter(|_| index > 0), routes);
+            }
             self.by_host.insert(host, service.clone());
         }
         let name = service.name.clone();
@@ -110,7 +113,10 @@ impl Services {
     pub(super) fn remove(&mut self, name: &ResourceName) -> Option<Arc<Service>> {
         let removed = self.by_name.remove(name)?;
         for host in hosts_of(name) {
-            Arc::make_mut(&mut self.router).set_exact(&host, None);
+            let others = removed.0.all_ports[1..].iter().map(|it| it.named_number());
+            for port in others.chain([None]) {
+                Arc::make_mut(&mut self.router).set_exact(&host, port, None);
+            }
             self.by_host.remove(&host);
         }
         Some(removed.0)

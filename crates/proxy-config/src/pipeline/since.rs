@@ -3,7 +3,8 @@
 //! An older node would fail to parse such a resource, so admission must not accept it yet. Each
 //! addition declares its version where it is defined, with `#[schemars(extend("x-since" =
 //! "0.2"))]`, and this module reads that from the JSON Schema. A test in `tests/config/versions.rs`
-//! fails if the attribute is missing.
+//! fails if the attribute is missing. `x-query-since` marks an older path or URL that may now have a
+//! query.
 
 use std::sync::LazyLock;
 
@@ -11,10 +12,17 @@ use model::Version;
 use serde_json::Value as Json;
 
 use crate::diagnostic::Diagnostic;
+use crate::kind::Spec;
 use crate::kind::resource::ResourceId;
+use crate::pipeline::parse::parse_value;
 use crate::pipeline::schema::json_schema;
 use crate::syntax::tree::json::parse_json;
 use crate::syntax::tree::{Node, Value};
+
+/// The keyword that stands for every value with a query.
+const QUERY: &str = "?";
+/// The keyword that stands for every map, in a field that took only scalars before.
+const MAP: &str = "{ ... }";
 
 /// A kind, field or keyword that was added after version 0.1.
 #[derive(Debug, PartialEq)]
@@ -28,7 +36,17 @@ struct Addition {
 }
 
 /// Built on first use, which happens only in a mesh that has older nodes.
-static ADDITIONS: LazyLock<Vec<Addition>> = LazyLock::new(|| additions(&json_schema()));
+static ADDITIONS: LazyLock<Vec<Addition>> = LazyLock::new(|| {
+    let mut all = additions(&json_schema());
+    // A Cluster has the same type of probe, but not this value.
+    all.push(Addition {
+        kind: "Service".to_owned(),
+        path: "probe.tcp".to_owned(),
+        keyword: Some("false".to_owned()),
+        since: Version { major: 0, minor: 3 },
+    });
+    all
+});
 
 /// An error for everything in the resource `value` under `key` that nodes of version `mesh` do not
 /// know. A value that does not parse yields none, because parsing reports it.
@@ -36,7 +54,42 @@ pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     if mesh >= Version::CURRENT {
         return Vec::new();
     }
-    search(&ADDITIONS, mesh, key, value)
+    let mut errors = search(&ADDITIONS, mesh, key, value);
+    errors.extend(newer_password_hashes(mesh, key, value));
+    errors
+}
+
+/// The format of a hash is part of its text, so the schema has no version for it.
+fn newer_password_hashes(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
+    let Ok(resource) = parse_value(key, value) else {
+        return Vec::new();
+    };
+    let (own, routes) = match &resource.spec {
+        Spec::Listener(spec) => (&*spec.filters, &[][..]),
+        Spec::VirtualHost(spec) => (&*spec.filters, &*spec.routes),
+        _ => return Vec::new(),
+    };
+    let routes = routes.iter().enumerate();
+    let lists = routes.map(|(index, route)| (format!("routes[{index}]."), &*route.filters));
+    let mut errors = Vec::new();
+    for (prefix, filters) in lists.chain([(String::new(), own)]) {
+        for (index, filter) in filters.iter().enumerate() {
+            let mut users = filter.basic_auth.iter().flat_map(|spec| &spec.users.0);
+            if let Some((name, hash)) = users.find(|(_, hash)| hash.since() > mesh) {
+                let path = format!("{prefix}filters[{index}].basic_auth.users");
+                let text = message(&format!("the hash format of `{name}`"), hash.since(), mesh);
+                errors.push(Diagnostic::new(resource.id().to_string(), path, &text));
+            }
+        }
+    }
+    errors
+}
+
+fn message(what: &str, since: Version, mesh: Version) -> String {
+    format!(
+        "{what} needs every node at version {since} or newer, and the mesh is at {mesh}; upgrade \
+         the older nodes first"
+    )
 }
 
 fn additions(root: &Json) -> Vec<Addition> {
@@ -61,11 +114,18 @@ struct SchemaWalk<'a> {
 
 impl<'a> SchemaWalk<'a> {
     fn visit(&mut self, schema: &'a Json, kind: &str, path: &str) {
-        if let Some(since) = schema["x-since"].as_str() {
+        let query_since = schema["x-query-since"].as_str();
+        if let Some(since) = schema["x-since"].as_str().or(query_since) {
+            let keyword = query_since
+                .map(|_| QUERY)
+                .or_else(|| schema["const"].as_str())
+                .or_else(|| {
+                    (schema["$ref"].is_string() && schema["type"] == "object").then_some(MAP)
+                });
             let addition = Addition {
                 kind: kind.to_owned(),
                 path: path.to_owned(),
-                keyword: schema["const"].as_str().map(str::to_owned),
+                keyword: keyword.map(str::to_owned),
                 since: since.parse().expect("x-since is a version"),
             };
             // A type that has several forms is reached once for each, and a new field covers the
@@ -121,10 +181,7 @@ fn search(additions: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec
             None if steps.is_empty() => "this kind",
             None => "this field",
         };
-        let text = format!(
-            "{what} needs every node at version {since} or newer, and the mesh is at {mesh}; \
-             upgrade the older nodes first"
-        );
+        let text = message(what, *since, mesh);
         errors.extend(
             paths
                 .into_iter()
@@ -137,31 +194,42 @@ fn search(additions: &[Addition], mesh: Version, key: &str, value: &[u8]) -> Vec
 /// Collects the paths below `node` that `steps` leads to. With a `keyword`, only those that have
 /// this value.
 fn find(node: &Node, steps: &[&str], keyword: Option<&str>, path: String, found: &mut Vec<String>) {
-    if let Value::List(items) = &node.value {
+    // An older node rejects a new field even if it is an empty list.
+    if let Value::List(items) = &node.value
+        && !items.is_empty()
+    {
         for (index, item) in items.iter().enumerate() {
             find(item, steps, keyword, format!("{path}[{index}]"), found);
         }
         return;
     }
     match steps.split_first() {
+        Some((&("service" | "port"), [])) if path.ends_with("to") && !names_service(node) => {}
         Some((step, rest)) => {
             if let Some(next) = node.field(step) {
                 let dot = if path.is_empty() { "" } else { "." };
                 find(next, rest, keyword, format!("{path}{dot}{step}"), found);
             }
         }
-        None if is_weight(node, &path) => {}
-        None if keyword.is_none_or(|keyword| node.text() == Some(keyword)) && !node.is_null() => {
+        None if keyword == Some(MAP) && matches!(node.value, Value::Map(_)) => found.push(path),
+        None if keyword == Some(QUERY) && node.text().is_some_and(|it| it.contains(QUERY)) => {
+            found.push(path)
+        }
+        None if keyword.is_none_or(|keyword| is_scalar(node, keyword)) && !node.is_null() => {
             found.push(path);
         }
         None => {}
     }
 }
 
-/// Whether this is the weight of a cluster that is named `service`, which version 0.1 accepts.
-fn is_weight(node: &Node, path: &str) -> bool {
-    path.ends_with("to.service")
-        && matches!(&node.value, Value::Scalar(text, _) if text.parse::<u32>().is_ok())
+fn is_scalar(node: &Node, expected: &str) -> bool {
+    matches!(&node.value, Value::Scalar(text, _) if &**text == expected)
+}
+
+/// Otherwise the map `to` has the weights of clusters, which may be named `service` or `port`.
+fn names_service(to: &Node) -> bool {
+    let service = to.field("service").and_then(Node::text);
+    service.is_some_and(|text| text.parse::<u32>().is_err())
 }
 
 #[cfg(test)]
@@ -225,6 +293,20 @@ mod tests {
         );
         assert!(search(v(2), "Cluster", r#"{"balance":"random"}"#).is_empty());
         assert!(search(v(3), "Cluster", r#"{"balance":"maglev"}"#).is_empty());
+    }
+
+    #[test]
+    fn reports_a_query_in_an_older_field() {
+        for (prefix, errors) in [("/auth", 0), ("/auth?rd=", 1)] {
+            let value = format!(r#"{{"filters":[{{"ext_authz":{{"path_prefix":"{prefix}"}}}}]}}"#);
+            let found = super::search(
+                &ADDITIONS,
+                v(2),
+                "/skein/config/default/Listener/x",
+                value.as_bytes(),
+            );
+            assert_eq!(found.len(), errors, "{found:?}");
+        }
     }
 
     #[test]

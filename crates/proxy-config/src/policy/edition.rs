@@ -18,7 +18,17 @@ pub enum Edition {
     #[serde(rename = "v0.2")]
     V0_2,
     /// A Listener with `bind: ":port"` serves both IPv4 and IPv6, unless `--proxy-ip` names a
-    /// single address.
+    /// single address. A Listener removes the forwarded headers of peers that are not trusted
+    /// proxies, and its routes and filters see the peer in `x-forwarded-for`.
+    /// A node without `--https-proxy` follows the variable `HTTPS_PROXY`.
+    /// A range delete that starts outside `/skein/` is refused if it covers config.
+    /// Service calls keep their URLs and forwarded headers, and the listener settings of Defaults
+    /// do not apply to them. They reach an instance on IPv4 loopback from 127.0.0.6.
+    /// A Listener refuses requests for hosts under `.skein`. DNS gives local clients the mesh
+    /// addresses of instances that listen on loopback.
+    /// Clusters, probes and static instances cannot connect to an instance of another namespace on
+    /// their node. Edge routes to a Service with an Authorization must be in its namespace, in
+    /// `default` or in its `edge_namespaces`.
     #[serde(rename = "v0.3")]
     V0_3,
 }

@@ -32,7 +32,7 @@ pub struct HashSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cookie: Option<CookieSpec>,
-    /// Hashes the client address, honoring `trusted_hops`.
+    /// Hashes the client address, as trusted proxies report it.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -44,7 +44,8 @@ pub struct HealthCheckSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc: Option<String>,
     /// `true`: a successful connect is healthy. It includes the TLS handshake, unless the SNI comes
-    /// from requests (`auto_sni`).
+    /// from requests (`auto_sni`). `false`, only in a Service: nothing connects, and an instance is
+    /// healthy while it listens.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -14,6 +14,8 @@ const DEFAULT_REQUESTS: u32 = 1024;
 const DEFAULT_RETRIES: u32 = 3;
 /// In Envoy the retry budget is opt-in. Here it is always on, to prevent retry storms.
 const DEFAULT_RETRY_BUDGET: u8 = 20;
+/// The default limits of a Service. A node runs out of connections first.
+pub(crate) const SERVICE_LIMIT: u32 = 1 << 20;
 
 /// Circuit breaker limits of a cluster, per node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -21,18 +23,18 @@ const DEFAULT_RETRY_BUDGET: u8 = 20;
 pub struct LimitsSpec {
     /// The maximum number of connections.
     ///
-    /// Default: `1024`.
+    /// Default: `1024`; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
     /// The maximum number of requests waiting for a connection.
     ///
-    /// Default: `1024`.
+    /// Default: `1024`; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<u32>,
     /// With `http: h2` or `auto`: the maximum number of requests in flight, including pending and
     /// mirrored ones. With `h1` each request needs a connection, so `connections` is the limit.
     ///
-    /// Default: `1024`.
+    /// Default: `1024`; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u32>,
     /// The maximum number of WebSockets, other upgrades and CONNECT tunnels. An established tunnel
@@ -68,6 +70,16 @@ impl LimitsSpec {
         at.field("connections").nonzero(connections);
         at.field("tunnels").nonzero(tunnels);
         at.field("retry_budget").percent(retry_budget);
+    }
+
+    /// The limits of a Service, which has no circuit breaker unless it sets one.
+    pub(crate) fn for_service(&self) -> Limits {
+        Limits {
+            connections: self.connections.unwrap_or(SERVICE_LIMIT),
+            pending: self.pending.unwrap_or(SERVICE_LIMIT),
+            requests: self.requests.unwrap_or(SERVICE_LIMIT),
+            ..self.compile().0
+        }
     }
 
     pub(crate) fn compile(&self) -> (Limits, TunnelLimits) {

@@ -14,8 +14,7 @@ pub enum UpstreamHttp {
     /// HTTP/1.1: one request at a time on a connection.
     #[default]
     H1,
-    /// HTTP/2 with prior knowledge: up to 100 concurrent requests per connection. Required for
-    /// gRPC.
+    /// HTTP/2 with prior knowledge: many concurrent requests per connection. Required for gRPC.
     H2,
     /// Negotiated by ALPN: HTTP/2 if the endpoint supports it, otherwise HTTP/1.1. Requires `tls`.
     Auto,
@@ -37,7 +36,7 @@ impl UpstreamHttp {
 pub struct HttpOptions {
     /// Header names keep their case over HTTP/1.1.
     pub preserve_header_case: bool,
-    /// The endpoint, not the proxy, responds to `BootstrapExpect`.
+    /// The endpoint, not the proxy, responds to `Expect`.
     pub forward_expect: bool,
     /// The largest response head.
     pub max_head_bytes: usize,

@@ -239,10 +239,37 @@ impl fmt::Display for Domain {
         }
     }
 }
+
+/// Rejects an internationalized name, and suggests the form that clients send (RFC 5890, 2.3.2.1).
+/// Only the Unicode tables of UTS #46 could convert every name correctly.
+pub(super) fn require_ascii(text: &str) -> Result<(), ValueError> {
+    if text.is_ascii() {
+        return Ok(());
+    }
+    let encode = |label: &str| {
+        if label.is_ascii() {
+            return Some(label.to_owned());
+        }
+        let is_plain = label.chars().all(|c| c.is_alphanumeric() || c == '-');
+        let label = (is_plain && label.len() <= HOST_BYTES_MAX).then_some(label)?;
+        Some(format!("xn--{}", idna::punycode::encode_str(label)?))
+    };
+    let (name, port) = text.split_at(text.find(':').unwrap_or(text.len()));
+    let labels: Option<Vec<_>> = name.to_lowercase().split('.').map(encode).collect();
+    let suggestion = labels.map(|labels| format!(", probably {}{port}", labels.join(".")));
+    Err(ValueError(format!(
+        "{text:?} is not ASCII; write the `xn--` form that clients send{}",
+        suggestion
+            .filter(|_| split_port(text).is_ok())
+            .unwrap_or_default()
+    )))
+}
+
 impl FromStr for Authority {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
+        require_ascii(text)?;
         Self::parse(text).map_err(|error| {
             ValueError(format!(
                 "{text:?} is not a domain: {error}; write shop.example.com, *.example.com, \
@@ -302,6 +329,19 @@ mod tests {
             assert_eq!(normalize_host(given), Err(error), "{given}");
         }
         assert_eq!(normalize_host(&"a".repeat(254)), Err(HostError::TooLong));
+    }
+
+    #[test]
+    fn suggests_the_ascii_form_of_an_internationalized_name() {
+        for (given, ending) in [
+            ("bücher.example.test", " xn--bcher-kva.example.test"),
+            ("*.BÜCHER.рф:8443", " *.xn--bcher-kva.xn--p1ai:8443"),
+            ("bu\u{308}cher.test", "that clients send"),
+            ("a\u{200b}.test", "that clients send"),
+        ] {
+            let error = given.parse::<Authority>().unwrap_err().to_string();
+            assert!(error.ends_with(ending), "{error}");
+        }
     }
 
     #[test]

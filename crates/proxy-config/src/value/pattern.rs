@@ -256,9 +256,18 @@ impl PathTemplate {
         })
     }
 
-    /// Whether both match the same paths, whatever their variables are named.
-    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
-        self.segments == other.segments
+    /// Whether this matches every path that `other` matches.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        for (ours, theirs) in self.segments.iter().zip(&other.segments) {
+            let is_empty = matches!(theirs, Segment::Literal(text) if text.is_empty());
+            match (ours, theirs) {
+                (Segment::Rest, _) => return !is_empty,
+                (Segment::Variable, Segment::Literal(_)) if !is_empty => {}
+                _ if ours == theirs => {}
+                _ => return false,
+            }
+        }
+        self.segments.len() == other.segments.len()
     }
 
     /// The literal prefix before the first variable, including its trailing slash.

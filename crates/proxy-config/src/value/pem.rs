@@ -14,6 +14,8 @@ use blocks::{Block, blocks};
 
 /// The prefix of a sealed private key.
 const SEALED: &str = "sealed:";
+/// What diffs and the history show in place of a key.
+const REDACTED: &str = "(not shown)";
 /// The number of hexadecimal digits in a data key id.
 const KEY_ID_DIGITS: usize = 16;
 
@@ -150,6 +152,12 @@ impl FromStr for PrivateKey {
                 }
             };
         }
+        if text == REDACTED {
+            return error(
+                "the key was left out of this output; take the Secret from `skein config get`, or \
+                 provide the key in PEM",
+            );
+        }
         let blocks = blocks(text)?;
         blocks.iter().try_for_each(check_label)?;
         let mut keys = blocks.iter().filter(|block| is_private_key(block));
@@ -172,7 +180,7 @@ impl serde::Serialize for PrivateKey {
     fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         match &self.0 {
             Form::Pem(text) | Form::Sealed(text) => out.serialize_str(text),
-            Form::Redacted => out.serialize_str("(not shown)"),
+            Form::Redacted => out.serialize_str(REDACTED),
         }
     }
 }

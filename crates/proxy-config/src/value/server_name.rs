@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{ValueError, text_form};
-use crate::value::host::Domain;
+use crate::value::host::{Domain, require_ascii};
 use crate::value::tls::is_host_name;
 
 /// A TLS server name, or `*.name` for its subdomains.
@@ -22,6 +22,7 @@ impl FromStr for ServerName {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
+        require_ascii(text)?;
         let name = text.strip_prefix("*.").unwrap_or(text);
         match Domain::parse(text) {
             Ok(domain @ (Domain::Exact(_) | Domain::Suffix(_))) if is_host_name(name) => {

@@ -1,12 +1,12 @@
 //! The host names of Services: `NAME.skein` in the default namespace, and `NAME.NAMESPACE.skein` in
 //! any.
 
-use crate::value::host::Domain;
+use crate::value::host::{Authority, Domain};
 use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
 
 /// The top-level domain of Services.
 pub const SERVICE_DOMAIN: &str = "skein";
-const LABEL_BYTES_MAX: usize = 63;
+pub(crate) const LABEL_BYTES_MAX: usize = 63;
 
 /// Whether `text` is one lower-case DNS label (RFC 1123, 2.1).
 pub fn is_dns_label(text: &str) -> bool {
@@ -34,12 +34,28 @@ pub fn service_of_host(host: &str) -> Option<ResourceName> {
     })
 }
 
-/// Splits the SNI of a connection between nodes, `ID.NAME.NAMESPACE.skein`, into the instance id
-/// and the Service.
-pub fn parse_server_name(server_name: &str) -> Option<(&str, ResourceName)> {
-    let (id, host) = server_name.split_once('.')?;
-    let service = service_of_host(host)?;
-    (is_dns_label(id) && subdomain(host)?.contains('.')).then_some((id, service))
+/// What the SNI of a connection between nodes selects.
+#[derive(Debug, PartialEq, Eq)]
+pub struct InstanceHost<'a> {
+    /// The instance's id.
+    pub id: &'a str,
+    /// Its Service.
+    pub service: ResourceName,
+    /// The number of a port of the Service; `None` for the default port.
+    pub port: Option<u16>,
+}
+
+/// Reads the SNI of a connection between nodes: `[PORT.]ID.NAME.NAMESPACE.skein`.
+pub fn parse_server_name(server_name: &str) -> Option<InstanceHost<'_>> {
+    let mut labels = subdomain(server_name)?.rsplitn(4, '.');
+    let mut label = || labels.next().filter(|it| is_dns_label(it));
+    let service = ResourceName {
+        namespace: label()?.into(),
+        name: label()?.into(),
+    };
+    let id = label()?;
+    let port = labels.next().map(str::parse).transpose().ok()?;
+    Some(InstanceHost { id, service, port })
 }
 
 /// The host names of a Service, shortest first.
@@ -56,6 +72,14 @@ pub(crate) fn is_service_pattern(domain: &Domain) -> bool {
         Domain::Exact(host) | Domain::Suffix(host) => is_service_domain(host),
         Domain::Prefix(_) | Domain::Any => false,
     }
+}
+
+/// The named port whose calls a virtual host with these domains routes. They all have the same.
+pub(crate) fn routed_port(domains: &[Authority]) -> Option<u16> {
+    domains
+        .first()
+        .filter(|it| is_service_pattern(&it.domain))?
+        .port
 }
 
 fn subdomain(host: &str) -> Option<&str> {
@@ -86,12 +110,20 @@ mod tests {
 
     #[test]
     fn a_server_name_has_an_id_a_name_and_a_namespace() {
-        let (id, service) = parse_server_name("i-1.api.shop.skein").unwrap();
-        assert_eq!((id, &*service.to_string()), ("i-1", "shop/api"));
+        for (prefix, port) in [("", None), ("9000.", Some(9000))] {
+            let text = format!("{prefix}i-1.api.shop.skein");
+            let host = parse_server_name(&text).unwrap();
+            assert_eq!(
+                (host.id, &*host.service.to_string(), host.port),
+                ("i-1", "shop/api", port)
+            );
+        }
         for name in [
             "i-1.api.skein",
             ".api.shop.skein",
             "a.b.c.d.skein",
+            "65536.b.c.d.skein",
+            "1.1.b.c.d.skein",
             "a.b.c.com",
             "",
         ] {

@@ -53,6 +53,7 @@ fn decide<'a>(policy: &'a Policy, call: &str) -> Decision<'a> {
     policy.decide(&Call {
         caller: &caller.parse().unwrap(),
         service: &service_name(service),
+        port: Default::default(),
         caller_address,
         local_address,
         request: path.as_deref().map(|path| CallRequest {

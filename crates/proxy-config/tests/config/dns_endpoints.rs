@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, Labels};
+use proxy_config::compiled::{AddressCounts, DiscoveryTarget, Endpoint, EndpointSource, Labels};
 use proxy_config::{DnsName, EndpointHealth, ExplainRequest, explain, parse_documents};
 
 use crate::{BASE, compiled, named, set, texts, with};
@@ -74,4 +74,52 @@ fn rejects_invalid_dns_names() {
         let errors = texts(&parse_documents("in", &text).unwrap_err());
         assert!(errors[0].contains(expected), "{errors:?}");
     }
+}
+
+/// The endpoints that a cluster with this family takes from `resolved`.
+fn selected(family: &str, name: &DnsName, resolved: &[Endpoint]) -> Vec<Endpoint> {
+    let yaml = format!("{{kind: Cluster, name: a, endpoints: ['{name}'], dns_family: {family}}}");
+    let compiled = compiled(&with(&set(BASE), &yaml));
+    let cluster = compiled.config.clusters[&named("a")].with_discovered(|_| Some(resolved));
+    cluster.endpoints.to_vec()
+}
+
+#[test]
+fn the_family_selects_among_the_addresses_of_a_host() {
+    let name: DnsName = "api.internal:80".parse().unwrap();
+    let both = ["10.0.0.1:80", "[fd00::1]:80"].map(|address| found(&name, address, 0));
+    let (both, v4, v6, none) = (&both[..], &both[..1], &both[1..], &both[..0]);
+    for (family, expected) in [
+        ("all", [both, v4, v6]),
+        ("v4_only", [v4, v4, none]),
+        ("v6_only", [v6, none, v6]),
+        ("v4_preferred", [v4, v4, v6]),
+        ("v6_preferred", [v6, v4, v6]),
+    ] {
+        let used = [both, v4, v6].map(|resolved| selected(family, &name, resolved));
+        assert_eq!(used, expected, "{family}");
+    }
+}
+
+#[test]
+fn the_family_applies_to_each_srv_target_and_keeps_its_weight() {
+    let name: DnsName = "srv:_http._tcp.shop.internal".parse().unwrap();
+    let mut resolved = Vec::new();
+    for target in [&["10.0.0.1:1", "[fd00::1]:1"][..], &["[fd00::2]:2"]] {
+        let addresses = target.iter().map(|address| address.parse().unwrap());
+        let source = EndpointSource::SrvTarget {
+            name: name.clone(),
+            addresses: addresses.fold(AddressCounts::default(), AddressCounts::with),
+        };
+        resolved.extend(target.iter().map(|address| Endpoint {
+            source: source.clone(),
+            ..found(&name, address, 0)
+        }));
+    }
+    let used = selected("v4_preferred", &name, &resolved);
+    let used: Vec<_> = used
+        .iter()
+        .map(|it| format!("{} {}", it.address, it.weight))
+        .collect();
+    assert_eq!(used, ["10.0.0.1:1 7", "[fd00::2]:2 7"]);
 }

@@ -346,6 +346,26 @@ fn the_scheme_comes_from_a_trusted_proxy() {
     }
 }
 
+#[test]
+fn routes_do_not_see_the_forwarded_headers_that_the_listener_removes() {
+    for (proxies, outcome, note) in [
+        ("[]", "404", "forwarded headers are removed"),
+        ("[10.0.0.0/8]", "routes[0]", "a trusted proxy: 10.0.0.0/8"),
+    ] {
+        let more = format!(
+            "{{kind: Listener, name: web, bind: ':80', protocol: http, trusted_proxies: {proxies}}}\n---\n\
+             {{kind: VirtualHost, name: shop, domains: [shop.test], \
+               routes: [{{match: {{headers: [{{name: x-real-ip, exact: a}}]}}, to: a}}]}}"
+        );
+        let config = compiled(&with(&set(BASE), &more)).config;
+        let mut request = ExplainRequest::get("http://shop.test/").unwrap();
+        request.headers.push(("X-Real-IP".into(), "a".into()));
+        let explained = explain(&config, &request, &health);
+        assert!(explained.outcome.starts_with(outcome), "{explained}");
+        assert!(explained.to_string().contains(note), "{explained}");
+    }
+}
+
 /// A virtual host with local replies.
 const LOCAL_REPLIES: &str = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
   {match: {path_prefix: /old}, redirect: {scheme: https, path_prefix: /new}},

@@ -64,6 +64,19 @@ fn rejects_invalid_http_options() {
         ("max_response_head_size: 2MiB", "max_response_head_size"),
         ("max_response_headers: 0", "max_response_headers"),
         ("max_response_headers: 10001", "max_response_headers"),
+        ("http2: {max_concurrent_streams: 5}", "http2"),
+        (
+            "http: h2, http2: {max_concurrent_streams: 0}",
+            "http2.max_concurrent_streams",
+        ),
+        (
+            "http: h2, http2: {initial_stream_window_size: 1KiB}",
+            "http2.initial_stream_window_size",
+        ),
+        (
+            "http: h2, http2: {initial_stream_window_size: 2MiB, max_stream_window_size: 1MiB}",
+            "http2.max_stream_window_size",
+        ),
         ("limits: {tunnels: 0}", "limits.tunnels"),
         (
             "http: h2, preserve_header_case: true",

@@ -1,5 +1,7 @@
 //! Services: their clusters, routes, targets and registrations.
 
+mod ports;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -239,7 +241,11 @@ fn hosts_under_skein_leave_the_listeners_while_there_is_a_service() {
     assert_eq!(routed(&before, "api.skein", "/").unwrap(), "a");
 
     let meshed = with(&plain, API);
-    assert!(validate_config(&meshed).unwrap().warnings().is_empty());
+    let warnings = texts(&validate_config(&meshed).unwrap().warnings());
+    assert!(
+        matches!(&warnings[..], [only] if only.contains("no Authorization or Segment applies")),
+        "{warnings:?}"
+    );
     let during = next(&meshed, &before);
     assert_eq!(routed(&during, "api.skein", "/"), None);
     assert_eq!(
@@ -315,6 +321,7 @@ fn instance(node: &str, version: &str) -> Registration {
         node: node.parse().unwrap(),
         via: "10.0.0.1:7948".parse().unwrap(),
         address: "unix:/run/api.sock".parse().unwrap(),
+        details: Default::default(),
     };
     Registration::of_instance(instance, 1, None, Labels::new([("version", version)]))
 }

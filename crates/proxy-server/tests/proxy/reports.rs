@@ -1,9 +1,23 @@
 //! What the proxy counts and keeps for the node's reports.
 
-use mesh_report::report::{FailureQuery, ReportRequest};
+use mesh_report::report::{FailureQuery, Outcomes, ReportRequest};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::harness::{Backend, TestProxy, config, eventually, fresh_address, status};
+use crate::harness::{
+    Backend, Client, TestProxy, config, eventually, fresh_address, read_head, status,
+};
+use crate::pki::{Authority, connect, try_connect};
+
+async fn wait_for_cause(proxy: &TestProxy, cause: &str) {
+    let kept = || proxy.server.metrics().failures(&FailureQuery::default());
+    eventually(cause, || kept().iter().any(|it| it.details.contains(cause))).await;
+}
+
+async fn wait_for_outcomes(proxy: &TestProxy, expected: Outcomes) {
+    let outcomes = || proxy.server.metrics().counters().total.outcomes;
+    eventually(&format!("{expected:?}"), || outcomes() == expected).await;
+}
 
 #[tokio::test]
 async fn requests_are_counted_by_flow_and_failures_are_kept_without_their_query() {
@@ -62,7 +76,7 @@ async fn connections_and_sessions_are_counted_when_they_open_or_fail() {
     );
     let proxy = TestProxy::start(&yaml).await;
     let metrics = proxy.server.metrics();
-    let _open = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut open = proxy.connect().await;
     let _refused = TcpStream::connect(closed).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.send_to(b"hello", datagrams).await.unwrap();
@@ -81,6 +95,119 @@ async fn connections_and_sessions_are_counted_when_they_open_or_fail() {
     ];
     assert_eq!(Vec::from_iter(errors), expected);
     assert_eq!(counters.total.latency.count(), 0);
+
+    let mut expected = Outcomes {
+        successes: 2,
+        sessions: 2,
+        errors: 2,
+        datagrams: 1,
+        ..Outcomes::default()
+    };
+    wait_for_outcomes(&proxy, expected).await;
+    for _ in 0..2 {
+        open.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        open.response().await;
+    }
+    expected.replied = 1;
+    wait_for_outcomes(&proxy, expected).await;
+}
+
+#[tokio::test]
+async fn unfinished_requests_are_reported_and_failures_name_their_cause() {
+    let backend = Backend::raw(|mut stream, _| async move {
+        let head = read_head(&mut stream, &mut Vec::new()).await.unwrap();
+        if !head.contains("/hang") {
+            let start = b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\na";
+            stream.write_all(start).await.unwrap();
+        }
+        if !head.contains("/cut") {
+            std::future::pending::<()>().await;
+        }
+    })
+    .await;
+    let yaml = format!(
+        "{{kind: Listener, name: edge, bind: \"EDGE\", protocol: http}}\n---\n\
+         {{kind: Cluster, name: web, endpoints: ['{}']}}\n---\n\
+         {{kind: VirtualHost, name: all, domains: ['*'], routes: [\
+           {{match: {{path: /moved}}, redirect: {{host: b}}}}, \
+           {{match: {{path: /down}}, respond: {{status: 500}}}}, \
+           {{match: {{path: /delay}}, to: web, timeout: 9m, \
+             filters: [{{fault: {{delay: {{duration: 1m}}}}}}]}}, \
+           {{to: web, timeout: 9m}}]}}",
+        backend.address
+    );
+    let proxy = TestProxy::start(&yaml).await;
+    let mut clients = Vec::new();
+    for path in ["/moved", "/down", "/cut", "/delay", "/hang", "/stream"] {
+        let mut client = proxy.connect().await;
+        let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n");
+        client.send(&request).await;
+        clients.push(client);
+    }
+    let in_flight = || {
+        let flows = proxy.server.metrics().counters().in_flight.into_iter();
+        let mut counts = Vec::from_iter(flows.map(|it| (it.waiting.count(), it.streaming.count())));
+        counts.sort_unstable();
+        counts
+    };
+    let mut expected = Outcomes {
+        redirects: 1,
+        errors: 1,
+        cut_short: 1,
+        ..Outcomes::default()
+    };
+    wait_for_outcomes(&proxy, expected).await;
+    eventually("three old requests", || in_flight() == [(1, 0), (1, 1)]).await;
+    wait_for_cause(&proxy, "the route's respond action").await;
+
+    drop(clients);
+    (expected.abandoned, expected.successes) = (2, 1);
+    wait_for_outcomes(&proxy, expected).await;
+    wait_for_cause(&proxy, "gave up before the upstream responded").await;
+    wait_for_cause(&proxy, "gave up before the request was forwarded").await;
+    eventually("no old request", || in_flight().is_empty()).await;
+}
+
+#[tokio::test]
+async fn connections_that_fail_before_a_request_are_counted_apart() {
+    let (ca, plain, proxied) = (Authority::new(), fresh_address(), fresh_address());
+    let yaml = format!(
+        "{{kind: Listener, name: edge, bind: \"EDGE\", protocol: http, \
+           tls: {{certificates: [{}]}}}}\n---\n\
+         {{kind: Listener, name: plain, bind: '{plain}', protocol: http}}\n---\n\
+         {{kind: Listener, name: lb, bind: '{proxied}', protocol: http, proxy_protocol: required}}",
+        ca.issue("own", &["a.example"]).yaml()
+    );
+    let proxy = TestProxy::start(&yaml).await;
+    let edge = proxy.address("edge");
+    drop(proxy.connect().await);
+    let _open = connect(ca.client(None), edge, "a.example").await;
+    for (address, cause) in [
+        (edge, "TLS handshake failed"),
+        (plain, "sent a TLS handshake"),
+    ] {
+        let handshake = try_connect(ca.client(None), address, "b.example").await;
+        assert!(handshake.is_err());
+        wait_for_cause(&proxy, cause).await;
+    }
+    for (address, bytes, cause) in [
+        (edge, "\x16\x03", "during the TLS handshake"),
+        (plain, "PROXY UNKNOWN\r\n\r\n", "sent a PROXY header"),
+        (proxied, "GET / HTTP/1.1\r\n\r\n", "no valid PROXY"),
+    ] {
+        Client::connect(address).await.send(bytes).await;
+        wait_for_cause(&proxy, cause).await;
+    }
+    let expected = Outcomes {
+        handshakes: 1,
+        failed_handshakes: 2,
+        rejected_connections: 1,
+        client_errors: 2,
+        ..Outcomes::default()
+    };
+    wait_for_outcomes(&proxy, expected).await;
+    let total = proxy.server.metrics().counters().total;
+    assert_eq!((total.requests, total.client_errors), (4, 4), "as in 0.2");
 }
 
 #[tokio::test]

@@ -5,9 +5,11 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::kind::defaults::Defaults;
-use crate::kind::listener::clients::{ClientSettings, ClientTimeouts};
-use crate::kind::listener::{Listener, Protocol};
+use crate::kind::listener::clients::ClientTimeouts;
+use crate::kind::listener::{HttpListener, Listener, Protocol};
 use crate::policy::connections::ConnectionKeepalive;
+use crate::policy::edition::Edition;
+use crate::value::network::NetworkSet;
 use crate::value::units::Time;
 
 /// A listener.
@@ -51,16 +53,28 @@ pub struct ExplainedClients {
     /// The number of proxies in front whose `x-forwarded-for` is trusted.
     #[serde(default)]
     pub trusted_hops: u32,
+    /// The ranges of the trusted proxies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<String>,
+    /// The forwarded headers of peers that are not trusted proxies are removed.
+    #[serde(default)]
+    pub removes_untrusted_headers: bool,
+    /// The hosts that need a matching SNI.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sni_domains: Vec<String>,
     /// Raw UTF-8 and a bare `%` are accepted in URLs.
     #[serde(default)]
     pub lenient_urls: bool,
+    /// The HTTP/2 settings, unless they are the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http2: Option<crate::compiled::Http2Options>,
     /// The interval and timeout of HTTP/2 PING keepalive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection_keepalive: Option<(Time, Time)>,
 }
 
 impl ExplainedListener {
-    pub(super) fn new(listener: &Listener, defaults: &Defaults) -> Self {
+    pub(super) fn new(listener: &Listener, defaults: &Defaults, edition: Edition) -> Self {
         let Listener {
             name,
             bind,
@@ -80,7 +94,7 @@ impl ExplainedListener {
             strict_sni: tls.as_ref().is_some_and(|tls| tls.strict_sni),
             handshake_timeout: tls.as_ref().map(|tls| Time(tls.handshake_timeout)),
             clients: match protocol {
-                Protocol::Http(http) => Some(ExplainedClients::new(&http.clients, defaults)),
+                Protocol::Http(http) => Some(ExplainedClients::new(http, defaults, edition)),
                 Protocol::Tcp(_) | Protocol::Udp(_) | Protocol::TlsPassthrough(_) => None,
             },
             drain_timeout: Some(Time(defaults.drain_timeout)),
@@ -89,20 +103,28 @@ impl ExplainedListener {
 }
 
 impl ExplainedClients {
-    fn new(clients: &ClientSettings, defaults: &Defaults) -> Self {
+    fn new(http: &HttpListener, defaults: &Defaults, edition: Edition) -> Self {
+        let clients = &http.clients;
         let ClientTimeouts {
             head,
             idle,
             stream_idle,
             request,
         } = clients.timeouts(defaults);
+        let forwarding = clients.forwarding(defaults, edition);
+        let proxies = forwarding.proxies.map_or(&[][..], NetworkSet::networks);
+        let sni_domains = clients.sni_domains.iter().flat_map(|it| it.domains());
         Self {
             head_timeout: Time(head),
             idle_timeout: Time(idle),
             stream_idle_timeout: Time(stream_idle),
             request_timeout: Time(request).as_limit().map(Time),
-            trusted_hops: clients.trusted_hops(defaults),
+            trusted_hops: forwarding.hops,
+            trusted_proxies: proxies.iter().map(ToString::to_string).collect(),
+            removes_untrusted_headers: forwarding.removes_untrusted,
+            sni_domains: sni_domains.map(ToString::to_string).collect(),
             lenient_urls: clients.url_rules(defaults).lenient,
+            http2: http.http2.explain(),
             connection_keepalive: clients.keepalive.map(ConnectionKeepalive::explain),
         }
     }
@@ -134,10 +156,23 @@ impl fmt::Display for ExplainedListener {
             if clients.lenient_urls {
                 write!(f, "; URLs may have raw UTF-8 and a bare %")?;
             }
+            if let Some(http2) = clients.http2 {
+                write!(f, "; {http2}")?;
+            }
             if let Some((interval, timeout)) = clients.connection_keepalive {
                 write!(f, "; HTTP/2 PING every {interval} with timeout {timeout}")?;
             }
             writeln!(f)?;
+            if !clients.trusted_proxies.is_empty() {
+                let ranges = clients.trusted_proxies.join(" ");
+                writeln!(f, "  assuming that the peer is a trusted proxy: {ranges}")?;
+            } else if clients.removes_untrusted_headers && clients.trusted_hops == 0 {
+                writeln!(f, "  no trusted proxies: forwarded headers are removed")?;
+            }
+            if !clients.sni_domains.is_empty() {
+                let domains = clients.sni_domains.join(" ");
+                writeln!(f, "  421 unless the SNI and the host agree on: {domains}")?;
+            }
         }
         if let Some(time) = self.handshake_timeout {
             writeln!(f, "  TLS handshake timeout {time}")?;

@@ -1,6 +1,7 @@
 //! The runtime state that an explanation reads from a proxy.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -25,8 +26,8 @@ pub struct HashInput<'a> {
     pub headers: &'a [(String, String)],
     /// The query, without its question mark.
     pub query: &'a str,
-    /// The number of trusted proxies in front of the listener.
-    pub trusted_hops: u32,
+    /// The client, if a trusted proxy names it.
+    pub client: Option<IpAddr>,
 }
 
 /// The runtime state of a proxy.
@@ -40,7 +41,7 @@ pub trait LiveState {
     /// The cluster's discovery targets, each with its status.
     fn discovery_targets(&self, cluster: &Cluster) -> Vec<String> {
         let lookups = cluster.lookups.iter();
-        lookups.map(|lookup| lookup.origin.to_string()).collect()
+        lookups.map(ToString::to_string).collect()
     }
 
     /// Whether the cluster, or this subset of it, is below its panic threshold.

@@ -1,6 +1,13 @@
 //! The request to explain, and how it is parsed from a URL.
 
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
+
+use crate::matching::headers::HeaderList;
+use crate::policy::forwarded::ForwardingPolicy;
+
+const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// A request to explain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +51,34 @@ pub enum ExplainRequestError {
 }
 
 impl ExplainRequest {
+    /// The peer is unknown, and is assumed to be a trusted proxy if the listener has any.
+    pub(crate) fn without_untrusted_headers(&self, policy: ForwardingPolicy<'_>) -> Self {
+        let mut request = self.clone();
+        // Whether a certificate header passes depends on the peer's own certificate.
+        request.headers.retain(|(name, _)| {
+            let name = name.to_ascii_lowercase();
+            name == "x-forwarded-client-cert" || !policy.removes(&name, policy.trusts_any())
+        });
+        request
+    }
+
+    /// The headers, with `unknown` (RFC 7239, 6.2) where routes would see the peer's address.
+    pub(crate) fn routed_headers(&self, policy: ForwardingPolicy<'_>) -> HeaderList {
+        let peer = policy
+            .appends_before_routing
+            .then_some((FORWARDED_FOR, "unknown"));
+        let own = self.headers.iter().map(|(name, value)| (&**name, &**value));
+        own.chain(peer).collect()
+    }
+
+    /// The client, if a trusted proxy names it.
+    pub(crate) fn client(&self, policy: ForwardingPolicy<'_>) -> Option<IpAddr> {
+        let headers = self.headers.iter();
+        let lists = headers.filter(|(name, _)| name.eq_ignore_ascii_case(FORWARDED_FOR));
+        let client = policy.client(lists.map(|(_, list)| list.as_bytes()));
+        client.filter(|_| policy.trusts_any())
+    }
+
     /// The value of a header that occurs exactly once.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut named = self.headers.iter();

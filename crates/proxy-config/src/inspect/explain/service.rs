@@ -10,33 +10,42 @@ use crate::inspect::explain::request::ExplainRequest;
 use crate::kind::cluster::instance::ServiceProtocol;
 use crate::kind::listener::HttpListener;
 use crate::kind::listener::clients::ClientSettings;
-use crate::kind::service::Service;
+use crate::kind::service::port::ServicePort;
+use crate::kind::service::{ProbeMode, Service};
 use crate::kind::split::Split;
+use crate::kind::virtual_host::router::Router;
 use crate::pipeline::compile::CompiledConfig;
 use crate::policy::headers::HeaderChanges;
 use crate::value::host::normalize_host;
-use crate::value::service_host::is_service_domain;
+use crate::value::service_host::{hosts_of, is_service_domain};
 
 /// The Service that is called.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainedService {
     /// The Service's name.
     pub name: String,
-    /// What its instances speak.
+    /// What its instances speak on the port that is called.
     pub protocol: String,
-    /// The ports on its address.
+    /// The name of that port, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port_name: Option<String>,
+    /// The numbers of that port.
     pub ports: Vec<u16>,
     /// The check that each node runs on its own instances.
     pub probe: String,
 }
 
 impl ExplainedService {
-    fn new(service: &Service) -> Self {
+    fn new(service: &Service, port: &ServicePort) -> Self {
         Self {
             name: service.name.to_string(),
-            protocol: service.protocol.as_str().to_owned(),
-            ports: service.ports.to_vec(),
-            probe: service.probe.to_string(),
+            protocol: port.protocol.as_str().to_owned(),
+            port_name: port.name.as_deref().map(str::to_owned),
+            ports: port.numbers.to_vec(),
+            probe: match service.probe_mode {
+                ProbeMode::Passive => "passive; an instance is healthy while it listens".to_owned(),
+                ProbeMode::Default | ProbeMode::Active => service.probe.to_string(),
+            },
         }
     }
 }
@@ -45,7 +54,12 @@ impl fmt::Display for ExplainedService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ports: Vec<_> = self.ports.iter().map(u16::to_string).collect();
         let (name, protocol, ports) = (&self.name, &self.protocol, ports.join(", "));
-        writeln!(f, "service {name} ({protocol}, port {ports})")?;
+        let named = self
+            .port_name
+            .as_ref()
+            .map(|it| format!("{it}="))
+            .unwrap_or_default();
+        writeln!(f, "service {name} ({protocol}, port {named}{ports})")?;
         writeln!(f, "  health check: {}", self.probe)?;
         writeln!(
             f,
@@ -72,29 +86,32 @@ impl Explanation {
         let Some(service) = config.services.by_host(&request.host) else {
             return format!("404: no Service has the host {}", request.host);
         };
-        self.service = Some(ExplainedService::new(service));
+        let port = service.port_or_default(request.port);
+        self.service = Some(ExplainedService::new(service, port));
         let host = service.host();
         if request.udp {
             return "dropped: a Service takes no UDP".to_owned();
         }
-        if service.protocol == ServiceProtocol::Tcp {
+        if port.protocol == ServiceProtocol::Tcp {
             if !(request.port).is_some_and(|port| service.ports.contains(&port)) {
                 let port = service.ports[0];
                 return format!("refused: not a port of the Service; try tcp://{host}:{port}");
             }
-            return self.proxy_connection(&Split::single(&service.outbound), None, live);
+            return self.proxy_connection(&Split::single(&port.outbound), None, live);
         }
         if request.https {
             return format!("closed: the nodes add TLS to a plain call; try http://{host}");
         }
+        // The port chooses the routes, also if it is 80, which a `Host` header omits.
+        let mut router = Router::default();
+        let routes = config.services.router().virtual_host(&port.host);
+        hosts_of(&service.name).for_each(|host| router.set_exact(&host, None, routes));
         let http = HttpListener {
-            router: config.services.router().clone(),
+            router: router.into(),
             headers: HeaderChanges::default(),
             filters: [].into(),
-            clients: ClientSettings {
-                trusted_hops: Some(0),
-                ..ClientSettings::default()
-            },
+            http2: Default::default(),
+            clients: ClientSettings::for_service_calls(config.edition()),
         };
         self.walk(config, &http, request, live)
             .unwrap_or_else(|end| end)

@@ -52,6 +52,9 @@ pub struct ExplainedTarget {
     /// The age after which a connection gets no new requests.
     #[serde(default)]
     pub max_connection_duration: Option<Time>,
+    /// The HTTP/2 settings, unless they are the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http2: Option<crate::compiled::Http2Options>,
     /// The interval and timeout of HTTP/2 PING keepalive.
     #[serde(default)]
     pub connection_keepalive: Option<(Time, Time)>,
@@ -180,10 +183,12 @@ fn explain_cluster(
     let Cluster {
         name,
         key: _,
+        port: _,
         service,
         endpoints,
         lookups: _,
         http,
+        http2,
         http_options,
         balance,
         probe,
@@ -222,6 +227,7 @@ fn explain_cluster(
         connect_timeout: Time(*connect_timeout),
         max_requests_per_connection: connections.max_requests,
         max_connection_duration: connections.max_duration.map(Time),
+        http2: http2.explain(),
         connection_keepalive: connections.keepalive.map(ConnectionKeepalive::explain),
         idle_timeout: Some(Time(*idle_timeout)),
         limits: Some(*limits),

@@ -149,6 +149,9 @@ impl ExplainedTarget {
         if let Some(max) = self.max_connection_duration {
             write!(f, ", max connection duration {max}")?;
         }
+        if let Some(http2) = self.http2 {
+            write!(f, ", {http2}")?;
+        }
         if let Some((interval, timeout)) = self.connection_keepalive {
             write!(f, ", HTTP/2 PING every {interval} with timeout {timeout}")?;
         }

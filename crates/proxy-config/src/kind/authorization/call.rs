@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use crate::kind::service::caller::Caller;
+use crate::kind::service::port::CallPort;
 use crate::value::name::ResourceName;
 
 /// One request or TCP connection to a service.
@@ -12,6 +13,8 @@ pub struct Call<'a> {
     pub caller: &'a Caller,
     /// The service that is called.
     pub service: &'a ResourceName,
+    /// The port that is called.
+    pub port: CallPort<'a>,
     /// The address of the caller's node.
     pub caller_address: IpAddr,
     /// The address of the node that runs the instance.

@@ -225,6 +225,7 @@ impl<'p> Judge<'p, '_> {
 
     fn matches(&self, rule: &Rule, accepts_wildcard: bool) -> bool {
         ((accepts_wildcard && rule.has_wildcard()) || rule.names(self.call.caller, self.caller))
+            && rule.matches_port(self.call.port)
             && rule.matches_request(self.call.request)
     }
 

@@ -14,6 +14,7 @@ use crate::kind::dependency::Dependency;
 use crate::kind::resource::ResourceId;
 use crate::kind::segment::{Segment, SegmentSpec, Workload};
 use crate::kind::service::caller::Caller;
+use crate::kind::service::port::{CallPort, PortRef};
 use crate::matching::conditions::PathCondition;
 use crate::validation::Validator;
 use crate::value::http::{Method, PathText};
@@ -39,6 +40,13 @@ pub struct CallRuleSpec {
     /// Default: any caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub segments: Option<Vec<Name>>,
+    /// The call must be for one of these ports of the Service. Its plain numbers are one port, so
+    /// each of them stands for all.
+    ///
+    /// Default: any port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub ports: Option<Vec<PortRef>>,
     /// The method must be one of these.
     ///
     /// Default: any method.
@@ -78,6 +86,7 @@ impl CallRuleSpec {
             from,
             namespaces,
             segments,
+            ports,
             methods,
             path,
             path_prefix,
@@ -98,6 +107,7 @@ impl CallRuleSpec {
         validate_list(from.as_deref(), at.field("from"));
         validate_list(namespaces.as_deref(), at.field("namespaces"));
         validate_list(segments.as_deref(), at.field("segments"));
+        validate_list(ports.as_deref(), at.field("ports"));
         validate_list(methods.as_deref(), at.field("methods"));
         for (index, method) in methods.iter().flatten().enumerate() {
             at.field("methods").item(index).reject_if(
@@ -111,6 +121,12 @@ impl CallRuleSpec {
                 "`*` is not a wildcard here; `path_prefix: /v1` matches everything below /v1",
             );
         }
+    }
+
+    pub(crate) fn covers_port(&self, port: CallPort<'_>) -> bool {
+        self.ports
+            .as_ref()
+            .is_none_or(|listed| listed.iter().any(|it| it.matches(port)))
     }
 
     /// Whether the rule has a condition on the method or the path.
@@ -146,6 +162,7 @@ impl CallRuleSpec {
             from,
             namespaces,
             segments,
+            ports: _,
             methods,
             path,
             path_prefix,
@@ -248,6 +265,10 @@ impl Rule {
             || workload.is_some_and(|it| callers.segments.iter().any(|group| group.contains(it)))
     }
 
+    pub(super) fn matches_port(&self, port: CallPort<'_>) -> bool {
+        self.spec.covers_port(port)
+    }
+
     /// Whether the conditions on the method and the path hold. Where that is in doubt, because the
     /// call is a TCP connection or is spelled unusually, they hold for deny rules only.
     pub(super) fn matches_request(&self, request: Option<CallRequest<'_>>) -> bool {
@@ -275,6 +296,7 @@ impl fmt::Display for Rule {
             from,
             namespaces,
             segments,
+            ports,
             methods,
             path,
             path_prefix,
@@ -283,6 +305,7 @@ impl fmt::Display for Rule {
             from.as_deref().map(|it| listed("from", it)),
             namespaces.as_deref().map(|it| listed("namespaces", it)),
             segments.as_deref().map(|it| listed("segments", it)),
+            ports.as_deref().map(|it| listed("ports", it)),
             methods.as_deref().map(|it| listed("methods", it)),
             path.as_ref().map(|it| format!("path: {it}")),
             path_prefix.as_ref().map(|it| format!("path_prefix: {it}")),

@@ -29,13 +29,12 @@ impl Cluster {
             .iter()
             .map(|endpoint| endpoint.address)
             .collect();
-        let found = all.into_iter().flat_map(|(lookup, endpoints)| {
-            let endpoints = endpoints.iter();
-            endpoints.map(move |endpoint| (lookup, endpoint))
+        let found = all
+            .into_iter()
+            .flat_map(|(lookup, found)| lookup.select(found));
+        let found = found.filter(|endpoint| {
+            self.accepts(endpoint) && self.is_offered_by(endpoint) && seen.insert(endpoint.address)
         });
-        let found = found.filter(|(_, endpoint)| self.accepts(endpoint));
-        let found = found.filter(|(_, endpoint)| seen.insert(endpoint.address));
-        let found = found.map(|(lookup, endpoint)| lookup.endpoint(endpoint));
         let endpoints = self.endpoints.iter().cloned().chain(found);
         let mut endpoints: Vec<Endpoint> = endpoints.take(ENDPOINTS_MAX).collect();
         divide_shared_weights(&mut endpoints);
@@ -45,6 +44,16 @@ impl Cluster {
         }
         cluster.endpoints = endpoints.into();
         Arc::new(cluster)
+    }
+
+    fn is_offered_by(&self, endpoint: &Endpoint) -> bool {
+        match (&self.port, &endpoint.instance, &endpoint.source) {
+            (Some(port), Some(instance), _) => port.select(&instance.offers()).is_some(),
+            (Some(port), None, EndpointSource::Local(local)) => {
+                port.select(&local.offers) == Some(local.index)
+            }
+            _ => true,
+        }
     }
 
     /// Whether this is the cluster of a Service's instances on this node.
@@ -82,7 +91,7 @@ fn add_label_keys(subsets: &mut Subsets, endpoints: &[Endpoint]) {
 /// division exact, or by the largest that does not overflow.
 fn divide_shared_weights(endpoints: &mut [Endpoint]) {
     let sharers = |endpoint: &Endpoint| match endpoint.source {
-        EndpointSource::SrvTarget { addresses, .. } => u64::from(addresses.max(1)),
+        EndpointSource::SrvTarget { addresses, .. } => u64::from(addresses.total().max(1)),
         _ => 1,
     };
     let heaviest = endpoints.iter().map(|endpoint| endpoint.weight).max();

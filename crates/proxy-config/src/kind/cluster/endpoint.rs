@@ -11,7 +11,8 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::kind::cluster::instance::Instance;
+use crate::kind::cluster::dns_family::{AddressCounts, DnsFamily};
+use crate::kind::cluster::instance::{Instance, LocalPort, sole_offer};
 use crate::validation::Validator;
 use crate::value::address::Address;
 use crate::value::dns_name::DnsName;
@@ -158,7 +159,7 @@ impl EndpointSpec {
     }
 
     /// The lookup for a DNS name; `None` for a static endpoint.
-    fn lookup(&self) -> Option<EndpointLookup> {
+    fn lookup(&self, family: DnsFamily) -> Option<EndpointLookup> {
         let EndpointFields {
             address,
             weight,
@@ -168,6 +169,7 @@ impl EndpointSpec {
         } = &*self.long_form();
         Some(EndpointLookup {
             origin: DiscoveryTarget::Name(address.name()?.clone()),
+            family,
             weight: *weight,
             priority: *priority,
             zone: zone.as_ref().map(|zone| zone.shared().clone()),
@@ -235,6 +237,17 @@ pub struct Endpoint {
 impl Endpoint {
     /// An instance of this node, for its Service's local cluster; `None` for a DNS name.
     pub fn local_instance(id: &Arc<str>, address: &Address) -> Option<Self> {
+        let port = LocalPort {
+            id: id.clone(),
+            instance: address.identity()?,
+            offers: [sole_offer(address)].into(),
+            index: 0,
+        };
+        Self::local_port(port, address)
+    }
+
+    /// The same for one of several ports of an instance.
+    pub fn local_port(port: LocalPort, address: &Address) -> Option<Self> {
         Some(Self {
             address: address.identity()?,
             socket: address.socket().cloned(),
@@ -243,7 +256,7 @@ impl Endpoint {
             priority: 0,
             labels: Labels::default(),
             hostname: None,
-            source: EndpointSource::Registered(id.clone()),
+            source: EndpointSource::Local(Arc::new(port)),
             instance: None,
         })
     }
@@ -251,7 +264,7 @@ impl Endpoint {
     /// The address or socket path, for display. That of an instance follows its node's name.
     pub fn label(&self) -> String {
         match (&self.instance, &self.socket) {
-            (Some(instance), _) => format!("{}/{}", instance.node, instance.address),
+            (Some(instance), _) => format!("{}/{}", instance.node, instance.location()),
             (None, Some(path)) => format!("unix:{path}"),
             (None, None) => self.address.to_string(),
         }
@@ -266,14 +279,16 @@ pub enum EndpointSource {
     Config,
     /// Registered with this id.
     Registered(Arc<str>),
+    /// Offered by an instance of this node.
+    Local(Arc<LocalPort>),
     /// Resolved from this DNS name.
     Resolved(DnsName),
-    /// DNS, as one of several addresses of an SRV target, which share the weight of its record.
+    /// DNS, as one of the addresses of an SRV target, which share the weight of its record.
     SrvTarget {
         /// The name of the service.
         name: DnsName,
         /// The number of addresses that share the weight.
-        addresses: u32,
+        addresses: AddressCounts,
     },
 }
 
@@ -282,6 +297,7 @@ impl fmt::Display for EndpointSource {
         match self {
             Self::Config => f.write_str("static"),
             Self::Registered(id) => write!(f, "registered as {id}"),
+            Self::Local(port) => write!(f, "registered as {}", port.id),
             Self::Resolved(name) | Self::SrvTarget { name, .. } => {
                 write!(f, "resolved from {name}")
             }
@@ -315,6 +331,8 @@ impl fmt::Display for DiscoveryTarget {
 pub struct EndpointLookup {
     /// What is looked up.
     pub origin: DiscoveryTarget,
+    /// The addresses of a DNS name that are used.
+    pub family: DnsFamily,
     /// Multiplies each discovered weight.
     pub weight: u32,
     /// Added to each discovered priority.
@@ -330,6 +348,7 @@ impl EndpointLookup {
     pub fn unmodified(origin: DiscoveryTarget) -> Self {
         Self {
             origin,
+            family: DnsFamily::All,
             weight: 1,
             priority: 0,
             zone: None,
@@ -337,7 +356,25 @@ impl EndpointLookup {
         }
     }
 
-    pub(super) fn endpoint(&self, found: &Endpoint) -> Endpoint {
+    /// The endpoints that the cluster takes from what was `found`.
+    pub(super) fn select(&self, found: &[Endpoint]) -> impl Iterator<Item = Endpoint> {
+        let addresses = found.iter().map(|endpoint| endpoint.address);
+        let of_name = addresses.fold(AddressCounts::default(), AddressCounts::with);
+        found.iter().filter_map(move |found| {
+            let mut endpoint = self.endpoint(found);
+            let used = match &mut endpoint.source {
+                // Each target is a host of its own, and keeps its whole weight.
+                EndpointSource::SrvTarget { addresses, .. } => {
+                    *addresses = self.family.select(*addresses);
+                    *addresses
+                }
+                _ => self.family.select(of_name),
+            };
+            used.has_family_of(found.address).then_some(endpoint)
+        })
+    }
+
+    fn endpoint(&self, found: &Endpoint) -> Endpoint {
         let mut endpoint = found.clone();
         endpoint.weight = endpoint.weight.saturating_mul(self.weight);
         endpoint.priority = (endpoint.priority + self.priority).min(PRIORITY_MAX);
@@ -356,14 +393,24 @@ impl EndpointLookup {
     pub(super) fn all(
         service: Option<&Reference>,
         endpoints: &[EndpointSpec],
+        family: DnsFamily,
         namespace: &Arc<str>,
     ) -> Box<[Self]> {
         let service = service.map(|service| DiscoveryTarget::Service(service.resolve(namespace)));
-        let names = endpoints.iter().filter_map(EndpointSpec::lookup);
+        let names = endpoints.iter().filter_map(|spec| spec.lookup(family));
         service
             .map(Self::unmodified)
             .into_iter()
             .chain(names)
             .collect()
+    }
+}
+
+impl fmt::Display for EndpointLookup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.family {
+            DnsFamily::All => self.origin.fmt(f),
+            family => write!(f, "{} ({})", self.origin, family.as_str()),
+        }
     }
 }

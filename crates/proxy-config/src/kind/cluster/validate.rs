@@ -21,8 +21,10 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
     // The fields bound to `_` are unconstrained, or checked by the functions below.
     let ClusterSpec {
         ref endpoints,
+        dns_family: _,
         service: _,
         http,
+        http2: _,
         preserve_header_case: _,
         forward_expect: _,
         max_response_head_size: _,
@@ -73,6 +75,11 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
 }
 
 fn validate_http(spec: &ClusterSpec, at: Validator<'_>) {
+    spec.http2.validate(at.field("http2"));
+    at.field("http2").reject_if(
+        spec.http2 != Default::default() && spec.http == UpstreamHttp::H1,
+        "the cluster uses HTTP/1.1; add `http: h2` or `http: auto`, or remove it",
+    );
     at.field("max_response_head_size")
         .head_size(spec.max_response_head_size);
     at.field("max_response_headers")

@@ -1,10 +1,51 @@
 //! An HTTP listener's settings for downstream clients, and their fallback to `Defaults`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kind::defaults::Defaults;
 use crate::policy::connections::ConnectionKeepalive;
+use crate::policy::edition::Edition;
+use crate::policy::forwarded::{ForwardingPolicy, UntrustedHeaders};
+use crate::policy::sni_domains::SniDomains;
+use crate::value::network::NetworkSet;
 use crate::value::path::{EscapedSlashes, UrlRules};
+
+/// How long a service may leave a connection unused, or take for a request head.
+const SERVICE_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The most fields in a request head at the edge.
+const EDGE_FIELDS_MAX: usize = 100;
+/// As large as any common server accepts.
+const SERVICE_HEAD: HeadSize = HeadSize {
+    bytes: 1 << 20,
+    fields: 1000,
+};
+/// Allows for the headers that the caller's node adds.
+const SERVICE_PORT_HEAD: HeadSize = HeadSize {
+    bytes: SERVICE_HEAD.bytes + (64 << 10),
+    fields: SERVICE_HEAD.fields + 100,
+};
+
+/// What the clients of a listener are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum ClientRole {
+    /// Any clients, and local services under edition v0.2.
+    #[default]
+    Edge,
+    /// Local services, whose calls pass as they were sent.
+    Service,
+    /// The nodes of callers.
+    Node,
+}
+
+/// The limits of a request head. A larger one gets a 431.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeadSize {
+    /// The size of the request line and the fields.
+    pub bytes: usize,
+    /// The number of fields.
+    pub fields: usize,
+}
 
 /// An HTTP listener's settings for downstream clients. Unless noted, `None` falls back to
 /// [`Defaults`].
@@ -20,6 +61,13 @@ pub struct ClientSettings {
     pub request_timeout: Option<Duration>,
     /// The number of proxies in front whose `x-forwarded-for` is trusted.
     pub trusted_hops: Option<u32>,
+    /// The peers whose forwarded headers are trusted.
+    pub trusted_proxies: Option<NetworkSet>,
+    /// What happens to those of other peers; `None` leaves it to the edition.
+    pub untrusted_headers: Option<UntrustedHeaders>,
+    /// The hosts that need a matching SNI; `None` if none does.
+    pub sni_domains: Option<Arc<SniDomains>>,
+    pub(crate) role: ClientRole,
     /// How `%2F` and `%5C` in paths are handled.
     pub escaped_slashes: Option<EscapedSlashes>,
     /// Whether raw UTF-8 and a bare `%` are accepted in URLs.
@@ -35,13 +83,62 @@ pub struct ClientTimeouts {
     pub head: Duration,
     /// For a connection without requests.
     pub idle: Duration,
-    /// For a body that makes no progress.
+    /// For a body that makes no progress; zero disables it.
     pub stream_idle: Duration,
     /// For receiving a complete request; zero disables it.
     pub request: Duration,
 }
 
 impl ClientSettings {
+    /// The settings for the calls of local services. A caller is the client, whatever proxies are in
+    /// front of the edge, but it may pass on the forwarded headers that it has received.
+    pub fn for_service_calls(edition: Edition) -> Self {
+        let edge = Self {
+            trusted_hops: Some(0),
+            ..Self::default()
+        };
+        if edition < Edition::V0_3 {
+            return edge;
+        }
+        Self {
+            role: ClientRole::Service,
+            head_timeout: Some(SERVICE_IDLE_TIMEOUT),
+            idle_timeout: Some(SERVICE_IDLE_TIMEOUT),
+            stream_idle_timeout: Some(Duration::ZERO),
+            request_timeout: Some(Duration::ZERO),
+            escaped_slashes: Some(EscapedSlashes::Keep),
+            lenient_urls: Some(true),
+            ..edge
+        }
+    }
+
+    /// The settings of the service port, which accepts whatever the caller's node has.
+    pub(crate) fn for_service_port() -> Self {
+        Self {
+            role: ClientRole::Node,
+            ..Self::for_service_calls(Edition::V0_3)
+        }
+    }
+
+    /// Whether URLs and forwarded headers pass as they were sent.
+    #[inline]
+    pub fn is_transparent(&self) -> bool {
+        self.role != ClientRole::Edge
+    }
+
+    /// The effective limits of a request head.
+    #[inline]
+    pub fn head_size(&self, defaults: &Defaults) -> HeadSize {
+        match self.role {
+            ClientRole::Edge => HeadSize {
+                bytes: defaults.max_head_bytes,
+                fields: EDGE_FIELDS_MAX,
+            },
+            ClientRole::Service => SERVICE_HEAD,
+            ClientRole::Node => SERVICE_PORT_HEAD,
+        }
+    }
+
     /// The effective timeouts.
     pub fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
         ClientTimeouts {
@@ -54,7 +151,31 @@ impl ClientSettings {
 
     /// The effective number of trusted proxy hops.
     pub fn trusted_hops(&self, defaults: &Defaults) -> u32 {
-        self.trusted_hops.unwrap_or(defaults.trusted_hops)
+        self.forwarding(defaults, Edition::LATEST).hops
+    }
+
+    /// The effective treatment of forwarded headers.
+    #[inline]
+    pub fn forwarding<'a>(
+        &'a self,
+        defaults: &'a Defaults,
+        edition: Edition,
+    ) -> ForwardingPolicy<'a> {
+        // Together they describe one chain of proxies, so they are inherited together.
+        let (proxies, hops) = match (self.trusted_proxies.as_ref(), self.trusted_hops) {
+            (None, None) => (defaults.trusted_proxies.as_ref(), defaults.trusted_hops),
+            (proxies, hops) => (proxies, hops.unwrap_or(0)),
+        };
+        let is_strict = proxies.is_some() || (edition >= Edition::V0_3 && !self.is_transparent());
+        let untrusted = self
+            .untrusted_headers
+            .or_else(|| is_strict.then_some(UntrustedHeaders::Remove));
+        ForwardingPolicy {
+            proxies,
+            hops,
+            removes_untrusted: untrusted == Some(UntrustedHeaders::Remove),
+            appends_before_routing: untrusted.is_some(),
+        }
     }
 
     /// The effective handling of escaped slashes.

@@ -6,7 +6,9 @@ use crate::kind::Spec;
 use crate::kind::filter::FilterSpec;
 use crate::kind::listener::passthrough::TlsRouteSpec;
 use crate::kind::resource::Resource;
+use crate::policy::forwarded::validate_trusted_proxies;
 use crate::policy::headers::HeadersSpec;
+use crate::policy::sni_domains::SniDomains;
 use crate::validation::Validator;
 
 pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
@@ -22,9 +24,13 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         head_timeout: _,
         stream_idle_timeout: _,
         request_timeout: _,
+        trusted_proxies,
         trusted_hops: _,
+        untrusted_forwarded_headers: _,
+        sni_domains,
         escaped_slashes: _,
         lenient_urls: _,
+        http2: _,
         connection_keepalive: _,
         headers,
         filters,
@@ -51,6 +57,8 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         to.validate(at.field("to"));
     }
     validate_client_settings(spec, at);
+    validate_trusted_proxies(trusted_proxies.as_deref(), at.field("trusted_proxies"));
+    SniDomains::validate(sni_domains, tls.is_some(), at.field("sni_domains"));
     if let Some(proxy_protocol) = proxy_protocol {
         proxy_protocol.validate(at.field("proxy_protocol"));
     }
@@ -114,6 +122,7 @@ fn validate_client_settings(spec: &ListenerSpec, at: Validator<'_>) {
         at.field("head_timeout").nonzero_time(spec.head_timeout);
         at.field("stream_idle_timeout")
             .nonzero_time(spec.stream_idle_timeout);
+        spec.http2.validate(at.field("http2"));
         if let Some(keepalive) = &spec.connection_keepalive {
             keepalive.validate(at.field("connection_keepalive"));
         }
@@ -131,8 +140,15 @@ fn validate_client_settings(spec: &ListenerSpec, at: Validator<'_>) {
         );
     }
     for (field, is_set) in [
+        ("trusted_proxies", spec.trusted_proxies.is_some()),
+        (
+            "untrusted_forwarded_headers",
+            spec.untrusted_forwarded_headers.is_some(),
+        ),
+        ("sni_domains", !spec.sni_domains.is_empty()),
         ("trusted_hops", spec.trusted_hops.is_some()),
         ("escaped_slashes", spec.escaped_slashes.is_some()),
+        ("http2", spec.http2 != Default::default()),
         ("lenient_urls", spec.lenient_urls.is_some()),
     ] {
         at.field(field)

@@ -1,11 +1,14 @@
 //! The static instances of a Service: processes that `skein run` does not start.
 
 use std::collections::{BTreeMap, HashSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use model::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::port::{DeclaredPort, PortName};
 use crate::kind::Spec;
 use crate::kind::dependency::{Claim, ClaimKey};
 use crate::kind::resource::Resource;
@@ -13,6 +16,7 @@ use crate::validation::Validator;
 use crate::value::address::Address;
 use crate::value::labels::Labels;
 use crate::value::selector::{NodeSelector, may_overlap};
+use crate::value::service_host::is_dns_label;
 use crate::value::{default_one, is_one};
 
 const INSTANCES_MAX: usize = 1000;
@@ -24,8 +28,22 @@ const LABEL_BYTES_MAX: usize = 2048;
 #[serde(deny_unknown_fields)]
 pub struct StaticInstanceSpec {
     /// Where the instance listens, as seen from its node: `ip:port` or `unix:/path`. The node
-    /// connects to it in plaintext, so prefer a loopback address or a socket.
+    /// connects to it in plaintext, so prefer a loopback address or a socket. It gets the calls to
+    /// the default port.
     pub address: Address,
+    /// The numbers that it listens on for the other ports, such as `{ admin: 9001 }`: at the IP
+    /// address of `address`, or at 127.0.0.1 if that is a socket.
+    ///
+    /// Default: each port's `target`, or none if `address` is a socket.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, u16>", extend("x-since" = "0.3"))]
+    pub ports: BTreeMap<PortName, u16>,
+    /// Its name in `NAME.SERVICE.NAMESPACE.instances.skein`.
+    ///
+    /// Default: the node's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub name: Option<String>,
     /// The node that runs the instance.
     ///
     /// Default: every node that the Service's `nodes` selects.
@@ -49,6 +67,10 @@ pub struct StaticInstanceSpec {
 pub struct StaticInstance {
     /// An IP address and port, or a Unix socket.
     pub address: Address,
+    /// Where it listens for each named port that it serves.
+    pub ports: Vec<(Arc<str>, Address)>,
+    /// Its name, unless that is the name of its node.
+    pub name: Option<Arc<str>>,
     /// The node that runs it; `None` for every node that may run the Service.
     pub node: Option<NodeName>,
     /// Labels for subset load balancing.
@@ -59,11 +81,16 @@ pub struct StaticInstance {
 
 impl StaticInstanceSpec {
     /// `nodes` is the Service's selector.
-    pub(super) fn validate_all(all: &[Self], nodes: Option<&NodeSelector>, at: Validator<'_>) {
+    pub(super) fn validate_all(
+        all: &[Self],
+        nodes: Option<&NodeSelector>,
+        declared: &[DeclaredPort],
+        at: Validator<'_>,
+    ) {
         at.max_entries(all.len(), INSTANCES_MAX, "omit `node`, or use `skein run`");
         let (mut places, mut addresses) = (HashSet::new(), HashSet::new());
         for (index, instance) in all.iter().enumerate() {
-            instance.validate(nodes, at.item(index));
+            instance.validate(nodes, declared, at.item(index));
             let (address, node) = (&instance.address, instance.node.as_ref());
             let is_known = !addresses.insert(address);
             let overlaps = is_known && (node.is_none() || places.contains(&(address, None)));
@@ -73,9 +100,11 @@ impl StaticInstanceSpec {
         }
     }
 
-    fn validate(&self, nodes: Option<&NodeSelector>, at: Validator<'_>) {
+    fn validate(&self, nodes: Option<&NodeSelector>, declared: &[DeclaredPort], at: Validator<'_>) {
         let Self {
             address,
+            ports,
+            name,
             node,
             labels,
             weight,
@@ -90,6 +119,20 @@ impl StaticInstanceSpec {
                 format_args!("`{node}` may not run this Service; add it to `nodes`"),
             );
         }
+        for (name, number) in ports {
+            let is_other = declared[1..]
+                .iter()
+                .any(|it| it.selector.name.as_ref() == Some(&name.0));
+            at.field("ports").reject_if(
+                !is_other,
+                format_args!("`{name}` is the default port or no port of the Service; remove it"),
+            );
+            at.field("ports").in_range(Some(*number), 1..=u16::MAX);
+        }
+        at.field("name").reject_if(
+            !name.as_deref().is_none_or(is_dns_label),
+            "an instance's name is part of a host name; use lower-case letters, digits and `-`",
+        );
         at.field("labels").label_names(labels);
         let sizes = labels.iter().map(|(name, value)| name.len() + value.len());
         at.field("labels").reject_if(
@@ -143,15 +186,33 @@ impl StaticInstanceSpec {
         is_remote || may_overlap(ours.as_ref().or(nodes[0]), theirs.as_ref().or(nodes[1]))
     }
 
-    pub(super) fn compile(&self) -> StaticInstance {
+    pub(super) fn compile(&self, declared: &[DeclaredPort]) -> StaticInstance {
         let Self {
             address,
+            ports,
+            name,
             node,
             labels,
             weight,
         } = self;
+        let locate = |(index, port): (usize, &DeclaredPort)| {
+            let name = port.selector.name.clone()?;
+            let own = ports.get(&PortName(name.clone())).copied();
+            let address = match address {
+                _ if index == 0 => address.clone(),
+                Address::Ip(first) => {
+                    let mut other = *first;
+                    other.set_port(own.or(port.selector.target)?);
+                    Address::Ip(other)
+                }
+                _ => Address::Ip(SocketAddr::from((Ipv4Addr::LOCALHOST, own?))),
+            };
+            Some((name, address))
+        };
         StaticInstance {
             address: address.clone(),
+            ports: declared.iter().enumerate().filter_map(locate).collect(),
+            name: name.as_deref().map(Arc::from),
             node: node.clone(),
             labels: labels.into(),
             weight: *weight,

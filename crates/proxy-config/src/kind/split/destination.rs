@@ -8,9 +8,11 @@ use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
 use crate::kind::service::ServiceSpec;
+use crate::kind::service::port::PortRef;
 use crate::kind::{Kind, Spec};
 use crate::value::name::Reference;
 use crate::value::selector::covers;
+use crate::value::service_host::routed_port;
 
 /// What a route or listener forwards.
 #[derive(Clone, Copy)]
@@ -24,7 +26,7 @@ pub(crate) enum Traffic {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Destination<'a> {
     Cluster(&'a Reference),
-    Service(&'a Reference),
+    Service(&'a Reference, Option<&'a PortRef>),
 }
 
 impl<'a> Destination<'a> {
@@ -33,7 +35,17 @@ impl<'a> Destination<'a> {
         cluster: Option<&'a Reference>,
         service: Option<&'a Reference>,
     ) -> Option<Self> {
-        cluster.map(Self::Cluster).xor(service.map(Self::Service))
+        cluster
+            .map(Self::Cluster)
+            .xor(service.map(|name| Self::Service(name, None)))
+    }
+
+    /// `None` for a cluster with a port.
+    pub(crate) fn with_port(self, port: Option<&'a PortRef>) -> Option<Self> {
+        match self {
+            Self::Cluster(_) => port.is_none().then_some(self),
+            Self::Service(name, _) => Some(Self::Service(name, port)),
+        }
     }
 
     pub(crate) fn dependency(
@@ -44,31 +56,52 @@ impl<'a> Destination<'a> {
     ) -> Dependency<'a> {
         match self {
             Self::Cluster(name) => cluster_dependency(name, namespace, path),
-            Self::Service(name) => Dependency::new(Kind::Service, name, namespace, path)
-                .require(move |_, service| check_protocol(service, traffic)),
+            Self::Service(name, port) => Dependency::new(Kind::Service, name, namespace, path)
+                .require(move |referrer, service| {
+                    check_port(service, wanted_port(port, referrer).as_ref(), traffic)
+                }),
         }
     }
 
-    /// The cluster, or the Service's outbound cluster.
+    /// The cluster, or the outbound cluster of the Service's port.
     pub(crate) fn resolve(self, context: &CompileContext<'_>) -> Option<Arc<Cluster>> {
         match self {
             Self::Cluster(name) => context.resolve::<ClusterSpec>(name),
-            Self::Service(name) => Some(context.resolve::<ServiceSpec>(name)?.outbound.clone()),
+            Self::Service(name, port) => {
+                let service = context.resolve::<ServiceSpec>(name)?;
+                let port = service.find_port(wanted_port(port, context.resource).as_ref())?;
+                Some(port.outbound.clone())
+            }
         }
     }
 }
 
 impl fmt::Display for Destination<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Cluster(name) | Self::Service(name)) = self;
+        let (Self::Cluster(name) | Self::Service(name, _)) = self;
         name.fmt(f)
     }
 }
 
-/// A TCP stream to an HTTP service would bypass its rules on methods and paths.
-fn check_protocol(service: &Resource, traffic: Traffic) -> Option<String> {
-    let is_tcp = matches!(&service.spec, Spec::Service(spec) if spec.is_tcp());
-    let problem = match (traffic, is_tcp) {
+/// In the routes of a named port, a target without a port keeps the number that was called.
+fn wanted_port(written: Option<&PortRef>, referrer: &Resource) -> Option<PortRef> {
+    written.cloned().or_else(|| match &referrer.spec {
+        Spec::VirtualHost(spec) => routed_port(&spec.domains).map(PortRef::Number),
+        _ => None,
+    })
+}
+
+/// A TCP stream to an HTTP port would bypass its rules on methods and paths.
+fn check_port(service: &Resource, wanted: Option<&PortRef>, traffic: Traffic) -> Option<String> {
+    let Spec::Service(spec) = &service.spec else {
+        return None;
+    };
+    let id = service.id();
+    let Some(port) = spec.find_port(wanted) else {
+        return wanted
+            .map(|it| format!("{id} has no port `{it}`; add it, or set `port` to another"));
+    };
+    let problem = match (traffic, port.is_tcp()) {
         (Traffic::Http, false) | (Traffic::Tcp, true) => return None,
         (Traffic::Http, true) => {
             "has `protocol: tcp` and takes no HTTP requests; use a tcp listener"
@@ -76,7 +109,10 @@ fn check_protocol(service: &Resource, traffic: Traffic) -> Option<String> {
         (Traffic::Tcp, false) => "takes only HTTP requests; route to it from a VirtualHost",
         (Traffic::Udp, _) => "cannot take UDP; use a Cluster",
     };
-    Some(format!("{} {problem}", service.id()))
+    Some(match wanted {
+        Some(port) => format!("the port `{port}` of {id} {problem}"),
+        None => format!("{id} {problem}"),
+    })
 }
 
 /// The dependency on a cluster, which must be on every node that the referrer is on.

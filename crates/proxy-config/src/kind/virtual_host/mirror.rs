@@ -1,6 +1,7 @@
 //! Request mirroring: the `mirror` field of a route.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -10,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::kind::cluster::Cluster;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
-use crate::kind::split::{Destination, Traffic};
+use crate::kind::service::port::PortRef;
+use crate::kind::split::{Destination, Traffic, check_subset};
 use crate::validation::Validator;
 use crate::value::is_default;
+use crate::value::labels::Labels;
 use crate::value::name::Reference;
 use crate::value::percent::Percent;
 
@@ -36,6 +39,19 @@ pub struct MirrorSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub service: Option<Reference>,
+    /// The port of `service`, by name or number.
+    ///
+    /// Default: as for a route's target.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub port: Option<PortRef>,
+    /// Sends the copies only to the endpoints with these labels, such as `{ version: v2 }`. The
+    /// route's `subset` does not apply to a mirror.
+    ///
+    /// Default: all endpoints.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub subset: BTreeMap<String, String>,
     /// The percentage of requests to mirror, 0 to 100, such as 0.5.
     ///
     /// Default: `100`.
@@ -53,27 +69,42 @@ pub struct MirrorSpec {
 impl MirrorSpec {
     pub(super) fn validate_all(mirrors: &[Self], at: Validator<'_>) {
         at.max_entries(mirrors.len(), MIRRORS_MAX, "remove some");
-        at.unique(mirrors.iter().filter_map(Self::destination));
-        for (index, mirror) in mirrors.iter().enumerate() {
-            at.item(index).reject_if(
-                mirror.destination().is_none(),
+        for (index, mirror) in mirrors.iter().enumerate().take(MIRRORS_MAX) {
+            let at = at.item(index);
+            at.reject_if(
+                mirror.to.is_some() == mirror.service.is_some(),
                 "a mirror needs exactly one target; set `to: <cluster>` or `service: <service>`",
             );
+            at.field("port").reject_if(
+                mirror.to.is_some() && mirror.port.is_some(),
+                "only a Service has ports; remove this field",
+            );
+            at.field("subset").label_names(&mirror.subset);
+            let is_same =
+                |it: &Self| it.destination() == mirror.destination() && it.subset == mirror.subset;
+            if let Some(destination) = mirror.destination()
+                && mirrors[..index].iter().any(is_same)
+            {
+                at.reject_duplicate(destination);
+            }
         }
     }
 
     fn destination(&self) -> Option<Destination<'_>> {
-        Destination::either(self.to.as_ref(), self.service.as_ref())
+        Destination::either(self.to.as_ref(), self.service.as_ref())?.with_port(self.port.as_ref())
     }
 
     /// The dependency of the mirror at `path`.
-    pub(super) fn reference(&self, namespace: &Arc<str>, path: &str) -> Option<Dependency<'_>> {
+    pub(crate) fn reference(&self, namespace: &Arc<str>, path: &str) -> Option<Dependency<'_>> {
         let field = if self.to.is_some() { "to" } else { "service" };
-        let path = format!("{path}.{field}");
-        Some(
+        let dependency =
             self.destination()?
-                .dependency(namespace, path, Traffic::Http),
-        )
+                .dependency(namespace, format!("{path}.{field}"), Traffic::Http);
+        if self.subset.is_empty() {
+            return Some(dependency);
+        }
+        let path = Some(format!("{path}.subset"));
+        Some(dependency.require_at(path, move |_, target| check_subset(target, &self.subset)))
     }
 
     /// `None` if the cluster is missing.
@@ -81,11 +112,14 @@ impl MirrorSpec {
         let Self {
             to: _,
             service: _,
+            port: _,
+            subset,
             percent,
             keep_host,
         } = self;
         Some(Mirror {
             cluster: self.destination()?.resolve(context)?,
+            subset: (!subset.is_empty()).then(|| subset.into()),
             percent: *percent,
             keep_host: *keep_host,
         })
@@ -97,6 +131,8 @@ impl MirrorSpec {
 pub struct Mirror {
     /// The cluster.
     pub cluster: Arc<Cluster>,
+    /// The labels that select a subset of the endpoints; `None` uses all.
+    pub subset: Option<Labels>,
     /// The percentage of requests that are mirrored.
     pub percent: Percent,
     /// Whether the copy keeps the request's host. Otherwise `-shadow` is appended to the name or
@@ -124,6 +160,9 @@ impl Mirror {
 impl fmt::Display for Mirror {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} % to {}", self.percent, self.cluster.name)?;
+        if let Some(subset) = &self.subset {
+            write!(f, " ({subset})")?;
+        }
         f.write_str(if self.keep_host { ", host kept" } else { "" })
     }
 }

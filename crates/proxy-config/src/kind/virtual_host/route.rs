@@ -96,7 +96,8 @@ pub struct RouteSpec {
     /// Aborts a request that has had no traffic in either direction for this long. `0s` disables
     /// it.
     ///
-    /// Default: the listener's `stream_idle_timeout` (`5m`).
+    /// Default: the listener's `stream_idle_timeout` (`5m`). For service calls with edition v0.3,
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Time>,
     /// The timeout from the request head to the end of the response, including the time to receive

@@ -3,6 +3,7 @@
 //! The cost of a lookup depends on the request, not on the number of hosts and routes; `matching`
 //! lists the exceptions. The caller normalizes the path.
 
+mod preflight;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,7 @@ use imbl::OrdMap;
 use crate::kind::filter::FilterConfig;
 use crate::kind::virtual_host::route::Route;
 use crate::matching::RequestView;
-use crate::matching::conditions::Conditions;
+use crate::matching::conditions::{Conditions, is_grpc_web};
 use crate::matching::table::RouteTable;
 use crate::value::host::{Authority, Domain, split_host};
 use crate::value::name::ResourceName;
@@ -33,6 +34,9 @@ pub struct RouteMatch<'a> {
     pub route: &'a Arc<Route>,
     /// The virtual host that it belongs to.
     pub virtual_host: &'a Arc<VirtualHost>,
+    /// The request is a CORS preflight that does not match the route itself. Only the route's
+    /// filters may respond to it, never its action.
+    pub is_filters_only: bool,
 }
 
 /// A compiled virtual host.
@@ -42,6 +46,10 @@ pub struct VirtualHost {
     domains: Box<[Authority]>,
     routes: Box<[Arc<Route>]>,
     table: Arc<RouteTable>,
+    /// Whether the virtual host or any of its routes has a `cors` filter.
+    has_cors: bool,
+    /// The same for `grpc_web`.
+    has_grpc_web: bool,
 }
 
 impl VirtualHost {
@@ -55,6 +63,8 @@ impl VirtualHost {
         Self {
             name,
             domains: domains.into_iter().map(Into::into).collect(),
+            has_cors: preflight::has_cors(&routes),
+            has_grpc_web: has_grpc_web(&routes),
             routes: routes.into(),
             table: Arc::new(RouteTable::new(conditions)),
         }
@@ -71,6 +81,8 @@ impl VirtualHost {
         Self {
             name: self.name.clone(),
             domains: self.domains.clone(),
+            has_cors: preflight::has_cors(&routes),
+            has_grpc_web: has_grpc_web(&routes),
             routes: routes.into(),
             table: self.table.clone(),
         }
@@ -114,8 +126,29 @@ impl VirtualHost {
 
     /// The first route that matches.
     pub fn route(&self, request: &RequestView<'_>) -> Option<&Arc<Route>> {
-        let index = self.table.find(request)?;
-        Some(&self.routes[index])
+        self.route_with_filters(&[], request)
+    }
+
+    /// The same on a listener with these filters.
+    pub(crate) fn route_with_filters(
+        &self,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> Option<&Arc<Route>> {
+        let mut index = self.table.find(request);
+        if self.serves_grpc_web(listener) && is_grpc_web(request) {
+            let conditions = self.table.conditions().iter();
+            let mut earlier = conditions.take(index.unwrap_or(usize::MAX));
+            let found = earlier.position(|it| it.grpc && it.matches_as_grpc(request));
+            index = found.or(index);
+        }
+        Some(&self.routes[index?])
+    }
+
+    /// Whether `match.grpc` also matches gRPC-Web calls. It does on all routes if any may translate
+    /// them, so that no call passes a protected route and is translated by a later one.
+    pub fn serves_grpc_web(&self, listener: &[Arc<FilterConfig>]) -> bool {
+        self.has_grpc_web || listener.iter().any(|filter| filter.kind.is_grpc_web())
     }
 
     /// The routes that can never match, each as its index and the index of the earlier route that
@@ -223,19 +256,42 @@ impl Router {
     }
 
     /// Sets or removes the virtual host of one exact host, whatever domains it lists.
-    pub(crate) fn set_exact(&mut self, host: &str, virtual_host: Option<&Arc<VirtualHost>>) {
-        match virtual_host {
-            Some(virtual_host) => self.hosts.exact.insert(host.into(), virtual_host.clone()),
-            None => self.hosts.exact.remove(host),
+    pub(crate) fn set_exact(
+        &mut self,
+        host: &str,
+        port: Option<u16>,
+        virtual_host: Option<&Arc<VirtualHost>>,
+    ) {
+        let hosts = match port {
+            None => &mut self.hosts,
+            Some(port) => self.by_port.entry(port).or_default(),
         };
+        match virtual_host {
+            Some(virtual_host) => hosts.exact.insert(host.into(), virtual_host.clone()),
+            None => hosts.exact.remove(host),
+        };
+        if let Some(port) = port.filter(|_| hosts.is_empty()) {
+            self.by_port.remove(&port);
+        }
     }
 
     /// The route of a request; `None` means a 404.
     pub fn route(&self, request: &RequestView<'_>) -> Option<RouteMatch<'_>> {
+        self.route_with_filters(&[], request)
+    }
+
+    /// The same on a listener with these filters, which matter for CORS preflights and gRPC-Web.
+    pub fn route_with_filters(
+        &self,
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> Option<RouteMatch<'_>> {
         let virtual_host = self.virtual_host(request.host)?;
-        virtual_host.route(request).map(|route| RouteMatch {
-            route,
+        let preflight = virtual_host.preflight_route(listener, request);
+        Some(RouteMatch {
+            route: preflight.or_else(|| virtual_host.route_with_filters(listener, request))?,
             virtual_host,
+            is_filters_only: preflight.is_some(),
         })
     }
 
@@ -286,6 +342,10 @@ impl Router {
         all.dedup_by(|a, b| a.name == b.name);
         all
     }
+}
+
+fn has_grpc_web(routes: &[Arc<Route>]) -> bool {
+    routes.iter().any(|it| it.filters.grpc_web(&[]).is_some())
 }
 
 /// The first result of `find` in `tables`.

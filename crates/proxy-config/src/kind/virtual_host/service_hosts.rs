@@ -103,8 +103,8 @@ fn check_domain(resource: &Resource, authority: &Authority) -> Option<String> {
              NAME.NAMESPACE.skein"
         ));
     };
-    if authority.port.is_some() {
-        return Some("service calls are routed whatever their port; remove the port".to_owned());
+    if authority.port != domains(resource)[0].port {
+        return Some("a VirtualHost routes the calls to one port; write one for each".to_owned());
     }
     (service.namespace != *resource.namespace()).then(|| {
         format!(

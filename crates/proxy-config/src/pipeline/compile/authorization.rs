@@ -9,6 +9,7 @@ use crate::kind::authorization::rule::Effect;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::segment::{Segment, SegmentSpec};
+use crate::kind::service::port::DeclaredPort;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
@@ -84,7 +85,14 @@ fn service(set: &ConfigSet, name: ResourceName) -> Option<&Arc<Resource>> {
     set.resource(&ResourceId { kind, name })
 }
 
-/// Callers that do not exist, and HTTP conditions for a TCP service.
+fn ports_of(service: &Arc<Resource>) -> Vec<DeclaredPort> {
+    match &service.spec {
+        Spec::Service(spec) => spec.declared_ports(),
+        _ => Vec::new(),
+    }
+}
+
+/// Callers and ports that do not exist, and HTTP conditions for a TCP port.
 fn warn_about_rules(
     set: &ConfigSet,
     resource: &Resource,
@@ -94,7 +102,7 @@ fn warn_about_rules(
     let namespace = resource.namespace();
     let covered = spec.service.as_ref();
     let covered = covered.and_then(|name| service(set, name.within(namespace)));
-    let is_tcp = covered.is_some_and(|it| matches!(&it.spec, Spec::Service(it) if it.is_tcp()));
+    let ports = covered.map(ports_of).unwrap_or_default();
     for (effect, index, rule) in spec.rules() {
         for (position, pattern) in rule.from.iter().flatten().enumerate() {
             let caller = pattern.service(namespace);
@@ -107,7 +115,26 @@ fn warn_about_rules(
                 warnings.push(resource.diagnostic(&path, &text));
             }
         }
-        if is_tcp && rule.needs_request() {
+        for port in rule.ports.iter().flatten().filter(|_| covered.is_none()) {
+            let services = set
+                .of_kind(Kind::Service)
+                .filter(|it| it.namespace() == namespace);
+            if !services
+                .flat_map(ports_of)
+                .any(|it| port.matches(it.as_called()))
+            {
+                let text = format!("no Service of this namespace has a port `{port}`; correct it");
+                warnings.push(resource.diagnostic(&format!("{effect}[{index}].ports"), &text));
+            }
+        }
+        let (tcp, http): (Vec<_>, Vec<_>) = ports
+            .iter()
+            .filter(|it| rule.covers_port(it.as_called()))
+            .partition(|it| it.is_tcp());
+        if tcp.is_empty() || !rule.needs_request() {
+            continue;
+        }
+        if http.is_empty() {
             let result = match effect {
                 Effect::Allow => "allows nothing",
                 Effect::Deny => "denies every connection of its callers",
@@ -117,6 +144,10 @@ fn warn_about_rules(
                  conditions"
             );
             warnings.push(resource.diagnostic(&format!("{effect}[{index}]"), &text));
+        } else if effect == Effect::Deny {
+            let text = "a tcp port has no methods or paths, so this rule denies every connection \
+                        of its callers there; list the HTTP ports in `ports`";
+            warnings.push(resource.diagnostic(&format!("{effect}[{index}]"), text));
         }
     }
 }

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::{Resource, ResourceId};
-use crate::kind::virtual_host::attaches;
-use crate::kind::virtual_host::service_hosts::is_service_host;
+use crate::kind::virtual_host::may_serve;
+use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::policy::tls::CaSource;
@@ -18,7 +17,6 @@ use crate::policy::tls::managed::{
 };
 use crate::value::host::Domain;
 use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
-use crate::value::selector::may_overlap;
 use crate::value::tls::TrustedCa;
 
 /// A certificate that the mesh must obtain and renew.
@@ -40,8 +38,8 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
             IssuerKind::Internal => Issuer::Internal,
         };
         let (issuer_id, name) = (issuer.id(), listener.resource.name());
-        for served in listener.domains(set) {
-            let Ok(host) = listener.kind.certified_name(served.domain) else {
+        for domain in listener.domains(set) {
+            let Ok(host) = listener.kind.certified_name(domain) else {
                 continue;
             };
             let id = CertificateId {
@@ -61,42 +59,12 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
     all
 }
 
-/// A warning for each domain that gets no certificate. It is no error, because a virtual host
-/// attaches to all listeners by default and may be meant for the plaintext ones.
-pub(crate) fn uncertified_domains(set: &ConfigSet) -> Vec<Diagnostic> {
-    let mut warnings = Vec::new();
-    // A listener's own certificates may cover the rest, which this crate cannot read.
-    for listener in managed_listeners(set).filter(|it| it.tls.certificates.is_empty()) {
-        for served in listener.domains(set) {
-            let Err(reason) = listener.kind.certified_name(served.domain) else {
-                continue;
-            };
-            let text = format!(
-                "{} gets no certificate for `{}`, because {reason}; list the exact names, add \
-                 `tls.certificates` to the listener, or set `listeners` to leave it out",
-                listener.resource.id(),
-                served.domain
-            );
-            let path = format!("domains[{}]", served.index);
-            warnings.push(served.virtual_host.diagnostic(&path, &text));
-        }
-    }
-    warnings
-}
-
 /// A listener that has an issuer.
 struct ManagedListener<'a> {
     resource: &'a Resource,
     port: u16,
     tls: &'a ListenerTlsFields,
     kind: IssuerKind,
-}
-
-/// An entry of a virtual host's `domains`.
-struct ServedDomain<'a> {
-    virtual_host: &'a Resource,
-    index: usize,
-    domain: &'a Domain,
 }
 
 fn listeners(set: &ConfigSet) -> impl Iterator<Item = (&Resource, &ListenerSpec)> {
@@ -121,23 +89,13 @@ fn managed_listeners(set: &ConfigSet) -> impl Iterator<Item = ManagedListener<'_
 
 impl ManagedListener<'_> {
     /// The domains that the listener may serve on some node.
-    fn domains<'a>(&self, set: &'a ConfigSet) -> Vec<ServedDomain<'a>> {
-        let (name, mut all) = (self.resource.name(), Vec::new());
-        for virtual_host in set.of_kind(Kind::VirtualHost) {
-            if let Spec::VirtualHost(spec) = &virtual_host.spec
-                && attaches(virtual_host, &name)
-                && !(is_service_host(virtual_host) && set.has_services())
-                && may_overlap(virtual_host.nodes(), self.resource.nodes())
-            {
-                let domains = spec.domains.iter().enumerate();
-                all.extend(domains.map(|(index, authority)| ServedDomain {
-                    virtual_host,
-                    index,
-                    domain: &authority.domain,
-                }));
-            }
-        }
-        all
+    fn domains<'a>(&self, set: &'a ConfigSet) -> Vec<&'a Domain> {
+        set.of_kind(Kind::VirtualHost)
+            .filter(|host| may_serve(self.resource, host))
+            .filter(|host| !(is_service_host(host) && set.has_services()))
+            .flat_map(|host| domains(host))
+            .map(|authority| &authority.domain)
+            .collect()
     }
 
     /// The listener's `acme`, completed from that of the Defaults.

@@ -12,6 +12,7 @@ use crate::kind::virtual_host::service_hosts::routed_services;
 use crate::pipeline::edge::{has_edge_route, is_served};
 use crate::pipeline::services::default_host;
 use crate::value::name::ResourceName;
+use crate::value::service_host::routed_port;
 
 impl Projection<'_> {
     /// Runs after [`Self::listeners`].
@@ -34,34 +35,41 @@ impl Projection<'_> {
     }
 
     fn service(&self, name: &ResourceName, config: &mut CompiledConfig) {
+        for port in config
+            .services
+            .remove(name)
+            .iter()
+            .flat_map(|it| &it.all_ports)
+        {
+            config.clusters.remove(&port.outbound.name);
+            config.clusters.remove(&port.local.name);
+            config.virtual_hosts.remove(&port.outbound.name);
+        }
         let Some(service) = self.output::<ServiceSpec>(name) else {
-            if let Some(removed) = config.services.remove(name) {
-                config.clusters.remove(&removed.outbound.name);
-                config.clusters.remove(&removed.local.name);
-                config.virtual_hosts.remove(&removed.outbound.name);
-            }
             return;
         };
-        for cluster in [&service.outbound, &service.local] {
-            config
-                .clusters
-                .insert(cluster.name.clone(), cluster.clone());
-        }
-        let mut own = self.linked.virtual_hosts_of(name);
-        let default_name = &service.outbound.name;
-        let routes = match own.find_map(|id| self.output::<VirtualHostSpec>(&id.name)) {
-            Some(host) => {
-                config.virtual_hosts.remove(default_name);
-                host
+        let own = |number| {
+            let ids = self.linked.virtual_hosts_of(name);
+            let mut hosts = ids.filter_map(|id| self.output::<VirtualHostSpec>(&id.name));
+            hosts.find(|host| routed_port(host.domains()) == number)
+        };
+        let mut routes = Vec::new();
+        for port in &service.all_ports {
+            for cluster in [&port.outbound, &port.local] {
+                config
+                    .clusters
+                    .insert(cluster.name.clone(), cluster.clone());
             }
-            None => {
-                let host = Arc::new(default_host(&service));
+            let is_default = routes.is_empty();
+            let host = own(port.named_number()).or_else(|| own(None).filter(|_| is_default));
+            routes.push(host.unwrap_or_else(|| {
+                let host = Arc::new(default_host(&service, port));
                 config
                     .virtual_hosts
-                    .insert(default_name.clone(), host.clone());
+                    .insert(host.name().clone(), host.clone());
                 host
-            }
-        };
+            }));
+        }
         config.services.insert(&service, &routes);
     }
 

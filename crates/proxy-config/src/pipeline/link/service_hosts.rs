@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use super::{Linked, Rejection};
 use crate::diagnostic::Diagnostic;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::service::port::PortRef;
 use crate::kind::virtual_host::service_hosts::{
-    domains, is_service_host, service_host_errors, service_of,
+    domains, is_service_host, routed_services, service_host_errors, service_of,
 };
 use crate::kind::{Kind, Spec};
+use crate::value::host::Authority;
 use crate::value::name::ResourceName;
 use crate::value::selector::may_overlap;
+use crate::value::service_host::routed_port;
 
 impl Linked {
     /// The virtual hosts that have a domain under `.skein`.
@@ -18,7 +21,7 @@ impl Linked {
         self.index.service_hosts()
     }
 
-    /// The virtual hosts that route the calls to `service`. At most one is on any node.
+    /// The virtual hosts that route the calls to `service`. A node has at most one for each port.
     pub(crate) fn virtual_hosts_of(
         &self,
         service: &ResourceName,
@@ -37,8 +40,10 @@ impl Linked {
         if !self.applied.has_services() {
             return rejections;
         }
-        let hosts: Vec<&ResourceId> = match had_services {
-            true => changes.iter().collect(),
+        let services = changes.iter().filter(|id| id.kind == Kind::Service);
+        let of_services = services.flat_map(|id| self.virtual_hosts_of(&id.name));
+        let hosts: BTreeSet<&ResourceId> = match had_services {
+            true => changes.iter().chain(of_services).collect(),
             false => self.service_hosts().collect(),
         };
         let hosts = hosts.into_iter().filter_map(|id| self.applied.resource(id));
@@ -46,10 +51,14 @@ impl Linked {
             let id = host.id();
             let mut errors = service_host_errors(host);
             errors.extend(self.alias_conflicts(host, changes));
+            errors.extend(self.unknown_ports(host));
             for diagnostic in errors {
                 let culprits = changes.iter().filter(|change| match changes.contains(&id) {
                     true => **change == id,
-                    false => change.kind == Kind::Service,
+                    false => {
+                        change.kind == Kind::Service
+                            && (!had_services || routed_services(host).contains(&change.name))
+                    }
                 });
                 rejections.extend(culprits.map(|culprit| Rejection {
                     culprit: culprit.clone(),
@@ -58,6 +67,29 @@ impl Linked {
             }
         }
         rejections
+    }
+
+    /// Only a named port has routes of its own.
+    fn unknown_ports(&self, host: &Resource) -> Vec<Diagnostic> {
+        let error = |(index, authority): (usize, &Authority)| {
+            let (number, name) = (authority.port?, service_of(authority)?);
+            let id = ResourceId {
+                kind: Kind::Service,
+                name,
+            };
+            if let Some(Spec::Service(spec)) = self.applied.resource(&id).map(|it| &it.spec)
+                && spec
+                    .ports
+                    .iter()
+                    .filter_map(|it| it.named())
+                    .any(|it| it.port == number)
+            {
+                return None;
+            }
+            let text = format!("{id} has no named port {number}; name it, or remove the port");
+            Some(host.diagnostic(&format!("domains[{index}]"), &text))
+        };
+        domains(host).iter().enumerate().filter_map(error).collect()
     }
 
     /// Finds another virtual host that names the same Service by its other host name. The same name
@@ -73,7 +105,10 @@ impl Linked {
             let others = self.virtual_hosts_of(&service);
             let earlier = others.filter(|other| rank(other) < rank(&id));
             for other in earlier.filter_map(|other| self.applied.resource(other)) {
-                if may_overlap(host.nodes(), other.nodes()) && !domains(other).contains(authority) {
+                if may_overlap(host.nodes(), other.nodes())
+                    && routed_port(domains(other)) == authority.port
+                    && !domains(other).contains(authority)
+                {
                     let text = format!(
                         "{} already routes the calls to Service/{service}; merge the two, or give \
                          them different nodes",
@@ -92,7 +127,9 @@ impl Linked {
         let hosts = self.service_hosts();
         for host in hosts.filter_map(|id| self.applied.resource(id)) {
             for (index, authority) in domains(host).iter().enumerate() {
-                if let Some(text) = service_of(authority).and_then(|it| self.unroutable(it)) {
+                if let Some(text) =
+                    service_of(authority).and_then(|it| self.unroutable(it, authority.port))
+                {
                     warnings.push(host.diagnostic(&format!("domains[{index}]"), &text));
                 }
             }
@@ -100,11 +137,12 @@ impl Linked {
         warnings
     }
 
-    fn unroutable(&self, name: ResourceName) -> Option<String> {
+    fn unroutable(&self, name: ResourceName, port: Option<u16>) -> Option<String> {
+        let port = port.map(PortRef::Number);
         let kind = Kind::Service;
         let id = ResourceId { kind, name };
         match self.applied.resource(&id).map(|service| &service.spec) {
-            Some(Spec::Service(spec)) => spec.is_tcp().then(|| {
+            Some(Spec::Service(spec)) => spec.find_port(port.as_ref())?.is_tcp().then(|| {
                 format!("{id} has `protocol: tcp`, so no route applies to it; remove this domain")
             }),
             _ if self.applied.has_services() => Some(format!(

@@ -201,7 +201,17 @@ fn suggests_skeins_field_for_those_of_other_proxies() {
             "endpoints: ['https://a:443']",
             "add `tls: {}`",
         ),
-        ("", "static_resources: {}", "Envoy bootstrap file"),
+        ("", "static_resources: {}", "`skein import envoy`"),
+        (
+            "kind: Gateway\n",
+            "apiVersion: networking.istio.io/v1",
+            "`skein import istio`",
+        ),
+        (
+            "kind: Gateway\n",
+            "apiVersion: gateway.networking.k8s.io/v1",
+            "`skein import gateway-api`",
+        ),
     ] {
         let found = errors(&format!("{base}{field}"));
         assert!(

@@ -108,7 +108,7 @@ fn reports_missing_and_empty_fields() {
             "kind: Cluster\nname: a\nendpoints: []\n",
             "endpoints: the cluster has no endpoints",
         ),
-        ("- kind: Cluster\n", "expected a map of fields"),
+        ("- Cluster\n", "expected a map of fields"),
         ("just words\n", "expected a map of fields"),
         (
             "kind: Cluster\nname: a b\nendpoints: [10.0.0.1:80]\n",
@@ -597,4 +597,48 @@ fn limits_the_errors_per_document() {
         "kind: VirtualHost\nname: h\ndomains: [a]\nroutes:\n{routes}"
     ));
     assert_eq!(found.len(), 64);
+}
+
+/// `form` with JSON resources in place of `A` and `B`.
+fn in_json(form: &str) -> String {
+    let cluster = |name| format!(r#"{{"kind":"Cluster","name":"{name}","service":"s"}}"#);
+    form.replace('A', &cluster("a")).replace('B', &cluster("b"))
+}
+
+#[test]
+fn reads_lists_json_streams_and_the_results_of_get_and_export() {
+    let expected = parse_documents("in.yaml", &in_json("A\n---\nB")).unwrap();
+    for form in [
+        "[A,B]",
+        "[\n\tA,\n\tB\n]\n",
+        "- A\n- B\n",
+        "AB",
+        "\u{feff}A\r\nB\r\n",
+        "[A] [] [[B]]",
+        r#"{"revision": 9, "resources": [A, B]}"#,
+        r#"{"key": "k", "mod_revision": 2, "resource": A} {"resource": B}"#,
+    ] {
+        assert_eq!(
+            parse_documents("in.yaml", &in_json(form)).as_ref(),
+            Ok(&expected),
+            "{form}"
+        );
+    }
+}
+
+#[test]
+fn no_part_of_a_list_or_stream_is_dropped() {
+    for (form, part) in [
+        ("A\nB\n{\"kind\":", "not valid YAML"),
+        ("A\nnull\nB", "not valid YAML"),
+        ("[A, null]", "expected a map of fields"),
+        (r#"{"resources": null}"#, "expected a map of fields"),
+        (
+            r#"{"resource": A, "balance": "random"}"#,
+            "beside `resource`",
+        ),
+        ("A\n[] {\"kind\": \"x\"}", "(in.yaml:2:13)"),
+    ] {
+        assert_reports(&in_json(form), part);
+    }
 }

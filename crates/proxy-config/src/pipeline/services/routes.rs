@@ -3,30 +3,22 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use crate::kind::listener::clients::ClientSettings;
 use crate::kind::listener::{HttpListener, Listener, Protocol};
 use crate::kind::service::Service;
+use crate::kind::service::port::ServicePort;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
-use crate::kind::virtual_host::route::{Route, RouteLimits};
+use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::{Router, VirtualHost};
 use crate::matching::conditions::Conditions;
-use crate::policy::connections::ConnectionKeepalive;
 use crate::policy::headers::HeaderChanges;
 use crate::policy::retry::compiled::RetryPolicy;
 use crate::policy::upgrade::Upgrades;
-use crate::value::host::Domain;
+use crate::value::host::{Authority, Domain};
 use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
-use crate::value::path::EscapedSlashes;
 use crate::value::service_host::hosts_of;
-
-const INBOUND_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-const INBOUND_KEEPALIVE: ConnectionKeepalive = ConnectionKeepalive {
-    interval: Duration::from_secs(30),
-    timeout: Duration::from_secs(20),
-};
 
 /// The caller's hop has applied the mesh's timeouts, limits, retries and URL rules, so this one has
 /// none of its own.
@@ -40,29 +32,15 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
         total: 1,
         zero_weight: Box::default(),
     };
-    let route = Route {
-        limits: Arc::new(RouteLimits {
-            idle_timeout: Some(Duration::ZERO),
-            ..RouteLimits::default()
-        }),
-        ..unlimited_route(&name, no_target)
-    };
+    let route = unlimited_route(&name, no_target);
     let routes = vec![(Conditions::default(), Arc::new(route))];
     let host = VirtualHost::new(name.clone(), [Domain::Any], routes);
     let protocol = Protocol::Http(HttpListener {
         router: Arc::new(Router::new([Arc::new(host)])),
         headers: HeaderChanges::default(),
         filters: Arc::default(),
-        clients: ClientSettings {
-            head_timeout: None,
-            idle_timeout: Some(INBOUND_IDLE_TIMEOUT),
-            stream_idle_timeout: None,
-            request_timeout: Some(Duration::ZERO),
-            trusted_hops: Some(0),
-            escaped_slashes: Some(EscapedSlashes::Keep),
-            lenient_urls: Some(true),
-            keepalive: Some(INBOUND_KEEPALIVE),
-        },
+        http2: Default::default(),
+        clients: ClientSettings::for_service_port(),
     });
     Arc::new(Listener {
         name,
@@ -75,16 +53,19 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
     })
 });
 
-/// The routes of a Service that has no VirtualHost, named after its outbound cluster. There is no
+/// The routes of a port that has no VirtualHost, named after its outbound cluster. There is no
 /// overall timeout: an application that joins the mesh keeps its long polls and streams.
-pub(crate) fn default_host(service: &Service) -> VirtualHost {
-    let name = &service.outbound.name;
+pub(crate) fn default_host(service: &Service, port: &ServicePort) -> VirtualHost {
+    let name = &port.outbound.name;
     let route = Route {
         retry: service.retry.clone(),
         upgrades: service.upgrades.clone(),
-        ..unlimited_route(name, Split::single(&service.outbound))
+        ..unlimited_route(name, Split::single(&port.outbound))
     };
-    let domains = hosts_of(&service.name).map(|host| Domain::Exact(host.into()));
+    let domains = hosts_of(&service.name).map(|host| Authority {
+        domain: Domain::Exact(host.into()),
+        port: port.named_number(),
+    });
     let routes = vec![(Conditions::default(), Arc::new(route))];
     VirtualHost::new(name.clone(), domains, routes)
 }
