@@ -5,4 +5,5 @@ mod discovery;
 mod enforcement;
 mod identity;
 mod outages;
+mod ports;
 mod run;

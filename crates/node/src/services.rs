@@ -20,7 +20,7 @@ mod ids;
 mod instances;
 pub(crate) mod orphans;
 mod permission;
-mod problems;
+pub(crate) mod problems;
 mod registrar;
 pub(crate) mod registration;
 mod servers;

@@ -12,6 +12,7 @@ const EXAMPLE: &str = "\
 kind: Service
 name: api
 ports: [8000]
+instance_wait: 0s
 ---
 kind: Service
 name: web
@@ -77,7 +78,10 @@ fn a_service_on_an_agent_is_called_by_name_under_its_policy() {
     });
     let listed = mesh.skein(&["services", "api"]).ok().stdout;
     let row = Vec::from_iter(listed.lines().nth(1).unwrap().split_whitespace()).join(" ");
-    assert_eq!(row, format!("n2 {} b HEALTHY 1 version=v1", api.address));
+    assert_eq!(
+        row,
+        format!("n2 {} b HEALTHY 1 version=v1 n2 -", api.address)
+    );
     assert!(mesh.skein(&["services"]).ok().stdout.contains("1/1"));
     mesh.skein(&["services", "absent"]).exits(4);
 
@@ -91,7 +95,9 @@ fn a_service_on_an_agent_is_called_by_name_under_its_policy() {
     let caller = server.connect_as("web", (address, 8000).into());
     assert_eq!(caller.http().get("api.skein", "/v1").unwrap().status, 200);
     let host = address_of(server, "api.default.instances.skein");
-    assert_eq!(host.map(Into::into), Some(agent.ip));
+    assert_eq!(host, address_of(server, "n2.api.default.instances.skein"));
+    let caller = server.connect_as("web", (host.unwrap(), 8000).into());
+    assert_eq!(caller.http().get("api.skein", "/v1").unwrap().status, 200);
     assert_eq!(address_of(server, "absent.skein"), None);
 
     let refused = server.run(&["ledger", "--", "true"]).output().unwrap();

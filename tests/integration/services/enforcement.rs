@@ -94,6 +94,7 @@ fn a_policy_is_tried_enforced_revoked_and_protected_by_a_roll_out() {
 }
 
 fn a_policy_that_locks_out_a_caller_is_reverted(mesh: &Mesh) {
+    mesh.apply("{kind: Defaults, traffic_sample: false}");
     let callers = mesh
         .nodes
         .iter()
@@ -120,7 +121,7 @@ fn a_policy_that_locks_out_a_caller_is_reverted(mesh: &Mesh) {
         reverted["rollout"]["reason"]
             .as_str()
             .unwrap()
-            .contains("4xx"),
+            .contains("were denied"),
         "{reverted}"
     );
     mesh.wait_synced();

@@ -1,11 +1,13 @@
 //! Read access to the mesh's services, their addresses and their instances, as this node sees them.
 
-use std::collections::BTreeMap;
+mod zone;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mesh_report::view::{InstanceHealth, InstanceRow, ServiceInstances};
-use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service};
+use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service, ServicePort};
 use proxy_server::{ProxyServer, ServiceListeners};
 use tokio::sync::watch;
 
@@ -33,12 +35,14 @@ impl Catalog {
         let listed = self.instances_of(service);
         let mut instances: Vec<_> = listed.iter().filter_map(Listed::row).collect();
         instances.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
+        let named = service.all_ports.iter().filter(|it| it.name.is_some());
         ServiceInstances {
             name: format!("{}/{}", service.name.namespace, service.name.name),
             host: service.host(),
             protocol: service.protocol.as_str().to_owned(),
             address: self.listeners.borrow().address_of(&service.name),
             ports: service.ports.to_vec(),
+            named_ports: named.map(ToString::to_string).collect(),
             instances,
         }
     }
@@ -59,7 +63,17 @@ impl Catalog {
     }
 
     pub(super) fn instances_of(&self, service: &Service) -> Vec<Listed> {
-        let key = &service.outbound.key;
+        let mut seen = BTreeSet::new();
+        let all = service
+            .all_ports
+            .iter()
+            .flat_map(|it| self.instances_at(it));
+        all.filter(|it| seen.insert(it.endpoint.address)).collect()
+    }
+
+    /// The instances that offer this port.
+    fn instances_at(&self, port: &ServicePort) -> Vec<Listed> {
+        let key = &port.outbound.key;
         let (cluster, conditions) = (self.proxy.cluster(key), self.conditions.borrow().clone());
         let listed = |endpoint: &Endpoint| {
             let condition = conditions.get(key).and_then(|it| it.get(&endpoint.address));
@@ -79,7 +93,15 @@ impl Listed {
         Some(InstanceRow {
             id: instance.id.to_string(),
             node: instance.node.to_string(),
-            address: instance.address.to_string(),
+            name: instance.name().into(),
+            address: instance.shown_address(),
+            isolated: instance.is_isolated(),
+            ports: instance
+                .details
+                .ports
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             zone: endpoint.zone.as_deref().unwrap_or_default().to_owned(),
             weight: endpoint.weight,
             labels: label_map(&endpoint.labels),

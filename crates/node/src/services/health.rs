@@ -12,7 +12,7 @@ use mesh_gossip::{Liveness, Peers};
 use mesh_health::{ClusterMap, Health, ReceivedReport, Report, Reports, Verdict};
 use mesh_report::view::InstanceHealth;
 use model::NodeName;
-use proxy_config::compiled::{Cluster, CompiledConfig, Instance};
+use proxy_config::compiled::{Cluster, CompiledConfig, Instance, Service};
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
@@ -133,8 +133,10 @@ impl HostedHealth for HealthTracker {
         }
         let mut stale: BTreeSet<Arc<str>> = updated.unwrap_or_default().iter().cloned().collect();
         let changes = config.services.changed_since(&previous.services);
-        let changed = changes.filter_map(|change| change.after.or(change.before));
-        stale.extend(changed.map(|service| Arc::clone(&service.outbound.key)));
+        let changed = changes
+            .flat_map(|change| [change.before, change.after])
+            .flatten();
+        stale.extend(changed.flat_map(outbound_keys));
         if has_table_changed {
             stale.extend(self.reports.keys().cloned());
         }
@@ -143,7 +145,7 @@ impl HostedHealth for HealthTracker {
         match changed_reports(&self.hosts, &hosts).filter(|_| is_incremental) {
             Some(keys) => stale.extend(keys),
             None => {
-                stale.extend(config.services.values().map(|it| it.outbound.key.clone()));
+                stale.extend(config.services.values().flat_map(outbound_keys));
                 stale.extend(self.health.keys().cloned());
             }
         }
@@ -164,6 +166,10 @@ fn local_verdict(phase: Option<Phase>, is_resuming: bool) -> Option<Verdict> {
         Some(Phase::Draining) => Some(Verdict::Unhealthy),
         _ => (!is_resuming).then_some(Verdict::Unhealthy),
     }
+}
+
+fn outbound_keys(service: &Arc<Service>) -> impl Iterator<Item = Arc<str>> {
+    service.all_ports.iter().map(|it| it.outbound.key.clone())
 }
 
 fn condition_of(verdict: Verdict) -> InstanceHealth {

@@ -4,7 +4,7 @@
 //! while the proxy drains, on a thread of their own, where no local client can delay gossip or Raft.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use crate::base::options::NodeOptions;
 use crate::base::state::active_config::ActiveConfig;
 use crate::mesh::discovery::registrations::Registrations;
-use crate::services::catalog::Catalog;
+use crate::services::catalog::{Catalog, Listed};
 use crate::services::certificates::CertificateKeeper;
-use crate::services::dns::DnsTask;
+use crate::services::dns::{self, DnsTask};
 use crate::services::health::{Conditions, HealthTracker};
 use crate::services::instances::LocalInstances;
 use crate::services::problems::Problems;
@@ -57,6 +57,7 @@ impl ServiceHost {
             sessions,
             certificates,
         } = sources;
+        dns::release_stored(dns_address(options));
         let conditions = watch::Sender::default();
         let (dns_error, dns_errors) = watch::channel(None);
         let instances = LocalInstances::new(options.name.clone(), proxy.clone(), active.clone());
@@ -96,6 +97,24 @@ impl ServiceHost {
         HealthTracker::new(node, table, self.conditions.clone())
     }
 
+    /// Whether a Service has instances elsewhere, but none with the labels of one here. Callers
+    /// avoid a node that has left unless the whole Service depends on it.
+    pub(crate) fn hosts_whole_subset(&self) -> bool {
+        let node = self.instances.node();
+        let is_here = |it: &Listed| it.endpoint.instance.iter().any(|it| it.node == *node);
+        self.catalog.config().services.values().any(|service| {
+            let listed = self.catalog.instances_of(service).into_iter();
+            let eligible = listed.filter(|it| it.condition.is_eligible());
+            let (here, others): (Vec<_>, Vec<_>) = eligible.partition(is_here);
+            let is_unique = |own: &Listed| {
+                others
+                    .iter()
+                    .all(|it| it.endpoint.labels != own.endpoint.labels)
+            };
+            !others.is_empty() && here.iter().any(is_unique)
+        })
+    }
+
     /// The task that registers instances during one run of the control plane. Other nodes reach
     /// this one at `advertised`.
     pub(crate) fn register(
@@ -121,8 +140,8 @@ impl ServiceHost {
         let handles = SessionHandles {
             socket: options.services.socket.clone(),
             node: options.target(),
-            active: self.catalog.active.clone(),
-            listeners: self.catalog.listeners.clone(),
+            catalog: self.catalog.clone(),
+            dns: dns_address(options),
             certificates: self.certificates.clone(),
             instances: self.instances.clone(),
         };
@@ -154,6 +173,10 @@ impl Drop for ServiceHost {
     fn drop(&mut self) {
         self.tasks.stop();
     }
+}
+
+fn dns_address(options: &NodeOptions) -> Option<SocketAddr> {
+    (options.services.dns_address()).filter(|_| options.has_builtin_ca)
 }
 
 /// Binds the proxy's service sockets again while any has failed. Never returns.

@@ -3,10 +3,12 @@
 //! Both follow from the node's name. So they survive a restart while the store is down, and a
 //! server can derive them from the caller's identity, which confines a node to its own keys.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use model::NodeName;
 use proxy_config::Address;
+use proxy_config::compiled::{ResourceName, workload_ip};
 use sha2::{Digest as _, Sha256};
 
 /// How much of the node's name an id starts with, so that it fits into a DNS label.
@@ -20,6 +22,13 @@ pub(super) fn instance_id(node: &NodeName, address: &Address) -> Arc<str> {
     let hash = hash(&format!("instance {node} {address}")) >> 32;
     let id = format!("{}-{hash:024x}", name.to_ascii_lowercase());
     id.trim_start_matches('-').into()
+}
+
+/// The address that stands for a workload. Its holder chooses `id`, and so must not be able to
+/// choose the address of another user's or service's workload.
+pub(super) fn workload_address(service: &ResourceName, uid: u32, id: &str) -> IpAddr {
+    let bits = hash(&format!("workload {service} {uid} {id}")) >> 64;
+    workload_ip(u64::try_from(bits).expect("64 bits"))
 }
 
 /// A positive lease id.

@@ -3,33 +3,29 @@
 //! An instance in the table is reachable through the service port, and is probed. The registrar
 //! and the health reports follow the table.
 
+mod spec;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_health::{EndpointKey, Verdict};
 use model::NodeName;
-use proxy_config::Address;
-use proxy_config::compiled::{DiscoveryTarget, Endpoint, HealthCheck, ResourceName};
+use proxy_config::compiled::{
+    DiscoveryTarget, Endpoint, HealthCheck, ProbeMode, ResourceName, Service,
+};
 use proxy_server::health_check::HealthChecker;
-use proxy_server::{HostedInstance, ProxyServer};
-use tokio::sync::watch;
+use proxy_server::{ClaimGuard, HostedInstance, ProxyServer};
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::base::state::active_config::ActiveConfig;
 use crate::services::ids::instance_id;
-use crate::services::permission::LocalUser;
+pub(crate) use spec::{AddError, INSTANCES_MAX, InstanceSpec, OfferedPort, Workload};
 
-/// The most instances on one node.
-pub(super) const INSTANCES_MAX: usize = 1024;
 /// How long instances get to return after the node has restarted, before they count as gone.
 pub(super) const RESUME_TIME: Duration = Duration::from_secs(3);
-/// The most space that an instance's labels take, so that one instance cannot make the node's
-/// registration too large.
-const LABEL_BYTES_MAX: usize = 1024;
-/// What a label counts beyond its name and value.
-const LABEL_OVERHEAD: usize = 8;
 /// How long a drain waits for the store. Without it, callers learn of the drain from gossip.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Callers have stopped once no call has started for this long.
@@ -37,20 +33,6 @@ const QUIET_PERIOD: Duration = Duration::from_millis(250);
 /// After this long, further calls are refused, and their callers retry on another instance.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(3);
 const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// An instance to add.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct InstanceSpec {
-    pub(crate) service: ResourceName,
-    /// Where it listens: an IP address or a Unix socket.
-    pub(crate) address: Address,
-    /// The path to dial in place of the Unix socket in `address`.
-    pub(crate) pinned_socket: Option<Arc<str>>,
-    /// The Unix user that runs it.
-    pub(crate) user: LocalUser,
-    pub(crate) labels: BTreeMap<String, String>,
-    pub(crate) weight: u32,
-}
 
 /// The state of an instance's registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,19 +46,6 @@ pub(crate) enum InstanceState {
     Deregistered,
 }
 
-/// Why an instance cannot be added.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AddError {
-    #[error("{0} is already an instance of this service; stop that one, or use another address")]
-    Duplicate(Address),
-    #[error("{0} is not an IP address or a Unix socket")]
-    Address(Address),
-    #[error("this node already runs {INSTANCES_MAX} instances; use another node")]
-    Full,
-    #[error("the labels take more than {LABEL_BYTES_MAX} bytes; shorten them")]
-    Labels,
-}
-
 /// Where an instance is in its life cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -88,12 +57,14 @@ pub(super) enum Phase {
 }
 
 /// One row of the table.
-#[derive(Debug)]
 pub(super) struct Entry {
     pub(super) spec: InstanceSpec,
     pub(super) phase: Phase,
     pub(super) state: watch::Sender<InstanceState>,
-    endpoint: Endpoint,
+    /// One for each port that it offers.
+    endpoints: Vec<Endpoint>,
+    claims: Vec<ClaimGuard>,
+    is_static: bool,
     /// Shared with this entry's [`Row`]. A later instance at the same address has an equal id.
     id: Arc<str>,
 }
@@ -126,14 +97,8 @@ struct Row {
     shared: Arc<Shared>,
     service: ResourceName,
     id: Arc<str>,
-}
-
-impl InstanceSpec {
-    fn check_labels(&self) -> Result<(), AddError> {
-        let size = |(name, value): (&String, &String)| name.len() + value.len() + LABEL_OVERHEAD;
-        let fits = self.labels.iter().map(size).sum::<usize>() <= LABEL_BYTES_MAX;
-        fits.then_some(()).ok_or(AddError::Labels)
-    }
+    /// Wakes the probe after the entry's spec has changed.
+    updated: Arc<Notify>,
 }
 
 impl LocalInstances {
@@ -153,12 +118,12 @@ impl LocalInstances {
     /// Adds an instance, which is registered once its probe has passed. The probe runs on the
     /// current runtime. The caller must hold the service's certificate.
     pub(crate) fn add(&self, spec: InstanceSpec) -> Result<LocalInstance, AddError> {
-        self.insert(spec, Phase::Starting)
+        self.insert(spec, false)
     }
 
     /// Adds an instance that is registered at once, so that it is listed while it is unhealthy.
     pub(super) fn add_static(&self, spec: InstanceSpec) -> Result<LocalInstance, AddError> {
-        self.insert(spec, Phase::Unhealthy)
+        self.insert(spec, true)
     }
 
     pub(super) fn node(&self) -> &NodeName {
@@ -169,12 +134,10 @@ impl LocalInstances {
         self.0.table.subscribe()
     }
 
-    fn insert(&self, spec: InstanceSpec, phase: Phase) -> Result<LocalInstance, AddError> {
-        spec.check_labels()?;
-        let id = instance_id(&self.0.node, &spec.address);
-        let endpoint = Endpoint::local_instance(&id, &spec.address);
-        let mut endpoint = endpoint.ok_or_else(|| AddError::Address(spec.address.clone()))?;
-        endpoint.socket = spec.pinned_socket.clone().or(endpoint.socket);
+    fn insert(&self, spec: InstanceSpec, is_static: bool) -> Result<LocalInstance, AddError> {
+        let id = instance_id(&self.0.node, &spec.registered_address());
+        let endpoints = spec.endpoints(&id)?;
+        let address = endpoints[0].address;
         let (sender, state) = watch::channel(InstanceState::Starting);
         let mut result = Ok(());
         self.0.table.send_if_modified(|table| {
@@ -185,9 +148,15 @@ impl LocalInstances {
             } else {
                 let entry = Entry {
                     spec: spec.clone(),
-                    phase,
+                    phase: if is_static {
+                        Phase::Unhealthy
+                    } else {
+                        Phase::Starting
+                    },
                     state: sender,
-                    endpoint: endpoint.clone(),
+                    claims: self.0.claim(&spec, &endpoints, is_static),
+                    endpoints,
+                    is_static,
                     id: Arc::clone(&id),
                 };
                 let entries = table.entry(spec.service.clone()).or_default();
@@ -198,14 +167,15 @@ impl LocalInstances {
         });
         result?;
         let hosted = self.0.proxy.hosted_instances();
-        let hosted = hosted.add(spec.service.clone(), &id, endpoint.address);
+        let hosted = hosted.add(spec.service.clone(), &id, address);
         let row = Row {
             shared: Arc::clone(&self.0),
             service: spec.service,
             id,
+            updated: Arc::default(),
         };
         Ok(LocalInstance {
-            probe: tokio::spawn(row.clone().probe(endpoint)).abort_handle(),
+            probe: tokio::spawn(row.clone().probe()).abort_handle(),
             row,
             hosted,
             state,
@@ -214,10 +184,22 @@ impl LocalInstances {
 }
 
 impl Shared {
+    fn claim(
+        &self,
+        spec: &InstanceSpec,
+        endpoints: &[Endpoint],
+        is_static: bool,
+    ) -> Vec<ClaimGuard> {
+        let dialer = self.proxy.local_dialer();
+        spec.claims(endpoints, is_static)
+            .map(|it| dialer.claim(it))
+            .collect()
+    }
+
     /// Called with the table locked, so that updates reach the proxy in order.
     fn update_local_cluster(&self, table: &Table, service: &ResourceName) {
         let entries = table.get(service).into_iter().flat_map(BTreeMap::values);
-        let endpoints = entries.map(|entry| entry.endpoint.clone()).collect();
+        let endpoints = entries.flat_map(|entry| entry.endpoints.clone()).collect();
         let target = DiscoveryTarget::LocalInstances(service.clone());
         self.proxy.set_discovered([(target, endpoints)]);
     }
@@ -228,19 +210,56 @@ impl LocalInstance {
         self.state.clone()
     }
 
-    /// Takes the labels and the weight of `spec`, without interrupting calls.
-    pub(super) fn update(&self, spec: InstanceSpec) -> Result<(), AddError> {
-        spec.check_labels()?;
-        self.row.edit(|entry| {
-            (entry.spec.labels, entry.spec.weight) = (spec.labels, spec.weight);
+    /// Takes a new `spec` with the same first address, without interrupting calls.
+    pub(crate) fn update(&self, spec: InstanceSpec) -> Result<(), AddError> {
+        let Row {
+            shared,
+            service,
+            id,
+            updated,
+        } = &self.row;
+        let endpoints = spec.endpoints(id)?;
+        shared.table.send_if_modified(|table| {
+            let Some(entry) = self.row.entry(table).filter(|it| it.spec != spec) else {
+                return false;
+            };
+            entry.claims = shared.claim(&spec, &endpoints, entry.is_static);
+            (entry.spec, entry.endpoints) = (spec, endpoints);
+            shared.update_local_cluster(table, service);
+            updated.notify_one();
             true
         });
         Ok(())
     }
 
+    /// The offered ports that no port of the Service leads to.
+    pub(crate) fn unused_ports(&self) -> Vec<String> {
+        let Some((service, spec, _)) = self.row.read() else {
+            return Vec::new();
+        };
+        let offers = spec.offers();
+        let used = Vec::from_iter(
+            service
+                .all_ports
+                .iter()
+                .filter_map(|it| it.selector.select(&offers)),
+        );
+        let unused = offers
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| !used.contains(index));
+        unused.map(|(_, offer)| offer.to_string()).collect()
+    }
+
     /// Deregisters the instance, and waits until callers have stopped and their requests have
     /// finished. The caller bounds the wait, since a stream may never end.
     pub(crate) async fn drain(&self) {
+        self.withdraw().await;
+        self.finished().await;
+    }
+
+    /// The first half of a drain, after which no new call reaches the instance.
+    pub(crate) async fn withdraw(&self) {
         self.probe.abort();
         self.row.set_phase(|_| Phase::Draining);
         let mut states = self.states();
@@ -255,6 +274,10 @@ impl LocalInstance {
         };
         drop(timeout(QUIET_TIMEOUT, quiet).await);
         self.hosted.close();
+    }
+
+    /// Waits until no call is in flight.
+    pub(crate) async fn finished(&self) {
         while self.hosted.in_flight() > 0 {
             sleep(IN_FLIGHT_POLL_INTERVAL).await;
         }
@@ -268,6 +291,7 @@ impl Drop for LocalInstance {
             shared,
             service,
             id,
+            ..
         } = &self.row;
         shared.table.send_modify(|table| {
             if let Some(entries) = table.get_mut(service) {
@@ -282,58 +306,92 @@ impl Drop for LocalInstance {
 }
 
 impl Row {
-    /// `change` returns whether it changed the entry.
-    fn edit(&self, change: impl FnOnce(&mut Entry) -> bool) {
-        self.shared.table.send_if_modified(|table| {
-            let entries = table.get_mut(&self.service);
-            let entry = entries.and_then(|entries| entries.get_mut(&self.id));
-            (entry.filter(|entry| Arc::ptr_eq(&entry.id, &self.id))).is_some_and(change)
-        });
+    fn entry<'a>(&self, table: &'a mut Table) -> Option<&'a mut Entry> {
+        let entry = table.get_mut(&self.service)?.get_mut(&self.id);
+        entry.filter(|entry| Arc::ptr_eq(&entry.id, &self.id))
+    }
+
+    /// The Service, the spec, and the endpoint to probe: the first, unless it offers the probed port.
+    fn read(&self) -> Option<(Arc<Service>, InstanceSpec, Endpoint)> {
+        let config = Arc::clone(&self.shared.active.borrow().compiled.config);
+        let (service, table) = (
+            config.services.get(&self.service)?,
+            self.shared.table.borrow(),
+        );
+        let entry = table.get(&self.service)?.get(&self.id)?;
+        let probed = service.probed_port().selector.select(&entry.spec.offers());
+        let endpoint = entry.endpoints[probed.unwrap_or(0)].clone();
+        Some((service.clone(), entry.spec.clone(), endpoint))
     }
 
     fn set_phase(&self, next: impl FnOnce(Phase) -> Phase) {
-        self.edit(|entry| {
-            let before = entry.phase;
-            entry.phase = next(before);
-            entry.phase != before
+        self.shared.table.send_if_modified(|table| {
+            self.entry(table).is_some_and(|entry| {
+                let before = entry.phase;
+                entry.phase = next(before);
+                entry.phase != before
+            })
         });
     }
 
-    /// Runs the Service's probe, as the config changes, and records its verdicts.
-    async fn probe(self, endpoint: Endpoint) {
+    /// Runs the Service's probe, as the config and the spec change, and records its verdicts.
+    async fn probe(self) {
         let mut active = self.shared.active.clone();
-        let mut checker = HealthChecker::new();
+        let dialer = self.shared.proxy.local_dialer();
+        let mut checker = HealthChecker::for_instances(&dialer, &self.service);
         let mut reports = checker.reports();
-        let key = EndpointKey {
-            cluster: format!("service {}", self.service).into(),
-            address: endpoint.address,
-        };
         loop {
-            let config = Arc::clone(&active.borrow_and_update().compiled.config);
-            let probe = config.services.get(&self.service).map(|service| {
-                let probe = HealthCheck {
-                    socket: endpoint.socket.clone(),
-                    // Makes the first check immediate.
-                    hold_new_endpoints: true,
-                    ..service.probe.clone()
-                };
-                (key.clone(), probe)
-            });
-            drop(config);
+            active.mark_unchanged();
+            let current = self.read();
+            let is_ready = current.as_ref().is_some_and(|(_, spec, _)| spec.is_ready);
+            let probe = current.and_then(|(service, spec, it)| active_probe(&service, &spec, it));
+            let key = probe.as_ref().map(|(key, _)| key.clone());
             checker.assign(probe.into_iter().collect());
             let latest = Arc::clone(&reports.borrow_and_update());
-            let report = latest.get(&key.cluster);
-            let verdict = report.and_then(|report| report.verdicts.get(&key.address).copied());
+            let verdict = match key {
+                _ if !is_ready => Some(Verdict::Unhealthy),
+                Some(key) => latest
+                    .get(&key.cluster)
+                    .and_then(|it| it.verdicts.get(&key.address).copied()),
+                None => Some(Verdict::Healthy),
+            };
             self.set_phase(|phase| match (phase, verdict) {
-                (Phase::Draining, _) => Phase::Draining,
+                (Phase::Draining, _) | (_, None) => phase,
                 (_, Some(Verdict::Healthy)) => Phase::Healthy,
                 (Phase::Starting, _) => Phase::Starting,
                 _ => Phase::Unhealthy,
             });
             tokio::select! {
-                Ok(()) = active.changed() => {}
-                _ = reports.changed() => {}
+                    Ok(()) = active.changed() => {}
+                    _ = reports.changed() => {}
+                    () = self.updated.notified() => {}
             }
         }
     }
+}
+
+/// The check of `endpoint`, unless the instance is only watched.
+fn active_probe(
+    service: &Service,
+    spec: &InstanceSpec,
+    endpoint: Endpoint,
+) -> Option<(EndpointKey, HealthCheck)> {
+    let connects = match service.probe_mode {
+        ProbeMode::Default => !spec.skips_default_probe,
+        ProbeMode::Active => true,
+        ProbeMode::Passive => false,
+    };
+    let key = EndpointKey {
+        cluster: format!("service {}", service.name).into(),
+        address: endpoint.address,
+    };
+    let probe = HealthCheck {
+        socket: endpoint.socket,
+        // An application would reject the address that stands for its namespace as a `Host`.
+        hostname: spec.workload.as_ref().map(|_| service.host().into()),
+        // Makes the first check immediate.
+        hold_new_endpoints: true,
+        ..service.probe.clone()
+    };
+    connects.then_some((key, probe))
 }

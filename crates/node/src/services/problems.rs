@@ -1,4 +1,4 @@
-//! What keeps services from working on this node, for its metrics and `skein doctor`.
+//! What keeps services from working on this node, for its metrics, its status and `skein doctor`.
 
 use std::fmt;
 
@@ -6,17 +6,18 @@ use mesh_report::report::{Report, ReportRequest};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::gauge::ConstGauge;
+use proxy_config::Address;
 use telemetry::Registry;
 use tokio::sync::watch;
 
 use crate::mesh::reports::ReportPart;
 use crate::services::catalog::Catalog;
-use crate::services::instances::{InstanceState, Phase, Table};
+use crate::services::instances::{Entry, InstanceState, Phase, Table};
 use crate::services::permission::Refusal;
-use crate::services::sessions::Sessions;
+use crate::services::sessions::{Origin, Sessions, open_port};
 
 /// The most problems in one report.
-const REPORTED_MAX: usize = 8;
+const REPORTED_MAX: usize = 16;
 
 /// Reads the state of the node's parts on demand.
 #[derive(Clone)]
@@ -32,6 +33,11 @@ impl Problems {
     /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(self.clone()));
+    }
+
+    /// What `skein docker` reports, such as wrong labels.
+    pub(crate) fn of_containers(&self) -> Vec<String> {
+        self.sessions.warnings().list(Origin::Watcher)
     }
 
     fn has_services(&self) -> bool {
@@ -62,6 +68,25 @@ impl Problems {
         failed.collect()
     }
 
+    /// The sessions' warnings, and the static instances that are listed at a loopback address but
+    /// listen on all.
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.sessions.warnings().list(Origin::Node);
+        for Entry { spec, .. } in self.table.borrow().values().flat_map(|it| it.values()) {
+            let others = spec.other_ports.iter().map(|it| (&it.address, it.bound));
+            for port in others.chain([(&spec.address, spec.bound)]) {
+                if let (Address::Ip(listed), Some(bound)) = port
+                    && listed.ip().is_loopback()
+                    && let warning = open_port(&spec.service, (bound, listed.port()).into())
+                    && !warnings.contains(&warning)
+                {
+                    warnings.push(warning);
+                }
+            }
+        }
+        warnings
+    }
+
     fn count(&self, is_counted: impl Fn(Phase) -> bool) -> usize {
         let table = self.table.borrow();
         let entries = table.values().flat_map(|entries| entries.values());
@@ -71,12 +96,21 @@ impl Problems {
 
 impl ReportPart for Problems {
     fn fill(&self, request: &ReportRequest, report: &mut Report) {
-        if !request.certificates || !self.has_services() {
+        if request.events {
+            report.events.extend(self.sessions.warnings().events());
+        }
+        if !request.certificates {
             return;
         }
-        report.service_problems = match self.has_builtin_ca {
-            true => [self.sockets(), self.unregistered()].concat(),
-            false => vec![Refusal::NoCa.to_string()],
+        report.service_problems = match self.has_services() && !self.has_builtin_ca {
+            true => vec![Refusal::NoCa.to_string()],
+            false => [
+                self.sockets(),
+                self.unregistered(),
+                self.of_containers(),
+                self.warnings(),
+            ]
+            .concat(),
         };
         report.service_problems.truncate(REPORTED_MAX);
     }

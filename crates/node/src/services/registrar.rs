@@ -180,9 +180,9 @@ fn to_api(entry: &Entry) -> api::Instance {
             namespace: spec.service.namespace.to_string(),
             name: spec.service.name.to_string(),
         }),
-        address: spec.address.to_string(),
+        address: spec.registered_address().to_string(),
         user: Some(spec.user.to_api()),
         weight: spec.weight,
-        labels: spec.labels.clone().into_iter().collect(),
+        labels: spec.registered_labels().into_iter().collect(),
     }
 }

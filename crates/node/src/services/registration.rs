@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use control_api::service::instances_server::{Instances, InstancesServer};
 use control_api::service::{self as api, RegisterRequest, RegisterResponse};
-use proxy_config::compiled::{Instance, Labels, ResourceName};
+use proxy_config::compiled::{Instance, InstanceDetails, Labels, ResourceName};
 use proxy_config::{Address, ConfigSet, Registration, check_registration, registration_key};
 use rpc::MessageLimits;
 use store_mvcc::{
@@ -32,7 +32,7 @@ use crate::trust::identity::verifier::MeshCaller;
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(120);
 /// Enough for [`INSTANCES_MAX`] instances with the largest labels.
 const MESSAGES: MessageLimits = MessageLimits {
-    request: 2 << 20,
+    request: 4 << 20,
     answer: usize::MAX,
 };
 /// The most keys that one transaction changes.
@@ -137,14 +137,17 @@ fn key_value(
     let address = address.map_err(|error| error.to_string())?;
     let id = instance_id(&node.name, &address);
     let key = registration_key(&service, &id);
-    let labels = instance.labels.iter();
-    let labels = Labels::new(labels.map(|(name, value)| (name.as_str(), value.as_str())));
+    let mut labels = instance.labels.clone().into_iter().collect();
+    let details = InstanceDetails::take_labels(&mut labels)
+        .ok_or("the name or a port of the instance is invalid")?;
+    let labels = Labels::from(&labels);
     let zone = (!request.zone.is_empty()).then(|| Arc::from(request.zone.as_str()));
     let located = Instance {
         id,
         node: node.name.clone(),
         via,
         address,
+        details,
     };
     let value = Registration::of_instance(located, instance.weight, zone, labels).to_value();
     // Admission would refuse the whole transaction.

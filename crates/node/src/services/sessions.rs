@@ -1,12 +1,27 @@
-//! The node's side of `skein run`: the service socket, its sessions, and identifying callers.
+//! The node's side of `skein run` and `skein docker`: the service socket and its sessions.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `session`, `request`, `peer`, `quota` | A session's life cycle, messages and limits |
+//! | `hosting` | Its instance |
+//! | `workload`, `socket_reserve`, `resumption` | A session with a network namespace |
+//! | `callers`, `static_callers`, `listener_owner` | Who owns a socket of the machine's network |
+//! | `warnings`, `hazards`, `resolver_check` | Problems that the user has to fix |
 
 mod callers;
+mod hazards;
 mod hosting;
 mod listener_owner;
 mod peer;
 mod quota;
+mod request;
+mod resolver_check;
+mod resumption;
 mod session;
+mod socket_reserve;
 mod static_callers;
+mod warnings;
+mod workload;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,8 +29,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use proxy_config::compiled::TargetNode;
-use proxy_server::{Callers, Identified, ServiceListeners};
-use service_local::protocol::{NodeMessage, Refusal, RefusalKind};
+use proxy_server::{Callers, Identified};
+use service_local::protocol::{Refusal, RefusalKind};
 use service_local::{Channel, SocketAddress};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
@@ -23,10 +38,13 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::callers::CallerTable;
+pub(super) use self::hazards::open_port;
 use self::quota::UserQuota;
 use self::session::Session;
 use self::static_callers::StaticCallers;
+pub(super) use self::warnings::{Origin, Warnings};
 use crate::base::state::active_config::ActiveConfig;
+use crate::services::catalog::Catalog;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::instances::LocalInstances;
 
@@ -48,8 +66,9 @@ pub(crate) struct Sessions {
 pub(crate) struct SessionHandles {
     pub(crate) socket: SocketAddress,
     pub(crate) node: TargetNode,
-    pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
-    pub(crate) listeners: watch::Receiver<Arc<ServiceListeners>>,
+    pub(crate) catalog: Catalog,
+    /// The node's DNS server.
+    pub(crate) dns: Option<SocketAddr>,
     pub(crate) certificates: CertificateKeeper,
     pub(crate) instances: LocalInstances,
 }
@@ -64,25 +83,39 @@ impl Sessions {
         self.bind_error.borrow().clone()
     }
 
+    pub(super) fn warnings(&self) -> &Warnings {
+        &self.callers.warnings
+    }
+
     /// Serves the service socket. Dropping the future ends all sessions.
     pub(crate) async fn run(self, handles: SessionHandles) {
         let static_callers = StaticCallers {
             node: handles.node,
-            active: handles.active.clone(),
+            active: handles.catalog.active.clone(),
             callers: Arc::clone(&self.callers),
         };
         let session = Session {
-            active: handles.active,
-            listeners: handles.listeners,
+            catalog: handles.catalog,
+            workloads: Arc::default(),
             certificates: handles.certificates,
             instances: handles.instances,
             callers: Arc::clone(&self.callers),
         };
         let serve = async {
-            let listener = self.bind(&handles.socket, &session.active).await;
+            let listener = self.bind(&handles.socket, &session.catalog.active).await;
             accept(&listener, &session).await;
         };
-        tokio::join!(serve, static_callers.run(), self.callers.settle());
+        let check_resolver = async {
+            if let Some(dns) = handles.dns.filter(|it| !it.ip().is_unspecified()) {
+                resolver_check::run(dns.ip(), &session.catalog, self.warnings()).await;
+            }
+        };
+        tokio::join!(
+            serve,
+            check_resolver,
+            static_callers.run(),
+            self.callers.settle()
+        );
     }
 
     async fn bind(
@@ -140,7 +173,7 @@ async fn accept(listener: &UnixListener, session: &Session) {
         let Some(uid) = client_uid(&stream) else {
             continue;
         };
-        let mut channel = Channel::new(stream);
+        let channel = Channel::new(stream);
         let permits = (
             quota.of(uid).try_acquire_owned(),
             Arc::clone(&unprivileged).try_acquire_many_owned(u32::from(uid != 0)),
@@ -151,8 +184,7 @@ async fn accept(listener: &UnixListener, session: &Session) {
                  and {MAX_UNPRIVILEGED_SESSIONS} in all; stop some"
             );
             let refusal = Refusal::new(RefusalKind::Unavailable, message);
-            let _ = channel.send(&NodeMessage::Refused(refusal));
-            channel.close();
+            session::close(channel, Some(refusal));
             continue;
         }
         let session = session.clone();

@@ -3,7 +3,6 @@
 //! The check applies to a Service with a `user`, and to addresses on this machine. A socket of root
 //! passes, since systemd and container runtimes listen on behalf of other users.
 
-use std::net::UdpSocket;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +50,8 @@ impl StaticOwner {
         }
     }
 
-    async fn other_user(&self) -> Option<u32> {
+    /// The user that listens on the address, if the Service does not permit it.
+    pub(super) async fn other_user(&self) -> Option<u32> {
         let (user, address) = (self.user()?, self.address.clone());
         blocking::run(move || listening_uid(&address).filter(|uid| !is_permitted(*uid, &user)))
             .await
@@ -67,11 +67,7 @@ impl StaticOwner {
 /// The user that listens on `address`, if it is on this machine. It blocks.
 fn listening_uid(address: &Address) -> Option<u32> {
     match address {
-        Address::Ip(address) => {
-            // A wildcard listener would also match the address of another machine.
-            UdpSocket::bind((address.ip(), 0)).ok()?;
-            Some(owner::of_listener(*address).ok()??.uid)
-        }
+        Address::Ip(address) => Some(owner::of_local_listener(*address).ok()??.uid),
         Address::Unix(path) => Some(std::fs::metadata(&**path).ok()?.uid()),
         Address::Name(_) => None,
     }

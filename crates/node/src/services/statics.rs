@@ -1,5 +1,7 @@
 //! Keeps the static instances that the config places on this node in the table of instances.
 
+mod survey;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +15,15 @@ use tokio::time::{sleep, timeout};
 use crate::base::state::active_config::ActiveConfig;
 use crate::services::catalog::label_map;
 use crate::services::certificates::{CertificateKeeper, Hold};
-use crate::services::instances::{InstanceSpec, LocalInstance, LocalInstances};
+use crate::services::instances::{InstanceSpec, LocalInstance, LocalInstances, OfferedPort};
 use crate::services::permission::LocalUser;
 use crate::services::static_owner::StaticOwner;
+use survey::survey;
 
 /// The wait after an instance could not be added.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often the kernel is asked where an instance listens.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the requests of an instance that left the config count as in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -90,25 +95,31 @@ impl StaticInstances {
         loop {
             let add = async {
                 owner.released().await;
-                self.add(&hold, &latest).await
+                self.add(&hold, &latest, &owner).await
             };
             let instance = tokio::select! {
                 instance = add => instance,
                 () = async { while definition.changed().await.is_ok() {} } => return,
             };
             tokio::select! {
-                () = follow(&instance, &mut definition) => return,
+                () = follow(&instance, &mut definition, &owner) => return,
                 () = owner.taken() => {}
             }
         }
     }
 
     /// Waits for the certificate, and then until the instance can be added.
-    async fn add(&self, hold: &Hold, definition: &watch::Receiver<InstanceSpec>) -> LocalInstance {
+    async fn add(
+        &self,
+        hold: &Hold,
+        definition: &watch::Receiver<InstanceSpec>,
+        owner: &StaticOwner,
+    ) -> LocalInstance {
         let mut logged = None;
         loop {
             let usable = hold.usable().await.map_err(|error| error.to_string());
             let spec = definition.borrow().clone();
+            let spec = survey(spec, &owner.active).await;
             let service = spec.service.clone();
             let add = |()| self.instances.add_static(spec).map_err(|it| it.to_string());
             match usable.and_then(add) {
@@ -124,12 +135,23 @@ impl StaticInstances {
     }
 }
 
-/// Applies changes of the definition, and drains the instance once that is dropped.
-async fn follow(instance: &LocalInstance, definition: &mut watch::Receiver<InstanceSpec>) {
-    while definition.changed().await.is_ok() {
-        let spec = definition.borrow_and_update().clone();
-        let service = spec.service.clone();
-        if let Err(error) = instance.update(spec) {
+/// Applies changes of the definition and of the instance's sockets, and drains the instance once the
+/// definition is dropped.
+async fn follow(
+    instance: &LocalInstance,
+    definition: &mut watch::Receiver<InstanceSpec>,
+    owner: &StaticOwner,
+) {
+    loop {
+        let is_redefined = match timeout(SURVEY_INTERVAL, definition.changed()).await {
+            Ok(Err(_)) => break,
+            changed => changed.is_ok(),
+        };
+        let spec = definition.borrow().clone();
+        if let Err(error) = instance.update(survey(spec, &owner.active).await)
+            && is_redefined
+        {
+            let service = &owner.service;
             tracing::error!(%service, fault = %error, "failed to update a static instance");
         }
     }
@@ -140,13 +162,22 @@ async fn follow(instance: &LocalInstance, definition: &mut watch::Receiver<Insta
 fn specs(service: &Service, node: &TargetNode) -> impl Iterator<Item = InstanceSpec> + use<> {
     let mut specs = BTreeMap::new();
     for instance in service.static_instances_on(&node.node, &node.labels) {
+        let ports = instance.ports.iter().cloned();
+        let ports = ports.map(|(name, address)| OfferedPort {
+            name: Some(name),
+            address,
+            bound: None,
+        });
         let spec = InstanceSpec {
-            service: service.name.clone(),
-            address: instance.address.clone(),
-            pinned_socket: None,
-            user: LocalUser::root(),
+            other_ports: ports.collect(),
+            name: instance.name.clone(),
             labels: label_map(&instance.labels),
             weight: instance.weight,
+            ..InstanceSpec::new(
+                service.name.clone(),
+                instance.address.clone(),
+                LocalUser::root(),
+            )
         };
         specs.insert(instance.address.clone(), spec);
     }

@@ -15,15 +15,18 @@ use std::time::Duration;
 
 use proxy_config::Address;
 use rustix::fs::{Mode, OFlags};
-use service_local::owner;
+use service_local::owner::{self, Owner};
 use service_local::protocol::Listen;
 use tokio::net::UnixStream;
+use tokio::time::Instant;
 
-use super::peer::Peer;
+use super::peer::{Holding, Peer};
 use crate::base::blocking;
 
 /// How long a socket file stays open after its instance has stopped using it.
 const RETIREMENT_DELAY: Duration = Duration::from_secs(30);
+/// How often the machine's other addresses are searched for a listener of the command.
+const EXPOSURE_INTERVAL: Duration = Duration::from_secs(10);
 
 const LOOPBACK: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -39,6 +42,8 @@ pub(super) enum Listener {
     Foreign(u32),
     /// A socket of the same user, which the command does not hold.
     OtherProcess,
+    /// A socket that may belong to a process of the command that cannot be inspected.
+    Hidden,
     /// Nothing, or the check failed with this error.
     Absent(Option<String>),
 }
@@ -49,16 +54,39 @@ pub(super) struct OwnSocket {
     pub(super) address: Address,
     /// For a Unix socket, the path of its [`PinnedSocket`].
     pub(super) pinned: Option<Arc<str>>,
+    /// An address other than loopback, usually a wildcard, on which it listens at that port too.
+    pub(super) exposed: Option<SocketAddr>,
+    /// A process outside the command holds it.
+    pub(super) is_outside: bool,
 }
 
-/// Repeats the check for one instance.
+impl OwnSocket {
+    pub(super) fn at(address: Address) -> Self {
+        Self {
+            address,
+            pinned: None,
+            exposed: None,
+            is_outside: false,
+        }
+    }
+}
+
+/// A TCP listener that has passed.
+struct Verified {
+    inode: u32,
+    socket: OwnSocket,
+    /// When [`OwnSocket::exposed`] is next updated.
+    expiry: Instant,
+}
+
+/// Repeats the check for one port or path.
 pub(super) struct OwnerCheck<'a> {
     uid: u32,
     /// Whether a port counts although the command does not hold it.
     any_process: bool,
     peer: &'a Peer,
     /// The TCP listener that last passed.
-    verified_inode: Option<u32>,
+    verified: Option<Verified>,
     /// The Unix socket that last passed.
     pinned: Option<PinnedSocket>,
 }
@@ -112,7 +140,7 @@ impl<'a> OwnerCheck<'a> {
             uid,
             any_process,
             peer,
-            verified_inode: None,
+            verified: None,
             pinned: None,
         }
     }
@@ -121,6 +149,7 @@ impl<'a> OwnerCheck<'a> {
         let result = match listen {
             Listen::Port(port) => self.check_port(*port).await,
             Listen::Unix(path) => self.check_path(path).await,
+            Listen::Address(address) => self.check_address(*address),
         };
         result.unwrap_or_else(|error| Listener::Absent(Some(error.to_string())))
     }
@@ -134,26 +163,70 @@ impl<'a> OwnerCheck<'a> {
                 // IPv6 may be disabled.
                 Ok(None) | Err(_) => continue,
             };
-            // A command that root starts may switch to another user before it listens.
-            let is_same_user = owner.uid == self.uid;
-            let may_be_own = is_same_user || self.uid == 0;
-            let is_own = (is_same_user && self.any_process)
-                || self.verified_inode == Some(owner.inode)
-                || (may_be_own && self.peer.holds_socket(owner.inode).await == Some(true));
-            if !is_own {
-                return Ok(if is_same_user {
-                    Listener::OtherProcess
-                } else {
-                    Listener::Foreign(owner.uid)
-                });
+            let known = self.verified.take_if(|it| it.inode == owner.inode);
+            let mut verified = match known {
+                Some(known) => known,
+                None => match self.verify(address, owner).await {
+                    Ok(verified) => verified,
+                    Err(other) => return Ok(other),
+                },
+            };
+            if verified.expiry <= Instant::now() {
+                verified.socket.exposed = self.exposed(owner).await;
+                verified.expiry = Instant::now() + EXPOSURE_INTERVAL;
             }
-            self.verified_inode = Some(owner.inode);
-            return Ok(Listener::Own(OwnSocket {
-                address: Address::Ip(address),
-                pinned: None,
-            }));
+            return Ok(Listener::Own(self.verified.insert(verified).socket.clone()));
         }
         Ok(Listener::Absent(None))
+    }
+
+    async fn verify(&self, address: SocketAddr, owner: Owner) -> Result<Verified, Listener> {
+        // A command that root starts may switch to another user before it listens.
+        let is_same_user = owner.uid == self.uid;
+        if !is_same_user && self.uid != 0 {
+            return Err(Listener::Foreign(owner.uid));
+        }
+        let is_outside = match self.peer.holds_socket(owner).await {
+            Some(Holding::Yes) => false,
+            Some(Holding::Hidden) if self.any_process => false,
+            Some(Holding::Hidden) => return Err(Listener::Hidden),
+            _ if !is_same_user => return Err(Listener::Foreign(owner.uid)),
+            _ if !self.any_process => return Err(Listener::OtherProcess),
+            response => response.is_some(),
+        };
+        Ok(Verified {
+            inode: owner.inode,
+            socket: OwnSocket {
+                is_outside,
+                ..OwnSocket::at(Address::Ip(address))
+            },
+            expiry: Instant::now(),
+        })
+    }
+
+    /// Where other machines can reach the command at the port of its listener `own`.
+    async fn exposed(&self, own: Owner) -> Option<SocketAddr> {
+        if own.address.ip().is_unspecified() {
+            return Some(own.address);
+        }
+        for ip in blocking::run(machine_addresses).await {
+            if let Ok(Some(other)) = owner::of_listener(SocketAddr::new(ip, own.address.port()))
+                && other.uid == own.uid
+                && !other.address.ip().is_loopback()
+                && self.peer.holds_socket(other).await == Some(Holding::Yes)
+            {
+                return Some(other.address);
+            }
+        }
+        None
+    }
+
+    /// Only the probe can tell whether anything serves an address that has no listener here.
+    fn check_address(&self, address: SocketAddr) -> io::Result<Listener> {
+        Ok(match owner::of_local_listener(address)? {
+            Some(owner) if owner.uid != self.uid && self.uid != 0 => Listener::Foreign(owner.uid),
+            _ => Listener::Own(OwnSocket::at(Address::Ip(address))),
+        })
     }
 
     async fn check_path(&mut self, path: &Path) -> io::Result<Listener> {
@@ -177,10 +250,20 @@ impl<'a> OwnerCheck<'a> {
             }
         };
         Ok(Listener::Own(OwnSocket {
-            address: Address::Unix(path.to_string_lossy().into()),
             pinned: Some(pinned.into()),
+            ..OwnSocket::at(Address::Unix(path.to_string_lossy().into()))
         }))
     }
+}
+
+fn machine_addresses() -> Vec<IpAddr> {
+    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let ips = interfaces.filter_map(|interface| {
+        let address = interface.address?;
+        let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
+        ipv4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
+    });
+    ips.collect()
 }
 
 #[cfg(test)]
@@ -208,6 +291,7 @@ mod tests {
         let unix = Address::Unix(path.to_str().unwrap().into());
         for (listen, expected) in [
             (Listen::Port(address.port()), Address::Ip(address)),
+            (Listen::Address(address), Address::Ip(address)),
             (Listen::Unix(path), unix),
         ] {
             let own = OwnerCheck::new(uid, true, &peer).check(&listen).await;

@@ -1,42 +1,53 @@
-//! One session of `skein run`, from its request to the end of its last connection.
+//! One connection to the service socket, from its request to the end of its last call.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_config::compiled::ResourceName;
-use proxy_server::{Identified, ServiceListeners};
+use proxy_server::Identified;
 use service_local::Channel;
-use service_local::protocol::{Instance, NodeMessage, Open, Refusal, RefusalKind, RunMessage};
-use tokio::sync::{Notify, watch};
+use service_local::protocol::{Listen, NodeMessage, Open, Refusal, RefusalKind, RunMessage};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::callers::CallerTable;
-use super::hosting::{self, Hosting};
+use super::callers::{CallerTable, Opening};
+use super::hosting::Hosting;
 use super::peer::Peer;
+use super::request;
+use super::resumption::{Key, Workloads};
+use super::socket_reserve::SocketReserve;
+use super::warnings::Origin;
+use super::workload::WorkloadFeed;
 use crate::base::blocking;
 use crate::base::state::active_config::ActiveConfig;
+use crate::services::catalog::Catalog;
 use crate::services::certificates::{CertificateKeeper, Hold};
-use crate::services::instances::LocalInstances;
+use crate::services::instances::{LocalInstances, Workload};
 use crate::services::permission::{self, LocalUser};
 
 /// How long a client may take to send its request.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a Service that was just applied may take to reach this node.
 const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `skein run` is kept after its command's exit, for warnings about its last connections.
+const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
 /// What a session uses.
 #[derive(Clone)]
 pub(super) struct Session {
-    pub(super) active: watch::Receiver<Arc<ActiveConfig>>,
-    pub(super) listeners: watch::Receiver<Arc<ServiceListeners>>,
+    pub(super) catalog: Catalog,
     pub(super) certificates: CertificateKeeper,
     pub(super) instances: LocalInstances,
     pub(super) callers: Arc<CallerTable>,
+    pub(super) workloads: Arc<Workloads>,
 }
 
 /// A user's claim to a service's identity.
 struct Grant {
+    open: Open,
     service: ResourceName,
     user: LocalUser,
     hold: Hold,
@@ -44,103 +55,276 @@ struct Grant {
     revoked: watch::Sender<bool>,
 }
 
-impl Session {
-    /// Serves the client, whose user the kernel has reported as `uid`.
-    pub(super) async fn serve(mut self, mut channel: Channel, uid: u32) {
-        let Ok(Ok(RunMessage::Open(open))) = timeout(OPEN_TIMEOUT, channel.receive()).await else {
-            return;
-        };
-        let grant = self.grant(&open, uid).await;
-        let (peer, driver) = Peer::new();
-        let drain = Notify::new();
-        let refusal = tokio::select! {
-            _ = driver.run(&mut channel, &drain) => None,
-            refusal = grant.hold.refused() => Some(refused(&refusal)),
-            refusal = self.run(&grant, open.instance, &peer, &drain) => Some(refusal),
-        };
-        if let Some(refusal) = refusal {
-            tracing::debug!(service = %grant.service, uid, %refusal, "refused `skein run`");
-            let _ = channel.send(&NodeMessage::Refused(refusal));
-        }
-        channel.close();
-        // The command's connections can outlive the session, but not the permission.
-        tokio::select! {
-            () = grant.revoked.closed() => {}
-            _ = grant.hold.refused() => drop(grant.revoked.send_replace(true)),
+impl Grant {
+    fn identity(&self) -> Identified {
+        Identified {
+            service: self.service.clone(),
+            revoked: self.revoked.subscribe(),
         }
     }
 
-    async fn grant(&mut self, open: &Open, uid: u32) -> Grant {
+    /// Waits for the certificate.
+    async fn usable(&self, peer: &Peer) -> Result<(), Refusal> {
+        let Self { service, hold, .. } = self;
+        let certificate = || match hold.problem() {
+            Some(problem) => format!("the certificate of {service}: {problem}"),
+            None => format!("the certificate of {service}"),
+        };
+        let usable = peer.report_if_slow(hold.usable(), certificate).await;
+        usable.map_err(|refusal| refused(&refusal))
+    }
+
+    async fn revoke_when_refused(&self) -> Refusal {
+        let refusal = self.hold.refused().await;
+        self.revoked.send_replace(true);
+        refused(&refusal)
+    }
+
+    /// Runs `work` while the user may run the Service. After that, the connections are cut before
+    /// `work` is dropped, which would serve those that are queued.
+    async fn while_permitted<T>(
+        &self,
+        work: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        tokio::select! {
+            biased;
+            refusal = self.revoke_when_refused() => Err(refusal),
+            result = work => result,
+        }
+    }
+}
+
+impl Session {
+    /// Serves the client, whose user the kernel has reported as `uid`.
+    pub(super) async fn serve(self, mut channel: Channel, uid: u32) {
+        let opening = self.callers.opening();
+        let Ok(Ok(request)) = timeout(OPEN_TIMEOUT, channel.receive()).await else {
+            return;
+        };
+        match request {
+            RunMessage::Open(open) | RunMessage::OpenExtended(open) => {
+                Box::pin(self.open(channel, uid, open, opening)).await;
+            }
+            RunMessage::Reclaim { id } => {
+                let descriptors = self.workloads.descriptors(&Key { uid, id });
+                let _ = descriptors.and_then(|it| channel.send_with(&NodeMessage::Reclaimed, it));
+                channel.close();
+            }
+            RunMessage::Problems { problems } => {
+                drop(opening);
+                self.follow_problems(channel, uid, &problems).await;
+            }
+            _ => {}
+        }
+    }
+
+    async fn follow_problems(&self, mut channel: Channel, uid: u32, first: &[String]) {
+        if uid != 0 && uid != rustix::process::geteuid().as_raw() {
+            let message = "only root and the node's user may report problems";
+            return close(channel, Some(Refusal::new(RefusalKind::Denied, message)));
+        }
+        let source = self.callers.warnings.source(Origin::Watcher);
+        source.set(first);
+        while let Ok(message) = channel.receive().await {
+            if let RunMessage::Problems { problems } = message {
+                source.set(&problems);
+            }
+        }
+    }
+
+    async fn open(&self, mut channel: Channel, uid: u32, open: Open, opening: Opening) {
+        if let Some(session) = self.workloads.resumable(uid, &open, channel.descriptors()) {
+            // If it is just ending, the holder finds its connection closed, and tries again.
+            return drop(session.try_send(channel));
+        }
+        let grant = self.grant(open, uid).await;
+        let valid = request::validate(&grant.service, &grant.open, channel.descriptors());
+        let valid = valid.map_err(|problem| Refusal::new(RefusalKind::Denied, problem));
+        if let Err(refusal) = grant.while_permitted(async { valid }).await {
+            return close(channel, Some(refusal));
+        }
+        if grant.open.workload.is_some() {
+            drop(opening);
+            let descriptors = channel.take_descriptors();
+            let serving = Box::pin(self.serve_workload(&mut channel, &grant, descriptors));
+            let result = grant.while_permitted(serving).await;
+            close(channel, result.err());
+        } else {
+            Box::pin(self.serve_command(channel, &grant, opening)).await;
+        }
+        // The command's connections can outlive the session, but not the permission.
+        tokio::select! {
+            () = grant.revoked.closed() => {}
+            _ = grant.revoke_when_refused() => {}
+        }
+    }
+
+    async fn grant(&self, open: Open, uid: u32) -> Grant {
         let service = ResourceName {
             namespace: open.namespace.as_str().into(),
             name: open.service.as_str().into(),
         };
         let exists = |it: &Arc<ActiveConfig>| it.compiled.config.services.get(&service).is_some();
-        drop(timeout(CONFIG_TIMEOUT, self.active.wait_for(exists)).await);
+        drop(timeout(CONFIG_TIMEOUT, self.catalog.active.clone().wait_for(exists)).await);
         let user = blocking::run(move || LocalUser::of(uid)).await;
         Grant {
             hold: self.certificates.hold(service.clone(), user.clone()),
+            open,
             service,
             user,
             revoked: watch::Sender::new(false),
         }
     }
 
-    /// Accepts the session and hosts its instance. Returns only to refuse it.
-    async fn run(
+    /// Serves a command that shares the machine's network.
+    async fn serve_command(&self, mut channel: Channel, grant: &Grant, opening: Opening) {
+        let (peer, mut driver) = Peer::new();
+        let mut membership = None;
+        let work = async {
+            grant.usable(&peer).await?;
+            let stopping = || Refusal::new(RefusalKind::Unavailable, "the node is shutting down");
+            let proxy = self.proxy_port(&peer).await.ok_or_else(stopping)?;
+            peer.send(NodeMessage::Accepted { proxy }).await;
+            membership = Some(self.callers.add_session(
+                grant.user.uid,
+                grant.identity(),
+                peer.clone(),
+            ));
+            drop(opening);
+            Ok(self.host(grant, &peer, None).await)
+        };
+        let refusal = tokio::select! {
+            _ = driver.run(&mut channel) => None,
+            result = grant.while_permitted(Box::pin(work)) => result.err(),
+        };
+        if refusal.is_none() {
+            drop(timeout(CLOSE_DELAY, driver.run(&mut channel)).await);
+        }
+        drop(driver);
+        close(channel, refusal);
+        if let Some(membership) = membership {
+            tokio::select! {
+                () = membership.expire() => {}
+                _ = grant.revoke_when_refused() => {}
+            }
+        }
+    }
+
+    async fn serve_workload(
+        &self,
+        channel: &mut Channel,
+        grant: &Grant,
+        descriptors: Vec<OwnedFd>,
+    ) -> Result<(), Refusal> {
+        let unavailable = |cause: String| {
+            let message = format!("the node cannot serve the workload's listener: {cause}");
+            Refusal::new(RefusalKind::Unavailable, message)
+        };
+        let listener = descriptors.first().and_then(|it| it.try_clone().ok());
+        let missing =
+            || unavailable("it did not arrive; check the node's limit of open files".into());
+        let listener = listener.ok_or_else(missing)?;
+        let resumption = self
+            .workloads
+            .insert(grant.user.uid, &grant.open, descriptors);
+        let resumption = resumption.expect("the request has a workload");
+        let (peer, mut driver) = Peer::new();
+        let lookups = driver.lookups();
+        let work = async {
+            grant.usable(&peer).await?;
+            let calls = self
+                .catalog
+                .proxy
+                .serve_workload(listener, grant.identity());
+            let _calls = calls
+                .await
+                .map_err(|error| unavailable(error.to_string()))?;
+            let feed = WorkloadFeed {
+                service: &grant.service,
+                catalog: &self.catalog,
+                peer: &peer,
+            };
+            let egress = feed.accept().await;
+            let (sockets, refill) = SocketReserve::new(&peer);
+            tokio::select! {
+                () = feed.serve_lookups(lookups) => Ok(()),
+                () = feed.follow_egress(egress) => Ok(()),
+                never = refill => match never {},
+                never = self.host(grant, &peer, Some(sockets)) => match never {},
+            }
+        };
+        tokio::select! {
+            () = resumption.drive(&mut driver, channel) => Ok(()),
+            result = work => result,
+        }
+    }
+
+    /// Serves a session that has been accepted.
+    async fn host(
         &self,
         grant: &Grant,
-        instance: Option<Instance>,
         peer: &Peer,
-        drain: &Notify,
-    ) -> Refusal {
-        let Grant { service, hold, .. } = grant;
-        let certificate = || match hold.problem() {
-            Some(problem) => format!("the certificate of {service}: {problem}"),
-            None => format!("the certificate of {service}"),
+        sockets: Option<Arc<SocketReserve>>,
+    ) -> Infallible {
+        let (source, mut reported) = (
+            self.callers.warnings.source(Origin::Node),
+            peer.reported.clone(),
+        );
+        let list_problems = async {
+            while reported.changed().await.is_ok() {
+                source.set(&reported.borrow().problems);
+            }
         };
-        if let Err(refusal) = peer.report_if_slow(hold.usable(), certificate).await {
-            return refused(&refusal);
-        }
-        if let Some(problem) = (instance.as_ref()).and_then(|it| hosting::validate(service, it)) {
-            return Refusal::new(RefusalKind::Denied, format!("invalid instance: {problem}"));
-        }
-        let Some(proxy) = self.proxy_port(peer).await else {
-            return Refusal::new(RefusalKind::Unavailable, "the node is shutting down");
-        };
-        peer.send(NodeMessage::Accepted { proxy }).await;
-        let identity = Identified {
-            service: service.clone(),
-            revoked: grant.revoked.subscribe(),
-        };
-        let _membership = (self.callers).add_session(grant.user.uid, identity, peer.clone());
-        if let Some(instance) = instance {
+        tokio::join!(list_problems, self.host_instance(grant, peer, sockets));
+        std::future::pending().await
+    }
+
+    async fn host_instance(&self, grant: &Grant, peer: &Peer, sockets: Option<Arc<SocketReserve>>) {
+        if let Some(instance) = &grant.open.instance {
+            // A Unix socket is reached through the file system, also in a workload.
+            let sockets = sockets.filter(|_| matches!(instance.listen, Listen::Port(_)));
+            let workload = grant.open.workload.as_ref().zip(sockets);
             let hosting = Hosting {
-                service,
+                service: &grant.service,
                 user: &grant.user,
                 instance,
+                workload: workload.map(|(workload, sockets)| Workload {
+                    id: format!("{} {}", grant.user.uid, workload.id).into(),
+                    sockets,
+                }),
                 instances: &self.instances,
+                catalog: &self.catalog,
+                warnings: &self.callers.warnings,
                 peer,
             };
-            hosting.run_until(drain.notified()).await;
+            hosting.run().await;
+        } else {
+            peer.send(NodeMessage::Drained).await;
         }
-        peer.send(NodeMessage::Drained).await;
-        std::future::pending().await
     }
 
     /// Waits until the proxy port is open. Until then, another user could be listening on it.
     async fn proxy_port(&self, peer: &Peer) -> Option<SocketAddr> {
-        let mut listeners = self.listeners.clone();
+        let mut listeners = self.catalog.listeners.clone();
         let open = async {
             let listeners = listeners.wait_for(|it| it.proxy_port.is_some()).await;
             listeners.ok()?.proxy_port
         };
-        let reason = || match self.listeners.borrow().errors.first() {
+        let reason = || match self.catalog.listeners.borrow().errors.first() {
             Some(error) => format!("the node's proxy port: {error}"),
             None => "the node's proxy port".to_owned(),
         };
         peer.report_if_slow(open, reason).await
     }
+}
+
+/// Closes a connection, after the reason if it is refused.
+pub(super) fn close(mut channel: Channel, refusal: Option<Refusal>) {
+    if let Some(refusal) = refusal {
+        tracing::debug!(%refusal, "refused a session");
+        let _ = channel.send(&NodeMessage::Refused(refusal));
+    }
+    channel.close();
 }
 
 fn refused(refusal: &permission::Refusal) -> Refusal {

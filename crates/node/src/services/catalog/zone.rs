@@ -1,0 +1,162 @@
+//! The catalog as DNS shows it, to a workload or to a client of the node's own server.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use mesh_report::view::InstanceHealth;
+use proxy_config::Address;
+use proxy_config::compiled::{CompiledConfig, Edition, Endpoint, ResourceName, ServicePort};
+use proxy_dns::server::{self, Answer, InstanceRecord, Query, Zone};
+use proxy_server::CallerNetwork;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::{Catalog, Listed};
+
+/// How long a query waits for the node's first config. Resolvers wait for 5 s.
+const CONFIG_WAIT: Duration = Duration::from_secs(4);
+
+/// Opening an address writes a file under the lock that applying a config needs too. Look-ups queue
+/// here, so that a config waits for one at most.
+static OPENING: Mutex<()> = Mutex::const_new(());
+
+impl Catalog {
+    /// Looks up a name for a workload of `namespace`. This is cancel safe.
+    pub(crate) async fn look_up(&self, namespace: &str, name: &str) -> Answer {
+        server::look_up_from(&self.zone(Client::Workload, true), namespace, name).await
+    }
+
+    /// Looks up the name of a query to the node's own server.
+    pub(crate) async fn answer(&self, query: &Query, is_local: bool) -> Answer {
+        let client = if is_local {
+            Client::Local
+        } else {
+            Client::Remote
+        };
+        loop {
+            let has_config = self.active.borrow().has_config();
+            let answer =
+                server::look_up(&self.zone(client, query.wants_ipv4()), query.name()).await;
+            if has_config || answer == Answer::Outside {
+                return answer;
+            }
+            let mut active = self.active.clone();
+            let loaded = timeout(CONFIG_WAIT, active.wait_for(|it| it.has_config()));
+            if !matches!(loaded.await, Ok(Ok(_))) {
+                return Answer::Unavailable;
+            }
+        }
+    }
+
+    fn zone(&self, client: Client, wants_addresses: bool) -> ClientZone<'_> {
+        ClientZone {
+            catalog: self,
+            config: self.config(),
+            client,
+            wants_addresses,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Client {
+    Workload,
+    /// On this machine's network.
+    Local,
+    /// On another machine, so its queries open no address.
+    Remote,
+}
+
+/// The zone for one look-up.
+struct ClientZone<'a> {
+    catalog: &'a Catalog,
+    config: Arc<CompiledConfig>,
+    client: Client,
+    wants_addresses: bool,
+}
+
+impl ClientZone<'_> {
+    fn find_port(&self, service: &ResourceName, name: Option<&str>) -> Option<&ServicePort> {
+        let mut ports = self.config.services.get(service)?.all_ports.iter();
+        ports.find(|port| name.is_none() || port.name.as_deref() == name)
+    }
+
+    fn record(&self, endpoint: &Endpoint) -> Option<InstanceRecord> {
+        let instance = endpoint.instance.as_ref()?;
+        let listens = match instance.address {
+            Address::Ip(address) => Some(address),
+            Address::Unix(_) | Address::Name(_) => None,
+        };
+        let is_routable = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+        let own_ip = listens.map(|address| address.ip()).filter(is_routable);
+        let ip = match self.client {
+            Client::Remote if instance.is_isolated() => return None,
+            Client::Workload => None,
+            Client::Local if instance.is_isolated() => None,
+            Client::Local if self.config.edition() >= Edition::V0_3 => own_ip,
+            Client::Local | Client::Remote => own_ip.or_else(|| Some(instance.via.ip())),
+        };
+        Some(InstanceRecord {
+            name: instance.name().into_owned(),
+            ip,
+            port: listens.map(|address| address.port()),
+            weight: endpoint.weight,
+            priority: endpoint.priority,
+        })
+    }
+}
+
+impl Zone for ClientZone<'_> {
+    async fn addresses(
+        &self,
+        service: &ResourceName,
+        instances: &[Option<&str>],
+    ) -> Option<Vec<Ipv4Addr>> {
+        if !self.wants_addresses {
+            return Some(Vec::new());
+        }
+        let network = match self.client {
+            Client::Workload => CallerNetwork::Workload,
+            Client::Local | Client::Remote => CallerNetwork::Shared,
+        };
+        let instances: Vec<_> = instances.iter().map(|it| it.map(Arc::from)).collect();
+        let proxy = &self.catalog.proxy;
+        let open = || proxy.service_addresses(network, service, &instances);
+        if self.client != Client::Remote && open().len() < instances.len() {
+            let guard = OPENING.lock().await;
+            let (proxy, service, instances) = (proxy.clone(), service.clone(), instances.clone());
+            // In a task of its own, because it must not be cancelled.
+            let opening = tokio::spawn(async move {
+                proxy
+                    .open_service_addresses(network, &service, &instances)
+                    .await;
+                drop(guard);
+            });
+            let _ = opening.await;
+        }
+        Some(open()).filter(|addresses| !addresses.is_empty())
+    }
+
+    fn port(&self, service: &ResourceName, name: Option<&str>) -> Option<u16> {
+        self.find_port(service, name)?.numbers.first().copied()
+    }
+
+    /// As for calls, instances whose node seems down are the last resort: it may be restarting.
+    fn instances(&self, service: &ResourceName, port: Option<&str>) -> Vec<InstanceRecord> {
+        let port = self.find_port(service, port);
+        let all = port.map_or_else(Vec::new, |it| self.catalog.instances_at(it));
+        let has_eligible = all.iter().any(|it| it.condition.is_eligible());
+        let is_usable = |it: &&Listed| match has_eligible {
+            true => it.condition.is_eligible(),
+            false => it.condition == InstanceHealth::NodeDown,
+        };
+        let usable = all.iter().filter(is_usable);
+        usable.filter_map(|it| self.record(&it.endpoint)).collect()
+    }
+
+    fn has_namespace(&self, namespace: &str) -> bool {
+        let mut services = self.config.services.values();
+        services.any(|service| *service.name.namespace == *namespace)
+    }
+}
