@@ -5,23 +5,31 @@
 //! its own [`Upstream`] for a cluster, which picks endpoints and takes connections from their
 //! [`pool`]s. The circuit breakers are node-wide, in [`shared`].
 
+mod absence;
 mod attempts;
 mod connect_backoff;
+mod dialer;
 mod endpoint_set;
+mod instance_wait;
 pub(crate) mod manager;
 mod outlier;
 mod pool;
 mod shared;
 mod upstream;
 
+pub(crate) use absence::Undelivered;
+pub(crate) use dialer::Dialer;
+pub use dialer::claims::AddressClaim;
+pub use dialer::socket::{InstanceSocket, SocketSource};
+pub use dialer::{ClaimGuard, LocalDialer};
+pub(crate) use instance_wait::{InstanceWait, Pause};
 pub use manager::ClusterUpdates;
 pub(crate) use manager::{ClusterManager, SharedClusters, UpdateLog};
 pub(crate) use outlier::counters::AttemptOutcome;
 pub(crate) use outlier::ejections::Ejections;
 pub(crate) use pool::client_session::ClientSession;
 pub(crate) use pool::http2::StreamSlot;
-#[cfg(any(test, fuzzing))]
-pub(crate) use pool::http2::settings::config as http2_client;
+pub(crate) use pool::service_link::{Fallback, limit_outage};
 pub(crate) use pool::{Connection, ConnectionScope, Endpoint};
 pub(crate) use shared::{ClusterShared, Permit};
 pub(crate) use upstream::Upstream;

@@ -17,15 +17,16 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use proxy_config::compiled::HealthCheck;
+use proxy_config::compiled::{HealthCheck, ResourceName};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
 use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
+use crate::cluster::{Dialer, LocalDialer};
 
-mod check;
-mod connectors;
+pub(crate) mod check;
+pub(crate) mod connectors;
 
 pub use check::HealthCheckError;
 #[cfg(any(test, fuzzing))]
@@ -51,6 +52,9 @@ const JITTER_DIVISOR: u32 = 10;
 pub struct HealthChecker {
     running: BTreeMap<EndpointKey, RunningCheck>,
     tasks: JoinSet<()>,
+    dialer: LocalDialer,
+    /// Set if it checks this Service's instances, and not the endpoints of Clusters.
+    service: Option<ResourceName>,
     shared: Arc<Shared>,
 }
 
@@ -107,7 +111,23 @@ impl HealthChecker {
         Self {
             running: BTreeMap::new(),
             tasks: JoinSet::new(),
+            dialer: LocalDialer::default(),
+            service: None,
             shared: Arc::new(shared),
+        }
+    }
+
+    /// Makes the checks connect as the proxy with this dialer does.
+    pub fn with_dialer(self, dialer: LocalDialer) -> Self {
+        Self { dialer, ..self }
+    }
+
+    /// Creates a health checker for this node's instances of `service`.
+    pub fn for_instances(dialer: &LocalDialer, service: &ResourceName) -> Self {
+        Self {
+            dialer: dialer.clone(),
+            service: Some(service.clone()),
+            ..Self::new()
         }
     }
 
@@ -158,6 +178,10 @@ impl HealthChecker {
                 let check_task = CheckTask {
                     endpoint: vacant.key().clone(),
                     probe: probe.clone(),
+                    dialer: match &self.service {
+                        Some(service) => self.dialer.for_instances(service),
+                        None => self.dialer.for_cluster(&vacant.key().cluster),
+                    },
                     cancelled: Arc::clone(&cancelled),
                     shared: Arc::clone(&self.shared),
                 };
@@ -290,6 +314,7 @@ impl Shared {
 struct CheckTask {
     endpoint: EndpointKey,
     probe: HealthCheck,
+    dialer: Dialer,
     cancelled: Arc<AtomicBool>,
     shared: Arc<Shared>,
 }
@@ -346,7 +371,7 @@ impl CheckTask {
         let permit = self.shared.permits.acquire().await;
         // Boxed, so that an idle task does not hold the memory of a handshake.
         let (address, connectors) = (self.endpoint.address, &self.shared.connectors);
-        let attempt = Box::pin(check::check(address, &self.probe, connectors));
+        let attempt = Box::pin(check::check(address, &self.probe, &self.dialer, connectors));
         let result = attempt.await;
         drop(permit);
         let (observation, outcome) = match result {

@@ -4,6 +4,7 @@
 //! `runtime::service_sockets` binds the addresses, and `downstream::outbound` serves them.
 
 pub(crate) mod addresses;
+pub(crate) mod callee;
 pub(crate) mod callers;
 pub(crate) mod egress;
 pub(crate) mod options;

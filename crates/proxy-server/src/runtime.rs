@@ -3,6 +3,7 @@
 //! [`server`] and [`listener_plan`] run on the control plane's runtime. [`worker`] and
 //! [`listeners`] run on each worker thread. The two sides communicate through [`command`].
 
+pub(crate) mod change_checks;
 mod command;
 mod dual_stack;
 pub(crate) mod listener_plan;
@@ -13,6 +14,7 @@ pub(crate) mod options;
 pub(crate) mod server;
 pub(crate) mod service_listeners;
 mod service_sockets;
+mod shutdown;
 #[cfg(debug_assertions)]
 mod test_faults;
 mod worker;

@@ -365,6 +365,11 @@ impl ManagerThread {
         });
         match catch_unwind(build) {
             Ok(endpoint_set) => {
+                let before = managed.shared.endpoint_set.newest();
+                managed
+                    .shared
+                    .absence
+                    .note_change(before.as_deref(), &endpoint_set);
                 managed.shared.endpoint_set.publish(Arc::new(endpoint_set));
                 self.unannounced.push(key.clone());
             }

@@ -22,6 +22,7 @@ use self::http2::Http2Pool;
 use self::service_link::{CallerIdentity, ServiceLink};
 use super::attempts::EndpointAttempts;
 use super::connect_backoff::{ConnectBackoff, ConnectBackoffs};
+use super::dialer::{Access, Dialer};
 use super::shared::{ClusterShared, Permit};
 use crate::net::io::{Reader, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
@@ -60,6 +61,10 @@ pub(crate) struct Endpoint {
     /// With `http: auto`, whether the last handshake negotiated HTTP/1.1.
     pub(super) speaks_http1: Cell<bool>,
     pub(crate) backoff: ConnectBackoff,
+    /// How its pooled connections were dialled.
+    access: Cell<Access>,
+    /// The version of the dialer that `access` is for; `None` before the first connection.
+    access_version: Cell<Option<u64>>,
     /// When it was removed from the cluster. Requests that started earlier may still use it.
     retired: Cell<Option<Instant>>,
 }
@@ -97,6 +102,9 @@ pub(crate) struct ConnectionScope<'a> {
     pub(crate) owner: Option<&'a Owner>,
     /// Makes a new TLS connection offer only HTTP/1.1, whatever the cluster's ALPN list.
     pub(crate) http1_only: bool,
+    /// An HTTP/2 connection carries no other request at the same time, because this one may make
+    /// the endpoint close it.
+    pub(crate) is_exclusive: bool,
     /// The identity that the connection is authenticated as, for a Service.
     pub(crate) identity: Option<CallerIdentity<'a>>,
 }
@@ -133,6 +141,7 @@ pub(crate) struct Connection {
     /// When the endpoint is about to close it, if its last response announced that.
     pub(crate) reusable_until: Option<Instant>,
     pub(super) lifetime: Lifetime,
+    pub(super) access: Access,
     /// Counts it for the node and for this worker until it is closed.
     pub(crate) _permit: Permit,
     pub(super) _active: OpenConnection,
@@ -273,6 +282,8 @@ impl Endpoint {
             http2: Http2Pool::default(),
             speaks_http1: Cell::new(false),
             backoff: ConnectBackoff::new(endpoint.address, backoffs),
+            access: Cell::default(),
+            access_version: Cell::new(None),
             retired: Cell::new(None),
         }
     }
@@ -296,6 +307,28 @@ impl Endpoint {
     pub(crate) fn enter(self: &Rc<Self>) -> InUse {
         self.active.set(self.active.get() + 1);
         InUse(self.clone())
+    }
+
+    /// Decides how new connections are dialled, and stops reusing those that were dialled otherwise.
+    pub(super) fn update_access(&self, dialer: &Dialer) -> Access {
+        self.access_version.set(Some(dialer.version()));
+        let access = dialer.access(self.address, self.socket.as_deref());
+        if self.access.replace(access) != access {
+            self.clear();
+            self.http2.clear();
+        }
+        access
+    }
+
+    /// The same, if it has had connections and the dialer has changed since.
+    pub(super) fn review_access(&self, dialer: &Dialer) {
+        if self
+            .access_version
+            .get()
+            .is_some_and(|it| it != dialer.version())
+        {
+            self.update_access(dialer);
+        }
     }
 
     /// The most recently used idle connection for `key` that is still usable.
@@ -330,7 +363,10 @@ impl Endpoint {
             // Evict the oldest. If it is private, its client has most likely disconnected.
             idle.remove(0).connection.close();
         }
-        if idle.len() < IDLE_MAX && self.retired.get().is_none() {
+        if idle.len() < IDLE_MAX
+            && self.retired.get().is_none()
+            && connection.access == self.access.get()
+        {
             idle.push(Idle {
                 connection,
                 since: now,
@@ -439,6 +475,7 @@ mod tests {
                 sni: Some(host.to_string().into()),
                 owner: None,
                 link: None,
+                access: Access::Direct,
                 reusable_until: None,
                 lifetime: Lifetime::new(&Connections::default()),
                 _permit: shared.connection_permit(&limits).unwrap(),

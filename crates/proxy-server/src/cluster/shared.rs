@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use proxy_config::compiled::Limits;
 use tls::ClientContext;
 
+use super::absence::Absence;
 use super::attempts::AttemptTable;
 use super::connect_backoff::ConnectBackoffs;
+use super::dialer::Dialer;
 use super::endpoint_set::PublishedEndpointSet;
 use super::outlier::ejections::SharedEjections;
 use crate::stats::counters::ClusterCounters;
@@ -25,6 +27,8 @@ pub(crate) struct ClusterShared {
     pub(crate) attempts: AttemptTable,
     pub(crate) ejections: SharedEjections,
     pub(crate) connect_backoffs: Arc<ConnectBackoffs>,
+    pub(crate) absence: Absence,
+    pub(super) dialer: Dialer,
     /// The TLS connector. The lock is taken only for new connections.
     connector: Mutex<Option<Arc<ClientContext>>>,
     connections: AtomicU32,
@@ -62,6 +66,8 @@ impl ClusterShared {
             attempts: AttemptTable::default(),
             ejections: SharedEjections::default(),
             connect_backoffs: Arc::default(),
+            absence: Absence::default(),
+            dialer: Dialer::default(),
             connector: Mutex::default(),
             connections: AtomicU32::new(0),
             pending: AtomicU32::new(0),
@@ -70,6 +76,10 @@ impl ClusterShared {
             requests: AtomicU32::new(0),
             tunnels: AtomicU32::new(0),
         }
+    }
+
+    pub(crate) fn with_dialer(self, dialer: Dialer) -> Self {
+        Self { dialer, ..self }
     }
 
     /// The TLS connector, if it has been loaded.

@@ -6,6 +6,7 @@
 pub(crate) mod connect;
 pub(crate) mod connect_error;
 pub(crate) mod http2;
+mod named;
 pub(crate) mod pick;
 pub(crate) mod service;
 pub(crate) mod udp;
@@ -105,12 +106,17 @@ impl Upstream {
         let now = Instant::now();
         let drain_deadline =
             previous.map_or_else(Rc::default, |previous| previous.drain_deadline.clone());
-        // Existing connections cannot change their TLS, PROXY protocol or HTTP settings.
+        // Existing connections cannot change their TLS, PROXY protocol or HTTP settings. They
+        // would also hide stricter limits until long after the roll-out that brought them.
         let previous = previous.filter(|previous| {
             let old = &previous.cluster;
             old.tls == cluster.tls
+                && old.service == cluster.service
                 && old.proxy_protocol == cluster.proxy_protocol
                 && old.http == cluster.http
+                && old.connections == cluster.connections
+                && old.limits.connections <= cluster.limits.connections
+                && old.connect_timeout <= cluster.connect_timeout
         });
         let existing = previous.iter().flat_map(|previous| &previous.endpoints);
         let existing: HashMap<SocketAddr, &Rc<Endpoint>> = existing
@@ -233,6 +239,7 @@ impl Upstream {
     pub(crate) fn sweep(&self, now: Instant) {
         let starved_elsewhere = self.shared.starving() > self.waiting.get();
         for endpoint in &self.endpoints {
+            endpoint.review_access(&self.shared.dialer);
             if starved_elsewhere {
                 endpoint.clear();
             } else {

@@ -8,14 +8,14 @@ use std::io;
 use std::net::SocketAddr;
 
 use proxy_config::compiled::{
-    ClusterTls, HealthCheck, HealthCheckKind, ProxyProtocolVersion, UpstreamHttp,
+    ClusterTls, HealthCheck, HealthCheckKind, ProxyProtocolVersion, UpstreamHttp, is_workload_ip,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::connectors::Connectors;
-use crate::cluster::server_name;
-use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
+use crate::cluster::{Dialer, server_name};
+use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::{AddressPair, encode_header};
 
 /// The limit on response bytes read. Real heads are far shorter.
@@ -67,45 +67,14 @@ impl From<HandshakeError> for HealthCheckError {
 }
 
 /// Checks `address` once.
-pub(super) async fn check(
+pub(crate) async fn check(
     address: SocketAddr,
     probe: &HealthCheck,
+    dialer: &Dialer,
     connectors: &Connectors,
 ) -> Result<(), HealthCheckError> {
     let attempt = async {
-        let mut stream = match &probe.socket {
-            Some(path) => connect_unix(path).await?,
-            None => reject_self_connect(TcpStream::connect(address).await?)?,
-        };
-        if let Some(version) = probe.proxy_protocol {
-            // Version 1 has no LOCAL command, and some servers reject UNKNOWN, so it names this
-            // connection.
-            let addresses = match (version, &probe.socket) {
-                (ProxyProtocolVersion::V1, None) => Some(AddressPair {
-                    client: stream.local_addr()?,
-                    local: address,
-                }),
-                _ => None,
-            };
-            stream
-                .write_all(&encode_header(version, addresses.as_ref()))
-                .await?;
-        }
-        let stream = match probe
-            .tls
-            .as_ref()
-            .filter(|tls| !lacks_server_name(probe, tls))
-        {
-            None => Stream::from(stream),
-            Some(tls) => {
-                let connector = connectors.get(tls).await?;
-                let probe_host = auto_sni_host(tls, &probe.kind);
-                let host = tls.sni.as_deref().or(probe_host.as_deref());
-                let host = host.or(probe.hostname.as_deref());
-                let session = connector.session(host, address.ip());
-                Stream::handshake(stream, &[], session.map_err(HandshakeError::Tls)?).await?
-            }
-        };
+        let stream = connect(address, probe, dialer, connectors).await?;
         match &probe.kind {
             HealthCheckKind::Tcp => Ok(()),
             HealthCheckKind::Grpc { service, host } => {
@@ -133,6 +102,49 @@ pub(super) async fn check(
         .unwrap_or(Err(HealthCheckError::TimedOut))
 }
 
+/// Opens the connection of a check, with its PROXY header and TLS handshake. It has no timeout.
+pub(crate) async fn connect(
+    address: SocketAddr,
+    probe: &HealthCheck,
+    dialer: &Dialer,
+    connectors: &Connectors,
+) -> Result<Stream, HealthCheckError> {
+    let mut stream = dialer.connect(address, probe.socket.as_deref()).await?;
+    if probe.socket.is_none() {
+        stream = reject_self_connect(stream)?;
+    }
+    if let Some(version) = probe.proxy_protocol {
+        // Version 1 has no LOCAL command, and some servers reject UNKNOWN, so it names this
+        // connection.
+        let addresses = match (version, &probe.socket) {
+            (ProxyProtocolVersion::V1, None) => Some(AddressPair {
+                client: stream.local_addr()?,
+                local: address,
+            }),
+            _ => None,
+        };
+        stream
+            .write_all(&encode_header(version, addresses.as_ref()))
+            .await?;
+    }
+    let stream = match probe
+        .tls
+        .as_ref()
+        .filter(|tls| !lacks_server_name(probe, tls))
+    {
+        None => Stream::from(stream),
+        Some(tls) => {
+            let connector = connectors.get(tls).await?;
+            let probe_host = auto_sni_host(tls, &probe.kind);
+            let host = tls.sni.as_deref().or(probe_host.as_deref());
+            let host = host.or(probe.hostname.as_deref());
+            let session = connector.session(host, address.ip());
+            Stream::handshake(stream, &[], session.map_err(HandshakeError::Tls)?).await?
+        }
+    };
+    Ok(stream)
+}
+
 /// Whether this is a connect-only check with no name to verify a certificate against. Such a check
 /// skips TLS.
 fn lacks_server_name(probe: &HealthCheck, tls: &ClusterTls) -> bool {
@@ -155,6 +167,7 @@ fn default_host(address: SocketAddr, probe: &HealthCheck) -> String {
     match (&probe.hostname, &probe.socket) {
         (Some(name), _) => name.to_string(),
         (None, Some(_)) => "localhost".to_owned(),
+        (None, None) if is_workload_ip(address.ip()) => format!("127.0.0.1:{}", address.port()),
         (None, None) => address.to_string(),
     }
 }
@@ -276,7 +289,7 @@ mod tests {
             }
             String::from_utf8(request).unwrap()
         });
-        let result = check(address, &probe, &Connectors::default()).await;
+        let result = check(address, &probe, &Dialer::default(), &Connectors::default()).await;
         (result, server.await.unwrap())
     }
 
@@ -370,7 +383,7 @@ mod tests {
                 healthy_statuses: [204..=204, 400..=499].into(),
                 ..http()
             };
-            let result = check(address, &probe, &Connectors::default()).await;
+            let result = check(address, &probe, &Dialer::default(), &Connectors::default()).await;
             assert_eq!(result.is_ok(), good, "{result:?}");
             assert_eq!(server.await.unwrap(), "/healthz");
         }
@@ -393,7 +406,7 @@ mod tests {
             ..http()
         };
         assert!(matches!(
-            check(address, &probe, &Connectors::default()).await,
+            check(address, &probe, &Dialer::default(), &Connectors::default()).await,
             Err(HealthCheckError::TimedOut)
         ));
     }
@@ -406,10 +419,14 @@ mod tests {
             kind: HealthCheckKind::Tcp,
             ..http()
         };
-        assert!(check(address, &tcp, &Connectors::default()).await.is_ok());
+        assert!(
+            check(address, &tcp, &Dialer::default(), &Connectors::default())
+                .await
+                .is_ok()
+        );
         drop(listener);
         assert!(matches!(
-            check(address, &tcp, &Connectors::default()).await,
+            check(address, &tcp, &Dialer::default(), &Connectors::default()).await,
             Err(HealthCheckError::Io(_))
         ));
     }

@@ -16,7 +16,7 @@ use crate::certificates::settings::connector_settings;
 
 /// The TLS connectors of the clusters that this node checks.
 #[derive(Debug)]
-pub(super) struct Connectors {
+pub(crate) struct Connectors {
     cache: Mutex<Cache>,
     keys: Arc<dyn PrivateKeys>,
 }
@@ -47,7 +47,7 @@ impl Default for Connectors {
 }
 
 impl Connectors {
-    pub(super) fn new(keys: Arc<dyn PrivateKeys>) -> Self {
+    pub(crate) fn new(keys: Arc<dyn PrivateKeys>) -> Self {
         Self {
             cache: Mutex::default(),
             keys,

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use futures_util::future::BoxFuture;
 use proxy_config::compiled::ResourceName;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 /// Identifies the clients of the proxy port and the service addresses.
 pub trait Callers: Send + Sync {
@@ -26,4 +26,11 @@ pub struct Identified {
     pub service: ResourceName,
     /// The connection is closed when this becomes true. Dropping the sender revokes nothing.
     pub revoked: watch::Receiver<bool>,
+}
+
+/// Keeps the proxy accepting from a workload's listener. Once it is dropped, the connections that
+/// are open or queued get the drain timeout to finish, and later ones stay in the queue.
+#[derive(Debug)]
+pub struct WorkloadCalls {
+    pub(crate) _keep: oneshot::Sender<()>,
 }

@@ -1,5 +1,7 @@
 //! Opens, updates and drains one worker's listeners as the config changes.
 
+mod stopping;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +10,14 @@ use proxy_filters::WorkerContext;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
-use tokio::time::{Instant, timeout};
 
+use self::stopping::Stopping;
 use crate::context::{Routing, Snapshot, Worker, WorkerListener};
 use crate::downstream::drain::CloseCommand;
 use crate::downstream::{accept, udp};
 use crate::http::forward::call::ClusterCalls;
 use crate::net::bind::{BindAddress, ListenSocket, Transport};
 use crate::runtime::command::Apply;
-
-/// At shutdown, local callers are refused this long before the deadline, so that the last calls can
-/// finish.
-const LAST_CALLS_TIME: Duration = Duration::from_secs(1);
 
 /// One worker's listeners.
 pub(crate) struct Listeners {
@@ -29,6 +27,7 @@ pub(crate) struct Listeners {
     open: Vec<OpenListener>,
     /// Closed listeners whose connections are still draining.
     draining: Vec<DrainingListener>,
+    stopping: Option<Stopping>,
     /// Whether long-lived connections have yet to be woken for a config change.
     pub(crate) has_unannounced_change: bool,
 }
@@ -59,6 +58,7 @@ impl Listeners {
             snapshot: Arc::default(),
             open: Vec::new(),
             draining: Vec::new(),
+            stopping: None,
             has_unannounced_change: false,
         }
     }
@@ -77,6 +77,8 @@ impl Listeners {
             clusters: Rc::new(ClusterCalls::new(&self.worker)),
         };
         self.worker.filters.apply(&filters, &context);
+        // No later process would serve the queue of a paused socket that closes.
+        self.resume(|_, address| close.contains(&address));
         let previous = self.worker.routing();
         self.snapshot = snapshot;
         // Do this before the clusters change, because a listener's clusters may be removed with it.
@@ -90,6 +92,7 @@ impl Listeners {
         let drain_timeout = self.snapshot.config.defaults.drain_timeout;
         self.close(|address| close.contains(&address), drain_timeout)
             .await;
+        self.enforce_admission().await;
         self.abort_blocking_udp(&awaited).await;
         self.has_unannounced_change = true;
         let _ = done.send(());
@@ -151,7 +154,9 @@ impl Listeners {
         // TCP connections still draining at this address rejoin the listener. UDP sessions have had
         // to give up their socket.
         let drains_here = |draining: &&DrainingListener| {
-            draining.address == address && address.transport == Transport::Tcp
+            draining.address == address
+                && address.transport == Transport::Tcp
+                && self.stopping.is_none()
         };
         let mut before = self
             .draining
@@ -251,45 +256,5 @@ impl Listeners {
             task: open.task,
         });
         kept_socket
-    }
-
-    pub(crate) async fn drain(mut self, drain_timeout: Duration) {
-        // Listeners that closed earlier may have a later deadline.
-        self.draining
-            .iter()
-            .for_each(|draining| draining.listener.shorten_drain(drain_timeout));
-        self.worker.in_flight.wake_all();
-        let started = Instant::now();
-        let is_outbound = |open: &mut OpenListener| open.listener.active().role.is_outbound();
-        let outbound: Vec<_> = self.open.extract_if(.., is_outbound).collect();
-        self.close(|_| true, drain_timeout).await;
-        let mut sockets = Vec::new();
-        for open in outbound {
-            let address = open.address;
-            let kept = self.retire(open, drain_timeout, true).await;
-            sockets.extend(kept.map(|socket| (address, socket)));
-        }
-        let mut tasks: Vec<_> = self.draining.drain(..).map(|it| it.task).collect();
-        // Local callers have no other node to turn to, so new listeners serve them for as long as
-        // the earlier connections keep this process alive.
-        if !sockets.is_empty() {
-            for (address, socket) in sockets {
-                self.open(address, socket);
-            }
-            let serving_time = drain_timeout.saturating_sub(LAST_CALLS_TIME);
-            let _ = timeout(serving_time, join_tasks(&mut tasks)).await;
-            let remaining = drain_timeout.saturating_sub(started.elapsed());
-            self.close(|_| true, remaining).await;
-            tasks.extend(self.draining.drain(..).map(|it| it.task));
-        }
-        join_tasks(&mut tasks).await;
-    }
-}
-
-/// Waits for the tasks. If this is cancelled, those that it has not seen end remain.
-async fn join_tasks(tasks: &mut Vec<JoinHandle<()>>) {
-    while let Some(task) = tasks.last_mut() {
-        let _ = task.await;
-        tasks.pop();
     }
 }

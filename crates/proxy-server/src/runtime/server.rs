@@ -4,6 +4,7 @@
 //! caller's runtime and is not on the request path. Dropping it does not stop traffic;
 //! [`ProxyServer::drain`] does.
 
+mod impact;
 mod inspect;
 mod services;
 
@@ -19,10 +20,11 @@ use proxy_filters::NodeContext;
 use proxy_trace::Exporter;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use crate::certificates::managed::ManagedCertificates;
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
-use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, UpdateLog};
+use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog};
 use crate::context::{ActiveListener, Snapshot};
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::{BindAddress, Owner, retain_stored, wait_for_release};
@@ -33,6 +35,7 @@ use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
 use crate::runtime::service_listeners::ServiceListeners;
 use crate::runtime::service_sockets::ServiceSockets;
+use crate::runtime::shutdown::{self, Shutdown};
 use crate::runtime::worker::WorkerThread;
 use crate::stats::NodeStats;
 use crate::stats::instances::HostedInstances;
@@ -43,6 +46,7 @@ pub struct ProxyServer {
     workers: Vec<mpsc::Sender<Command>>,
     liveness: WorkerLiveness,
     cluster_manager: ClusterManager,
+    local_dialer: LocalDialer,
     certificates: Arc<Certificates>,
     managed_certificates: ManagedCertificates,
     filters: Arc<NodeFilters>,
@@ -51,6 +55,8 @@ pub struct ProxyServer {
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
     bound: Mutex<Bound>,
+    is_resuming: AtomicBool,
+    /// Set at the end of a drain, when the workers take no more commands.
     is_draining: AtomicBool,
     service_listeners: watch::Sender<Arc<ServiceListeners>>,
     outcomes: watch::Sender<Vec<ListenerOutcome>>,
@@ -64,6 +70,9 @@ struct Bound {
 }
 
 impl ProxyServer {
+    /// How much longer than its timeout a drain may take, for the requests that arrived during it.
+    pub const DRAIN_OVERTIME: Duration = shutdown::OVERTIME;
+
     /// Starts the workers. Nothing is served before the first [`ProxyServer::apply`].
     pub fn start(options: ProxyOptions) -> Result<Self, StartError> {
         let count = match options.workers {
@@ -72,6 +81,7 @@ impl ProxyServer {
         };
         let bound = Bound::new(options.services, count, options.data_dir.as_deref());
         let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
+        let local_dialer = LocalDialer::new(options.node.name.clone());
         let span_exporter = Exporter::new(options.node.name.clone());
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
         let cluster_updates = ClusterUpdates::new(updates_receiver);
@@ -101,6 +111,7 @@ impl ProxyServer {
         )?);
         let node = NodeContext {
             workers: count,
+            dial_policy: Some(Arc::new(local_dialer.clone())),
             ..options.node
         };
         let plugins = proxy_wasm::Host::new(options.modules);
@@ -110,6 +121,7 @@ impl ProxyServer {
             liveness,
             cluster_manager: ClusterManager::start(updates_sender)?,
             cluster_updates,
+            local_dialer,
             metrics: ProxyMetrics::new(
                 stats,
                 span_exporter.queue(),
@@ -123,6 +135,7 @@ impl ProxyServer {
             span_exporter,
             filter_errors: watch::Sender::default(),
             bound: Mutex::new(bound),
+            is_resuming: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             service_listeners: watch::Sender::default(),
             outcomes: watch::Sender::default(),
@@ -140,6 +153,7 @@ impl ProxyServer {
         let (shared, workers) = (bound.shared_ports(), self.workers.len());
         let mut plan = ListenerPlan::new(&bound.declared, &config, tls, shared, workers);
         let mut opened = std::mem::take(&mut plan.opened);
+        self.local_dialer.set_edition(config.edition());
         self.metrics.stats.routes.apply(&config);
         self.span_exporter.apply(config.defaults.tracing.as_deref());
         let mut filters = self.start_filters(&config).await;
@@ -176,6 +190,15 @@ impl ProxyServer {
         outcomes
     }
 
+    /// Applies the config of the previous process. The saved endpoints may be out of date, so calls
+    /// to its Services wait for an instance as if one had just left.
+    pub async fn resume(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
+        self.is_resuming.store(true, Ordering::Relaxed);
+        let outcomes = self.apply(config).await;
+        self.is_resuming.store(false, Ordering::Relaxed);
+        outcomes
+    }
+
     /// Updates endpoint health. The workers use it as soon as the cluster manager has rebuilt the
     /// affected endpoint sets.
     pub fn set_health(&self, view: Arc<HealthView>) {
@@ -201,6 +224,11 @@ impl ProxyServer {
     /// The service instances that the service port delivers calls to, for the caller to fill.
     pub fn hosted_instances(&self) -> HostedInstances {
         self.metrics.stats.instances.clone()
+    }
+
+    /// How this node's instances are reached, for the caller to fill.
+    pub fn local_dialer(&self) -> LocalDialer {
+        self.local_dialer.clone()
     }
 
     /// Subscribes to changes of the clusters' endpoint sets.
@@ -255,28 +283,13 @@ impl ProxyServer {
         self.filter_errors.subscribe()
     }
 
-    /// Closes all listeners, gives in-flight work `drain_timeout` to finish, stops the workers, and
-    /// exports their last spans. Local callers are served while that work lasts.
+    /// Gives in-flight work `drain_timeout` to finish, stops the workers, and exports their last
+    /// spans. Service calls, and the clients of stored sockets, are served while that work lasts.
     pub async fn drain(&self, drain_timeout: Duration) {
+        let shutdown = Shutdown::new(&self.workers, drain_timeout);
+        shutdown.drain().await;
         self.is_draining.store(true, Ordering::Relaxed);
-        let mut waits = Vec::new();
-        for worker in &self.workers {
-            let (done, finished) = oneshot::channel();
-            if worker
-                .send(Command::Drain {
-                    drain_timeout,
-                    done,
-                })
-                .await
-                .is_ok()
-            {
-                waits.push(finished);
-            }
-        }
-        for wait in waits {
-            let _ = wait.await;
-        }
-        self.service_listeners.send_replace(Arc::default());
+        shutdown.stop_workers().await;
         self.span_exporter.shut_down().await;
     }
 
@@ -335,7 +348,11 @@ impl ProxyServer {
         for change in config.clusters.changed_since(&before.clusters) {
             match (change.before, change.after) {
                 (None, Some(new)) => {
-                    let shared = Arc::new(ClusterShared::new(workers));
+                    let dialer = self.local_dialer.for_cluster(&new.key);
+                    let shared = Arc::new(ClusterShared::new(workers).with_dialer(dialer));
+                    if self.is_resuming.load(Ordering::Relaxed) {
+                        shared.absence.note_loss(Instant::now());
+                    }
                     sources.clusters.insert(new.key.clone(), shared);
                 }
                 (Some(removed), None) => drop(sources.clusters.remove(&removed.key)),

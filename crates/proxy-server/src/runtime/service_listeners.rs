@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use proxy_config::compiled::ResourceName;
+
+use crate::outbound::addresses::ServiceAddresses;
+use crate::outbound::callee::Callee;
+use crate::outbound::range::{CallerNetwork, to_workload};
 
 /// The bound addresses for service calls. Empty while the config has no Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,12 +23,23 @@ pub struct ServiceListeners {
     pub addresses: BTreeMap<ResourceName, Ipv4Addr>,
     /// What could not be bound.
     pub errors: Vec<ServiceListenerError>,
+    /// All addresses, bound or not.
+    pub(super) assigned: Arc<ServiceAddresses>,
 }
 
 impl ServiceListeners {
     /// The address that DNS returns for a service.
     pub fn address_of(&self, service: &ResourceName) -> Option<Ipv4Addr> {
         self.addresses.get(service).copied()
+    }
+
+    /// The address at which a caller in `network` can reach `callee` now.
+    pub(super) fn address_in(&self, network: CallerNetwork, callee: &Callee) -> Option<Ipv4Addr> {
+        let address = self.assigned.get(callee)?;
+        match network {
+            CallerNetwork::Shared => self.assigned.open().contains(callee).then_some(address),
+            CallerNetwork::Workload => Some(to_workload(address)),
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Binds the listeners that no Listener resource declares: the service port, the proxy port, and
-//! each service's loopback address.
+//! each service's loopback address. Also holds the listeners that workloads have passed in.
 //!
 //! The workers open, update and drain them like any other. They are bound after the declared ones,
 //! and one that cannot be bound fails no config.
@@ -8,24 +8,28 @@
 //! only on request, and a port that another program has is not tried again until the next request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use mesh_report::report::FlowKey;
 use proxy_config::compiled::{
     ClientSettings, CompiledConfig, HeaderChanges, HttpListener, Listener, Protocol, ResourceName,
     Service, Services,
 };
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::context::{ListenerRole, OutboundListener};
+use crate::context::{ListenerRole, OutboundKind, OutboundListener};
 use crate::net::bind::{
-    BindAddress, BindError, Binding, Owner, SharedPorts, Sockets, Transport, bind_as,
+    BindAddress, BindError, Binding, ListenSocket, Owner, SharedPorts, Sockets, Transport, bind_as,
 };
 use crate::outbound::addresses::ServiceAddresses;
+use crate::outbound::callee::Callee;
+use crate::outbound::callers::Identified;
 use crate::outbound::options::ServiceOptions;
+use crate::outbound::range::CallerNetwork;
 use crate::runtime::listener_plan::{BoundListener, NewSockets};
 use crate::runtime::service_listeners::{ServiceListenerError, ServiceListeners};
 
@@ -35,6 +39,7 @@ const PROXY_PORT: u16 = 949;
 /// The port of the HTTP proxy on a node that may not bind [`PROXY_PORT`].
 const UNPRIVILEGED_PROXY_PORT: u16 = 7949;
 /// The limit of bound addresses, so that the ports of services cannot use up the file descriptors.
+/// The addresses of instances stop at half of it.
 const ADDRESSES_MAX: usize = 4096;
 /// The file in the data directory that holds the services' addresses.
 const ADDRESSES_FILE: &str = "service-addresses";
@@ -46,12 +51,17 @@ pub(super) struct ServiceSockets {
     workers: usize,
     file: Option<PathBuf>,
     addresses: ServiceAddresses,
-    /// The services whose addresses are to be bound.
-    requested: BTreeSet<ResourceName>,
+    /// The addresses as they were last saved, for the workers.
+    saved: watch::Sender<Arc<ServiceAddresses>>,
+    /// The callees whose addresses are to be bound.
+    requested: BTreeSet<Callee>,
     /// The ports of those addresses that another process had.
     in_use: BTreeSet<SocketAddr>,
     /// By configured address.
     bound: BTreeMap<SocketAddr, BoundListener>,
+    /// Their sockets are shared with the workloads' holders, so they are never stored or shut down.
+    workloads: Vec<BoundListener>,
+    workloads_added: u64,
     status: Arc<ServiceListeners>,
 }
 
@@ -71,18 +81,21 @@ impl ServiceSockets {
         Self {
             requested: addresses.open().clone(),
             in_use: BTreeSet::new(),
+            saved: watch::Sender::new(Arc::new(addresses.clone())),
             addresses,
             options: Arc::new(options),
             workers,
             file,
             bound: BTreeMap::new(),
+            workloads: Vec::new(),
+            workloads_added: 0,
             status: Arc::default(),
         }
     }
 
     /// The listeners that are bound.
     pub(super) fn active(&self) -> impl Iterator<Item = &BoundListener> {
-        self.bound.values()
+        self.bound.values().chain(&self.workloads)
     }
 
     /// The result of the last update.
@@ -90,16 +103,59 @@ impl ServiceSockets {
         &self.status
     }
 
-    /// Makes the next update bind the address of `service`, even if it was in use.
-    pub(super) fn request(&mut self, service: &ResourceName) {
-        let ip = self.addresses.get(service).map(IpAddr::V4);
-        self.in_use.retain(|address| Some(address.ip()) != ip);
-        self.requested.insert(service.clone());
+    /// Makes the next update publish an address of `callee`, and bind it if `network` needs that,
+    /// even if it was in use. `running` are the names of the service's instances.
+    pub(super) fn request(
+        &mut self,
+        callee: &Callee,
+        network: CallerNetwork,
+        running: &BTreeSet<String>,
+    ) {
+        if callee.instance.is_some() {
+            self.addresses.assign_instance(callee, running);
+        }
+        if network == CallerNetwork::Shared {
+            let ip = self.addresses.get(callee).map(IpAddr::V4);
+            self.in_use.retain(|address| Some(address.ip()) != ip);
+            self.requested.insert(callee.clone());
+        }
+    }
+
+    /// Adds a workload's listener. Returns its key and each worker's copy. Workloads can all have
+    /// the same address, so the key is one that no socket has.
+    pub(super) fn add_workload(
+        &mut self,
+        socket: &TcpListener,
+        caller: Identified,
+        config: &CompiledConfig,
+    ) -> io::Result<(BindAddress, Vec<ListenSocket>)> {
+        let copies = (0..self.workers).map(|_| socket.try_clone().map(ListenSocket::Tcp));
+        let copies = copies.collect::<io::Result<_>>()?;
+        self.workloads_added += 1;
+        let key = BindAddress {
+            transport: Transport::Tcp,
+            address: (Ipv6Addr::from_bits(self.workloads_added.into()), 0).into(),
+        };
+        let config = self.outbound_listener(config);
+        self.workloads.push(BoundListener {
+            name: config.name.clone(),
+            configured: key,
+            bound: key,
+            config,
+            role: self.outbound_role(OutboundKind::Workload(caller)),
+            acceptor: None,
+            failed_move: None,
+        });
+        Ok((key, copies))
+    }
+
+    pub(super) fn remove_workload(&mut self, key: BindAddress) {
+        self.workloads.retain(|listener| listener.bound != key);
     }
 
     /// The ports that a declared listener on `0.0.0.0` has to share with these listeners.
     pub(super) fn shared_ports(&self) -> SharedPorts {
-        let outbound = self.active().filter(|it| it.role.is_outbound());
+        let outbound = self.bound.values().filter(|it| it.role.is_outbound());
         let ports = outbound.map(|it| it.bound.address.port());
         SharedPorts::new(ports.collect(), self.options.range.unused())
     }
@@ -113,14 +169,19 @@ impl ServiceSockets {
     ) -> SocketChanges {
         let mut before = std::mem::take(&mut self.bound);
         let (mut opened, mut status) = (Vec::new(), ServiceListeners::default());
+        let listener = self.outbound_listener(config);
+        for workload in &mut self.workloads {
+            workload.config = listener.clone();
+        }
         // A node may start without a config, so the addresses outlast one that has no Service.
         if !config.services.is_empty() {
             let names = config.services.values().map(|service| &service.name);
             let names: BTreeSet<_> = names.collect();
-            let has_assigned = self.addresses.assign(&names);
-            let has_dns = self.options.has_dns;
-            self.requested
-                .retain(|name| has_dns && names.contains(name));
+            self.addresses.assign(&names);
+            self.requested.retain(|it| {
+                let is_kept = it.instance.is_none() || self.addresses.get(it).is_some();
+                self.options.has_dns && is_kept && names.contains(&it.service)
+            });
             let was_in_use = std::mem::take(&mut self.in_use);
             let mut update = Update {
                 sockets: self,
@@ -131,16 +192,48 @@ impl ServiceSockets {
                 opened: &mut opened,
                 status: &mut status,
             };
-            update.open_all();
-            let open = status.addresses.keys().cloned().collect();
-            if self.addresses.set_open(open) || has_assigned {
+            let open = update.open_all(&listener);
+            self.addresses.set_open(open);
+            if **self.saved.borrow() != self.addresses {
                 self.save_addresses().await;
+                self.saved.send_replace(Arc::new(self.addresses.clone()));
             }
+            status.assigned = self.saved.borrow().clone();
         }
         log_new_errors(&self.status.errors, &status.errors);
         self.status = Arc::new(status);
         let close = before.values().map(|listener| listener.bound).collect();
         SocketChanges { opened, close }
+    }
+
+    /// An HTTP listener with the routes of the services.
+    fn outbound_listener(&self, config: &CompiledConfig) -> Arc<Listener> {
+        let http = HttpListener {
+            router: config.services.router().clone(),
+            headers: HeaderChanges::default(),
+            filters: Arc::default(),
+            http2: Default::default(),
+            clients: ClientSettings::for_service_calls(config.edition()),
+        };
+        Arc::new(Listener {
+            name: ResourceName {
+                namespace: "default".into(),
+                name: FlowKey::SERVICE_CALLS.into(),
+            },
+            bind: (self.options.range.first(), PROXY_PORT).into(),
+            is_any_family: false,
+            protocol: Protocol::Http(http),
+            tls: None,
+            proxy_protocol: None,
+        })
+    }
+
+    fn outbound_role(&self, kind: OutboundKind) -> ListenerRole {
+        ListenerRole::Outbound(Arc::new(OutboundListener {
+            kind,
+            options: self.options.clone(),
+            addresses: self.saved.subscribe(),
+        }))
     }
 
     async fn save_addresses(&self) {
@@ -171,7 +264,8 @@ struct Update<'a> {
 }
 
 impl Update<'_> {
-    fn open_all(&mut self) {
+    /// Returns the callees whose addresses can be called.
+    fn open_all(&mut self, outbound: &Arc<Listener>) -> BTreeSet<Callee> {
         let (options, config) = (self.sockets.options.clone(), self.config);
         if let Some(address) = options.bind {
             let listener = Services::inbound_listener();
@@ -181,43 +275,51 @@ impl Update<'_> {
             }
         }
         let address = |port: u16| SocketAddr::from((options.range.first(), port));
-        let (listener, role) = (
-            outbound_listener(address(PROXY_PORT), config),
-            self.outbound_role(None),
-        );
+        let role = self.sockets.outbound_role(OutboundKind::ProxyPort);
         // Only a lack of privilege changes the port, so it is the same after a restart.
-        let mut opened = self.open(address(PROXY_PORT), &listener, role.clone());
+        let mut opened = self.open(address(PROXY_PORT), outbound, role.clone());
         if matches!(opened, Err(BindError::Denied(_))) {
-            opened = self.open(address(UNPRIVILEGED_PROXY_PORT), &listener, role);
+            opened = self.open(address(UNPRIVILEGED_PROXY_PORT), outbound, role);
         }
         match opened {
             Ok(bound) => self.status.proxy_port = Some(bound),
             Err(error) => self.fail("the proxy port", describe(&error, "--service-range")),
         }
-        for service in config.services.values() {
-            if self.sockets.requested.contains(&service.name) {
-                self.open_service(service, &listener);
-            }
-        }
+        let mut open = self.sockets.requested.clone();
+        open.retain(|callee| {
+            let service = config.services.get(&callee.service);
+            service.is_some_and(|service| self.open_address(callee, service, outbound))
+        });
+        open
     }
 
-    fn open_service(&mut self, service: &Service, listener: &Arc<Listener>) {
-        let purpose = || format!("the address of service {}", service.name);
-        let Some(ip) = self.sockets.addresses.get(&service.name) else {
+    /// Returns whether the address can be called.
+    fn open_address(
+        &mut self,
+        callee: &Callee,
+        service: &Service,
+        listener: &Arc<Listener>,
+    ) -> bool {
+        let purpose = || format!("the address of {callee}");
+        let Some(ip) = self.sockets.addresses.get(callee) else {
             let range = self.sockets.options.range;
             let message = format!("{range} has no free address; set a larger --service-range");
-            return self.fail(&purpose(), message);
+            self.fail(&purpose(), message);
+            return false;
         };
-        let role = self.outbound_role(Some(service.name.clone()));
+        let role = self.sockets.outbound_role(OutboundKind::Address);
+        let limit = match callee.instance {
+            None => ADDRESSES_MAX,
+            Some(_) => ADDRESSES_MAX / 2,
+        };
         let (mut is_bound, mut is_taken) = (false, false);
         for &port in &service.ports {
             let address = SocketAddr::from((ip, port));
-            if self.sockets.bound.len() + self.before.len() >= ADDRESSES_MAX
+            if self.sockets.bound.len() + self.before.len() >= limit
                 && !self.before.contains_key(&address)
             {
-                let message = format!(
-                    "the services have more than {ADDRESSES_MAX} ports in all; remove some"
-                );
+                let message =
+                    format!("the services have more than {limit} ports in all; remove some");
                 self.fail(&purpose(), message);
                 break;
             }
@@ -236,14 +338,11 @@ impl Update<'_> {
                 }
             }
         }
-        if is_bound && !is_taken {
+        let is_open = is_bound && !is_taken;
+        if is_open && callee.instance.is_none() {
             self.status.addresses.insert(service.name.clone(), ip);
         }
-    }
-
-    fn outbound_role(&self, service: Option<ResourceName>) -> ListenerRole {
-        let options = self.sockets.options.clone();
-        ListenerRole::Outbound(Arc::new(OutboundListener { service, options }))
+        is_open
     }
 
     /// Keeps or binds the listener at `address`. Returns the address of its socket.
@@ -297,31 +396,6 @@ impl Update<'_> {
         let error = ServiceListenerError { purpose, message };
         self.status.errors.push(error);
     }
-}
-
-/// An HTTP listener with the routes of the services.
-fn outbound_listener(bind: SocketAddr, config: &CompiledConfig) -> Arc<Listener> {
-    let http = HttpListener {
-        router: config.services.router().clone(),
-        headers: HeaderChanges::default(),
-        filters: Arc::default(),
-        clients: ClientSettings {
-            // The default describes the proxies in front of the edge. A caller has none.
-            trusted_hops: Some(0),
-            ..ClientSettings::default()
-        },
-    };
-    Arc::new(Listener {
-        name: ResourceName {
-            namespace: "default".into(),
-            name: FlowKey::SERVICE_CALLS.into(),
-        },
-        bind,
-        is_any_family: false,
-        protocol: Protocol::Http(http),
-        tls: None,
-        proxy_protocol: None,
-    })
 }
 
 /// The error, with a remedy that names the `setting` that the address comes from.

@@ -45,7 +45,7 @@ pub(crate) struct WorkerThread {
 }
 
 impl WorkerThread {
-    /// Starts the thread, which runs until it receives [`Command::Drain`]. The returned metrics can
+    /// Starts the thread, which runs until it receives [`Command::Stop`]. The returned metrics can
     /// be read without waking it.
     pub(crate) fn spawn(self) -> io::Result<RuntimeMetrics> {
         let (started_sender, started) = std::sync::mpsc::channel();
@@ -106,9 +106,13 @@ impl WorkerThread {
                         super::test_faults::inject(&apply.snapshot);
                         listeners.apply(apply).await;
                     }
-                    Command::Drain { drain_timeout, done } => {
+                    Command::ReadSample(reply) => drop(reply.send(worker.sampler.read())),
+                    Command::Drain(step, reply) => {
                         heartbeat.set_draining();
-                        listeners.drain(drain_timeout).await;
+                        let _ = reply.send(listeners.drain(step).await);
+                    }
+                    Command::Stop(done) => {
+                        listeners.stop().await;
                         worker.spans.flush();
                         worker.log.close().await;
                         let _ = done.send(());
@@ -122,10 +126,7 @@ impl WorkerThread {
                     heartbeat.beat();
                     #[cfg(debug_assertions)]
                     super::test_faults::crash_on_request();
-                    let now = Instant::now();
-                    worker.routing().sweep(now);
-                    worker.filters.sweep();
-                    worker.expire_parked(now);
+                    sweep(&worker, Instant::now());
                     listeners.check_client_cas().await;
                     // Once per tick rather than per change, because there may be many tasks to
                     // wake.
@@ -139,4 +140,13 @@ impl WorkerThread {
             }
         }
     }
+}
+
+/// Closes what has expired, and publishes the worker's statistics.
+fn sweep(worker: &Worker, now: Instant) {
+    worker.routing().sweep(now);
+    worker.filters.sweep();
+    worker.expire_parked(now);
+    worker.flows.in_flight.publish(now);
+    worker.sampler.tick();
 }

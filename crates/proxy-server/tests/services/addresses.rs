@@ -6,11 +6,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proxy_server::CallerNetwork::Shared;
 use proxy_server::{ProxyOptions, ServiceListeners, ServiceOptions};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::{Client, TestProxy};
-use crate::support::{SERVICES, address_of, get, listeners, name, service_options};
+use crate::support::{SERVICES, address_of, get, listeners, open_address, service_options};
 
 const NO_SERVICES: &str = "kind: Defaults";
 
@@ -60,14 +61,14 @@ async fn an_address_is_bound_only_on_request() {
     let services = service_options(Arc::default());
     let mut proxy = TestProxy::start_with(options(&services), SERVICES).await;
     assert!(listeners(&proxy).addresses.is_empty());
-    let (api, absent) = (address_of(&proxy, "api").await, name("absent"));
-    assert_eq!(proxy.server.open_service_address(&absent).await, None);
+    let api = address_of(&proxy, "api").await;
+    assert_eq!(open_address(&proxy, Shared, "absent", None).await, None);
     assert_eq!(listeners(&proxy).addresses.len(), 1);
 
     proxy.apply(NO_SERVICES).await;
     let other = TcpListener::bind(api).await.unwrap();
     assert!(proxy.apply(SERVICES).await.is_empty());
-    assert_eq!(proxy.server.open_service_address(&name("api")).await, None);
+    assert_eq!(open_address(&proxy, Shared, "api", None).await, None);
     let error = format!("the address of service api: {api} is in use; stop the process");
     assert!(listeners(&proxy).errors[0].to_string().starts_with(&error));
 
@@ -124,6 +125,6 @@ async fn addresses_survive_other_services_and_a_restart() {
         ..shared
     };
     let no_dns = TestProxy::start_with(saved(&no_dns), &services(0..60)).await;
-    assert_eq!(no_dns.server.open_service_address(&name("s00")).await, None);
+    assert_eq!(open_address(&no_dns, Shared, "s00", None).await, None);
     assert!(listeners(&no_dns).addresses.is_empty());
 }

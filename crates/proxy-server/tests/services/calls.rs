@@ -5,9 +5,9 @@ use sha1::{Digest as _, Sha1};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 
-use crate::harness::{Backend, Client, TIMEOUT, eventually, read_head};
+use crate::harness::{Backend, Client, eventually, fresh_address, read_head};
 use crate::http2::{self, echo, fields, upstream};
-use crate::support::{Mesh, SERVICES, address_of, connect, expect, get, greeter, listeners};
+use crate::support::{Mesh, SERVICES, address_of, connect, expect, get, greeter};
 
 const WEB: &str = "spiffe://test.skein/ns/default/service/web";
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -109,6 +109,39 @@ async fn a_websocket_crosses_both_hops() {
     assert!(head.contains("s3pPLMBiTxaQ9kYGzzhZRbK+xOo="), "{head}");
     client.send("frame").await;
     expect(&mut client, "frame").await;
+
+    let [caller, host] = [&mesh.caller, &mesh.host].map(|it| it.server.metrics().counters());
+    let open = [caller.total, host.total, host.calls[0].traffic];
+    assert_eq!(open.map(|it| it.outcomes.successes), [1; 3]);
+}
+
+#[tokio::test]
+async fn a_failed_call_is_charged_to_the_node_of_the_instance() {
+    let deny = |service| {
+        format!(
+            "---\n{{kind: Authorization, name: {service}, service: {service}, allow: [{{from: [rpc]}}]}}\n"
+        )
+    };
+    let mut mesh = Mesh::start(&["api", "db"].map(deny).concat()).await;
+    let mut dead = greeter().await;
+    dead.address = fresh_address();
+    for service in ["api", "db", "web"] {
+        mesh.register(service, &[&dead]).await;
+    }
+    assert_eq!(mesh.get("http://api.skein/").await.status, 403);
+    assert_eq!(mesh.get("http://web.skein/").await.status, 503);
+    let _denied = tokio::net::TcpStream::connect(address_of(&mesh.caller, "db").await).await;
+
+    let caller = || mesh.caller.server.metrics().counters().total.outcomes;
+    eventually("the caller's counts", || caller().total() == 3).await;
+    assert_eq!((caller().remote_denials, caller().remote_errors), (2, 1));
+    eventually("the counts of each service", || {
+        let calls = mesh.host.server.metrics().counters().calls;
+        let outcomes = calls.iter().map(|it| (&*it.service, it.traffic.outcomes));
+        let failed = outcomes.map(|(name, it)| (name, it.client_errors, it.errors > 0));
+        failed.eq([("api", 1, false), ("db", 1, false), ("web", 0, true)])
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -186,26 +219,4 @@ async fn a_client_without_an_identity_reaches_nothing() {
     let client = http2::Client::on(mesh.dial("api").await.stream).await;
     assert_eq!(client.get("/").await.status, 403);
     assert_eq!(api.seen().len(), 3);
-}
-
-#[tokio::test]
-async fn new_calls_are_served_while_a_stream_delays_the_shutdown() {
-    let (api, db) = (Backend::with_body("api").await, greeter().await);
-    let mut mesh = Mesh::start("").await;
-    mesh.register("api", &[&api]).await;
-    mesh.register("db", &[&db]).await;
-    let mut stream = mesh.dial("db").await;
-    expect(&mut stream, "hello ").await;
-    address_of(&mesh.caller, "api").await;
-    let service_port = listeners(&mesh.caller).service_port.unwrap();
-    let calls = async {
-        let is_closed = || std::net::TcpListener::bind(service_port).is_ok();
-        eventually("the drain to start", is_closed).await;
-        assert_eq!(mesh.get("http://api.skein/").await.text(), "api");
-        assert_eq!(get(&mut mesh.dial("api").await, "/").await.text(), "api");
-        drop(stream);
-    };
-    let draining = tokio::time::timeout(2 * TIMEOUT, mesh.caller.server.drain(6 * TIMEOUT));
-    let (drained, ()) = tokio::join!(draining, calls);
-    drained.expect("the drain ends with the stream");
 }

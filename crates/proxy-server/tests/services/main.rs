@@ -13,5 +13,10 @@ mod support;
 
 mod addresses;
 mod calls;
+mod impact;
+mod names;
 mod pass_through;
+mod restarts;
 mod routes;
+mod transparency;
+mod workloads;

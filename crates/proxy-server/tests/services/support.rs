@@ -1,15 +1,17 @@
 //! A mesh of two proxies, for which the test plays the part of the node.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
-use proxy_config::compiled::{DiscoveryTarget, Endpoint, Instance, Labels, ResourceName};
+use proxy_config::compiled::{
+    DiscoveryTarget, Endpoint, Instance, InstanceDetails, Labels, ResourceName,
+};
 use proxy_config::{Address, Registration};
 use proxy_server::{
-    Callers, HostedInstance, Identified, ProxyOptions, ServiceListeners, ServiceOptions,
-    ServiceRange,
+    CallerNetwork, Callers, HostedInstance, Identified, ProxyOptions, ServiceListeners,
+    ServiceOptions, ServiceRange,
 };
 use tls::service::ServiceId;
 use tls::service::testing::TestCa;
@@ -26,6 +28,7 @@ pub(crate) const PORT: u16 = 18_080;
 pub(crate) const SERVICES: &str = "
 kind: Service
 name: web
+instance_wait: 0s
 ports: [18080]
 ---
 kind: Service
@@ -87,9 +90,23 @@ pub(crate) fn listeners(proxy: &TestProxy) -> Arc<ServiceListeners> {
     proxy.server.service_listeners().borrow().clone()
 }
 
-/// The address of `service` on this node, which is opened as by a DNS query.
+/// Opens an address, as a DNS query does.
+pub(crate) async fn open_address(
+    proxy: &TestProxy,
+    network: CallerNetwork,
+    service: &str,
+    instance: Option<&str>,
+) -> Option<Ipv4Addr> {
+    let (server, service, names) = (&proxy.server, name(service), [instance.map(Arc::from)]);
+    server
+        .open_service_addresses(network, &service, &names)
+        .await;
+    server.service_addresses(network, &service, &names).pop()
+}
+
+/// The address of `service` on this node.
 pub(crate) async fn address_of(proxy: &TestProxy, service: &str) -> SocketAddr {
-    let ip = proxy.server.open_service_address(&name(service)).await;
+    let ip = open_address(proxy, CallerNetwork::Shared, service, None).await;
     (ip.unwrap(), PORT).into()
 }
 
@@ -124,7 +141,7 @@ impl Mesh {
         }
     }
 
-    /// Registers the instances of `service`, which get the labels `version: v1`, `v2` and so on.
+    /// Registers the instances of `service`, which get the names and `version` labels `v1`, `v2`, etc.
     pub(crate) async fn register(&mut self, service: &str, backends: &[&Backend]) {
         let (mut local, mut registered) = (Vec::new(), Vec::new());
         for (number, backend) in (1..).zip(backends) {
@@ -136,6 +153,10 @@ impl Mesh {
                 .push(hosted.add(name(service), &id, backend.address));
             let labels = Labels::new([("version", &*id)]);
             let instance = Instance {
+                details: InstanceDetails {
+                    name: Some(id.clone()),
+                    ..InstanceDetails::default()
+                },
                 id,
                 node: "m2".parse().unwrap(),
                 via: listeners(&self.host).service_port.unwrap(),

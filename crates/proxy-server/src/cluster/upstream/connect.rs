@@ -5,7 +5,6 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::io;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,12 +18,13 @@ use tokio::time::{Instant, sleep};
 
 use super::connect_error::{ConnectDeadline, ConnectError};
 use super::{Upstream, service};
+use crate::cluster::dialer::Access;
 use crate::cluster::pool::service_link::ServiceLink;
 use crate::cluster::pool::{
     Connection, ConnectionScope, Endpoint, Lifetime, OpenConnection, PoolKey,
 };
 use crate::cluster::shared::Permit;
-use crate::net::io::{Alpn, HandshakeError, Stream, connect_unix};
+use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::encode_header;
 use crate::net::timer::Timer;
 
@@ -218,12 +218,11 @@ async fn open(
     let due = || deadline.or(connect_deadline);
     let is_connected = Cell::new(false);
     let target = &upstream.endpoints[endpoint];
+    let access = target.update_access(&upstream.shared.dialer);
     let established = async {
         if upstream.cluster.service.is_none() {
-            return Ok((
-                establish(upstream, target, scope, &is_connected).await?,
-                None,
-            ));
+            let stream = establish(upstream, target, access, scope, &is_connected).await?;
+            return Ok((stream, None));
         }
         // Boxed, so that it does not enlarge the future of every other connection.
         let (stream, link) = Box::pin(service::establish(upstream, target, scope.identity)).await?;
@@ -265,7 +264,9 @@ async fn open(
         }
     };
     record(true);
-    Ok(new_connection(upstream, scope, permit, stream, link))
+    Ok(new_connection(
+        upstream, scope, permit, stream, link, access,
+    ))
 }
 
 fn new_connection(
@@ -274,6 +275,7 @@ fn new_connection(
     permit: Permit,
     stream: Stream,
     link: Option<Rc<ServiceLink>>,
+    access: Access,
 ) -> Connection {
     let (reader, writer) = stream.split();
     Connection {
@@ -287,6 +289,7 @@ fn new_connection(
         sni: scope.host.map(Into::into),
         owner: scope.owner.cloned(),
         link,
+        access,
         reusable_until: None,
         lifetime: Lifetime::new(&upstream.cluster.connections),
         _permit: permit,
@@ -299,13 +302,11 @@ fn new_connection(
 async fn establish(
     upstream: &Upstream,
     endpoint: &Endpoint,
+    access: Access,
     scope: ConnectionScope<'_>,
     is_connected: &Cell<bool>,
 ) -> Result<Stream, ConnectError> {
-    let stream = match &endpoint.socket {
-        Some(path) => connect_unix(path).await,
-        None => connect_tcp(upstream, endpoint.address).await,
-    };
+    let stream = connect_socket(upstream, endpoint, access).await;
     let mut stream = stream.map_err(ConnectError::Failed)?;
     is_connected.set(true);
     if let Some(version) = upstream.cluster.proxy_protocol {
@@ -349,8 +350,16 @@ async fn establish(
     Ok(tls_stream)
 }
 
-async fn connect_tcp(upstream: &Upstream, address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+async fn connect_socket(
+    upstream: &Upstream,
+    endpoint: &Endpoint,
+    access: Access,
+) -> io::Result<TcpStream> {
+    let (dialer, path) = (&upstream.shared.dialer, endpoint.socket.as_deref());
+    let stream = dialer.connect_by(access, endpoint.address, path).await?;
+    if path.is_some() {
+        return Ok(stream);
+    }
     // Otherwise small body writes would wait for acknowledgements.
     stream.set_nodelay(true)?;
     if let Some(keepalive) = &upstream.cluster.connections.tcp_keepalive {

@@ -158,7 +158,10 @@ impl Upstream {
         if !matches!(seen, AttemptOutcome::Status(..500)) {
             attempts.errors.increment();
         }
+        // A restart must not eject the only instance of a Service.
+        let is_sole = || self.cluster.service.is_some() && self.endpoints.len() == 1;
         if let Some(policy) = &self.cluster.outlier
+            && !(matches!(seen, AttemptOutcome::LocalFailure) && is_sole())
             && let Some(counters) = self.outlier_counters.get(endpoint)
         {
             counters.record(self.worker, policy, seen);

@@ -5,6 +5,7 @@
 //! | | on the wire |
 //! |---|---|
 //! | the instance | the SNI, `INSTANCE.SERVICE.NAMESPACE.skein` |
+//! | a named port | its number, as a further label in front of that |
 //! | an HTTP request | the same request |
 //! | an upgrade | an extended CONNECT (RFC 8441) |
 //! | a TCP connection | a CONNECT stream |
@@ -25,7 +26,9 @@ use tokio::time::Instant;
 use super::Upstream;
 use super::connect_error::{ConnectDeadline, ConnectError};
 use crate::cluster::pool::Endpoint;
-use crate::cluster::pool::service_link::{CallerIdentity, ServiceLink, caller_id, service_id};
+use crate::cluster::pool::service_link::{
+    CallerIdentity, ServiceLink, caller_id, limit_outage, service_id,
+};
 use crate::net::io::{Alpn, HandshakeError, ReadSize, Stream, reunite};
 use crate::net::timer::Timer;
 
@@ -52,7 +55,7 @@ impl Upstream {
     /// port means nothing, because the instance's node alone knows where it listens.
     pub(crate) fn tunnel_authority(&self, endpoint: usize) -> Option<String> {
         let instance = self.endpoints[endpoint].instance.as_ref()?;
-        let host = instance.server_name(&self.cluster.service.as_ref()?.name);
+        let host = self.cluster.service.as_ref()?.server_name(instance);
         Some(format!("{host}:1"))
     }
 }
@@ -83,15 +86,16 @@ pub(super) async fn establish(
         return Err(ConnectError::NoCertificate);
     };
     let (own, expected) = (caller_id(identity.caller), service_id(&service.name));
-    let server_name = instance.server_name(&service.name);
+    let server_name = service.server_name(instance);
     let session = identity.certificates.client(&own, &expected, &server_name);
     let session = session.map_err(|error| {
         tracing::debug!(%error, "cannot call a service");
         ConnectError::NoCertificate
     })?;
-    let socket = TcpStream::connect(instance.via).await;
+    let socket = TcpStream::connect(upstream.shared.dialer.service_port(instance)).await;
     let socket = socket.map_err(ConnectError::Failed)?;
     socket.set_nodelay(true).map_err(ConnectError::Failed)?;
+    limit_outage(&socket, service.outage_timeout);
     let (stream, authenticated) = handshake(socket, session).await.map_err(|error| {
         // A failure starts or extends the back-off, so a series of them is logged once.
         if !endpoint.backoff.is_active(Instant::now()) {
@@ -105,7 +109,8 @@ pub(super) async fn establish(
         }
         ConnectError::Tls(error.kind())
     })?;
-    Ok((stream, ServiceLink::new(identity, authenticated, endpoint)))
+    let link = ServiceLink::new(identity, authenticated, endpoint, service.outage_timeout);
+    Ok((stream, link))
 }
 
 /// Why a handshake with a service port failed.

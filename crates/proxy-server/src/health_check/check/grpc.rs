@@ -107,6 +107,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::cluster::Dialer;
     use crate::health_check::check::check;
     use crate::health_check::connectors::Connectors;
 
@@ -150,7 +151,7 @@ mod tests {
             hold_new_endpoints: false,
         };
         (
-            check(address, &probe, &Connectors::default()).await,
+            check(address, &probe, &Dialer::default(), &Connectors::default()).await,
             server.await.unwrap(),
         )
     }

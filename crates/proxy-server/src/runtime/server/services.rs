@@ -1,18 +1,24 @@
 //! The server's part in the listeners for service calls: updating them with each config, retrying
-//! those that could not be bound, and publishing their addresses.
+//! those that could not be bound, publishing their addresses, and serving those of workloads.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::{Ipv4Addr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use proxy_config::compiled::{CompiledConfig, ResourceName};
-use tokio::sync::watch;
+use socket2::{Domain, Protocol, Socket};
+use tokio::sync::{oneshot, watch};
 
 use super::{Bound, ProxyServer};
-use crate::net::bind::{Owner, SharedPorts, retain_stored};
+use crate::net::bind::{BindAddress, Owner, SharedPorts, retain_stored};
+use crate::outbound::callee::Callee;
+use crate::outbound::callers::{Identified, WorkloadCalls};
 use crate::outbound::options::ServiceOptions;
+use crate::outbound::range::CallerNetwork;
 use crate::runtime::listener_plan::BoundListener;
 use crate::runtime::service_listeners::ServiceListeners;
 use crate::runtime::service_sockets::{ServiceSockets, SocketChanges};
@@ -23,26 +29,96 @@ impl ProxyServer {
         self.service_listeners.subscribe()
     }
 
-    /// Binds the address of `service`, now and after a restart, and returns it if it can be called.
+    /// The addresses at which a caller in `network` can reach these instances of `service` now.
+    /// `None` stands for any instance. One without an address is left out.
+    pub fn service_addresses(
+        &self,
+        network: CallerNetwork,
+        service: &ResourceName,
+        instances: &[Option<Arc<str>>],
+    ) -> Vec<Ipv4Addr> {
+        let listeners = self.service_listeners.borrow().clone();
+        let address = |callee| listeners.address_in(network, &callee);
+        callees(service, instances).filter_map(address).collect()
+    }
+
+    /// Assigns those addresses, and binds them if `network` needs that, now and after a restart.
     ///
-    /// This returns at once if the address is already bound, and otherwise waits for any
-    /// [`ProxyServer::apply`]. Like that, it must not be cancelled.
-    pub async fn open_service_address(&self, service: &ResourceName) -> Option<Ipv4Addr> {
-        let address = || self.service_listeners.borrow().address_of(service);
-        let exists = || {
-            self.metrics
-                .sources()
-                .config
-                .services
-                .get(service)
-                .is_some()
+    /// This waits for any [`ProxyServer::apply`]. Like that, it must not be cancelled.
+    pub async fn open_service_addresses(
+        &self,
+        network: CallerNetwork,
+        service: &ResourceName,
+        instances: &[Option<Arc<str>>],
+    ) {
+        let mut bound = self.bound.lock().await;
+        let config = self.metrics.sources().config.clone();
+        let (Some(sockets), Some(found)) = (&mut bound.services, config.services.get(service))
+        else {
+            return;
         };
-        if address().is_none() && exists() {
-            let mut bound = self.bound.lock().await;
-            bound.services.as_mut()?.request(service);
-            self.update_service_listeners(&mut bound).await;
+        let mut running = BTreeSet::new();
+        for cluster in (found.all_ports.iter()).filter_map(|it| self.cluster(&it.outbound.key)) {
+            let registered = cluster.endpoints.iter().flat_map(|it| &it.instance);
+            running.extend(registered.map(|it| it.name().into_owned()));
         }
-        address()
+        for callee in callees(service, instances) {
+            sockets.request(&callee, network, &running);
+        }
+        self.update_service_listeners(&mut bound).await;
+    }
+
+    /// Serves all that arrives on a workload's listener as calls of `caller`, until the result is
+    /// dropped. The original destination of a connection names its target. This is cancel safe.
+    ///
+    /// # Errors
+    /// The descriptor is not a TCP listener for IPv4, or the proxy is about to exit.
+    pub async fn serve_workload(
+        self: &Arc<Self>,
+        listener: OwnedFd,
+        caller: Identified,
+    ) -> io::Result<WorkloadCalls> {
+        let listener = check_listener(listener.into())?;
+        let (proxy, (reply, added)) = (Arc::clone(self), oneshot::channel());
+        tokio::spawn(async move {
+            let key = match proxy.add_workload(listener, caller).await {
+                Ok(key) => key,
+                Err(error) => return drop(reply.send(Err(error))),
+            };
+            let (_keep, dropped) = oneshot::channel();
+            let _ = reply.send(Ok(WorkloadCalls { _keep }));
+            let _ = dropped.await;
+            proxy.remove_workload(key).await;
+        });
+        added.await.map_err(io::Error::other)?
+    }
+
+    async fn add_workload(
+        &self,
+        socket: TcpListener,
+        caller: Identified,
+    ) -> io::Result<BindAddress> {
+        let mut bound = self.bound.lock().await;
+        let config = self.metrics.sources().config.clone();
+        let is_serving = !self.is_draining.load(Ordering::Relaxed);
+        let Some(sockets) = bound.services.as_mut().filter(|_| is_serving) else {
+            return Err(io::Error::other("the node is not serving calls"));
+        };
+        let (key, copies) = sockets.add_workload(&socket, caller, &config)?;
+        let (opened, close) = (vec![(key, copies)], Vec::new());
+        self.send_changes(&bound, SocketChanges { opened, close })
+            .await;
+        Ok(key)
+    }
+
+    async fn remove_workload(&self, key: BindAddress) {
+        let mut bound = self.bound.lock().await;
+        if let Some(sockets) = &mut bound.services {
+            sockets.remove_workload(key);
+        }
+        let (opened, close) = (Vec::new(), vec![key]);
+        self.send_changes(&bound, SocketChanges { opened, close })
+            .await;
     }
 
     /// Tries again to bind the listeners for service calls that have an error, except for a
@@ -56,18 +132,22 @@ impl ProxyServer {
     }
 
     async fn update_service_listeners(&self, bound: &mut Bound) {
-        // Draining workers take no more commands.
-        if self.is_draining.load(Ordering::Relaxed) {
+        let config = self.metrics.sources().config.clone();
+        let changes = bound.update_services(&config, &[]).await;
+        self.send_changes(bound, changes).await;
+        self.finish_service_update(bound);
+    }
+
+    async fn send_changes(&self, bound: &Bound, changes: SocketChanges) {
+        let SocketChanges { opened, close } = changes;
+        // Workers that are about to exit take no commands. The next process serves a new address.
+        if (opened.is_empty() && close.is_empty()) || self.is_draining.load(Ordering::Relaxed) {
             return;
         }
         let config = self.metrics.sources().config.clone();
-        let changes = bound.update_services(&config, &[]).await;
-        if !changes.opened.is_empty() || !changes.close.is_empty() {
-            let (snapshot, filters) = (Arc::new(self.snapshot(&config, bound)), Arc::default());
-            self.apply_to_workers(&snapshot, &filters, changes.opened, &changes.close, &[])
-                .await;
-        }
-        self.finish_service_update(bound);
+        let (snapshot, filters) = (Arc::new(self.snapshot(&config, bound)), Arc::default());
+        self.apply_to_workers(&snapshot, &filters, opened, &close, &[])
+            .await;
     }
 
     /// Releases the stored sockets that the workers have closed, and publishes the addresses.
@@ -119,4 +199,26 @@ impl Bound {
         let declared: Vec<_> = declared.map(|listener| listener.bound).collect();
         services.update(config, &declared).await
     }
+}
+
+fn callees(service: &ResourceName, instances: &[Option<Arc<str>>]) -> impl Iterator<Item = Callee> {
+    instances.iter().map(|instance| Callee {
+        service: service.clone(),
+        instance: instance.clone(),
+    })
+}
+
+/// Checks a descriptor that another process has passed in.
+fn check_listener(socket: Socket) -> io::Result<TcpListener> {
+    let is_usable = socket.is_listener().unwrap_or(false)
+        && socket.domain()? == Domain::IPV4
+        && socket.protocol()? == Some(Protocol::TCP);
+    if !is_usable {
+        let message = "the workload's socket for calls is not a TCP listener for IPv4";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+    }
+    socket.set_nonblocking(true)?;
+    // Accepted sockets would inherit it, and closing them would block the worker.
+    socket.set_linger(None)?;
+    Ok(socket.into())
 }

@@ -197,3 +197,24 @@ fn prefers_the_zone_of_the_node() {
     assert_eq!(counts(&upstream(&cluster, Some("b"))), [0, 1000]);
     assert_eq!(counts(&upstream(&cluster, Some("a"))), [1000, 0]);
 }
+
+#[tokio::test]
+async fn stricter_connection_settings_replace_the_pool() {
+    for (fields, is_kept) in [
+        ("limits: {connections: 1}", false),
+        ("connect_timeout: 1s", false),
+        ("connections: {max_requests_per_connection: 1}", false),
+        ("connect_timeout: 9s, balance: round_robin", true),
+    ] {
+        let shared = Arc::new(ClusterShared::new(1));
+        let build = |fields: &str, previous: Option<&Upstream>| {
+            let cluster = cluster(&format!("endpoints: ['127.0.0.1:1'], {fields}"));
+            publish(&shared, &cluster, &HealthView::default(), None);
+            Upstream::new(shared.clone(), 0, previous).unwrap()
+        };
+        let old = build("", None);
+        build(fields, Some(&old)).take_over_from(&old);
+        let retired = old.endpoints[0].retired_since();
+        assert_eq!(retired.is_none(), is_kept, "{fields}");
+    }
+}

@@ -1,0 +1,226 @@
+//! Opens the socket of a connection to an endpoint, for requests, probes and change checks alike.
+//!
+//! | endpoint | socket |
+//! |---|---|
+//! | an instance in a network namespace | from its [`SocketSource`], and only for its own Service |
+//! | an instance on IPv4 loopback | from 127.0.0.6, with edition v0.3 |
+//! | an instance of another namespace | refused, with edition v0.3 |
+//! | any other | an ordinary one |
+
+pub(crate) mod claims;
+pub(crate) mod socket;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use proxy_config::compiled::{Edition, Instance, ResourceName, is_workload_ip};
+use proxy_filters::DialPolicy;
+use tokio::net::TcpStream;
+
+use self::claims::{AddressClaim, ClaimId, Claims, destination, is_foreign};
+use self::socket::{SocketSource, behind_nat, connect_masked};
+use crate::net::io::connect_unix;
+
+/// Knows how the instances of this node are reached. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub struct LocalDialer(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    node: Arc<str>,
+    state: RwLock<State>,
+    /// Grows after each change of `state`.
+    version: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    edition: Edition,
+    claims: Claims,
+}
+
+/// Withdraws an [`AddressClaim`] when it is dropped.
+#[derive(Debug)]
+pub struct ClaimGuard {
+    dialer: LocalDialer,
+    id: ClaimId,
+}
+
+/// Connects on behalf of one cluster.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Dialer {
+    local: LocalDialer,
+    namespace: Arc<str>,
+    /// Set if the endpoints are this Service's instances on this node.
+    service: Option<Arc<str>>,
+}
+
+/// How a cluster reaches an endpoint. A pooled connection is reused only while this stays the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Access {
+    #[default]
+    Direct,
+    /// From a source address that is not localhost.
+    Masked,
+    /// With a socket from inside the instance's network namespace.
+    Isolated,
+    Denied,
+}
+
+impl LocalDialer {
+    pub(crate) fn new(node: Arc<str>) -> Self {
+        Self(Arc::new(Shared {
+            node,
+            ..Shared::default()
+        }))
+    }
+
+    /// Records that an instance listens at an address.
+    pub fn claim(&self, claim: AddressClaim) -> ClaimGuard {
+        ClaimGuard {
+            id: self.edit(|state| state.claims.add(claim)),
+            dialer: self.clone(),
+        }
+    }
+
+    pub(crate) fn set_edition(&self, edition: Edition) {
+        if self.read().edition != edition {
+            self.edit(|state| state.edition = edition);
+        }
+    }
+
+    /// `key` is `NAMESPACE/NAME`, where a Service's local cluster is named `local:SERVICE[:PORT]`.
+    pub(crate) fn for_cluster(&self, key: &str) -> Dialer {
+        let (namespace, name) = key.split_once('/').unwrap_or_default();
+        let service = name
+            .strip_prefix("local:")
+            .and_then(|it| it.split(':').next());
+        Dialer {
+            local: self.clone(),
+            namespace: namespace.into(),
+            service: service.map(Into::into),
+        }
+    }
+
+    pub(crate) fn for_instances(&self, service: &ResourceName) -> Dialer {
+        Dialer {
+            local: self.clone(),
+            namespace: service.namespace.clone(),
+            service: Some(service.name.clone()),
+        }
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State> {
+        self.0.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn edit<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut self.0.state.write().unwrap_or_else(PoisonError::into_inner));
+        self.0.version.fetch_add(1, Ordering::Release);
+        result
+    }
+}
+
+impl DialPolicy for LocalDialer {
+    fn permits(&self, namespace: &str, address: SocketAddr) -> bool {
+        let dialer = Dialer {
+            local: self.clone(),
+            namespace: namespace.into(),
+            service: None,
+        };
+        dialer.access(address, None) == Access::Direct
+    }
+}
+
+impl Drop for ClaimGuard {
+    fn drop(&mut self) {
+        self.dialer.edit(|state| state.claims.remove(self.id));
+    }
+}
+
+impl Dialer {
+    /// Connects to the Unix socket at the path `socket`, or else to `address`.
+    pub(crate) async fn connect(
+        &self,
+        address: SocketAddr,
+        socket: Option<&str>,
+    ) -> io::Result<TcpStream> {
+        self.connect_by(self.access(address, socket), address, socket)
+            .await
+    }
+
+    /// The same, with the result of [`Self::access`].
+    pub(super) async fn connect_by(
+        &self,
+        access: Access,
+        address: SocketAddr,
+        socket: Option<&str>,
+    ) -> io::Result<TcpStream> {
+        match (access, socket) {
+            (Access::Denied, _) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "this is an instance of a Service in another namespace; route to that Service",
+            )),
+            (_, Some(path)) => connect_unix(path).await,
+            (Access::Direct, None) => TcpStream::connect(address).await,
+            (Access::Masked, None) => {
+                connect_masked((destination(address), address.port()).into()).await
+            }
+            (Access::Isolated, None) => {
+                let source = self.source(address)?;
+                source.socket(address.port()).await?.connect().await
+            }
+        }
+    }
+
+    pub(super) fn access(&self, address: SocketAddr, socket: Option<&str>) -> Access {
+        if is_workload_ip(address.ip()) {
+            return Access::Isolated;
+        }
+        let claims = {
+            let state = self.local.read();
+            if state.edition < Edition::V0_3 {
+                return Access::Direct;
+            }
+            let claims = state.claims.at(socket.is_none().then(|| address.port()));
+            claims.filter(|it| it.source.is_none()).cloned().collect()
+        };
+        match destination(address) {
+            _ if is_foreign(claims, &self.namespace, address, socket) => Access::Denied,
+            // IPv6 has only one loopback address.
+            IpAddr::V4(ip) if ip.is_loopback() && self.service.is_some() => Access::Masked,
+            _ => Access::Direct,
+        }
+    }
+
+    /// Changes when the result of [`Self::access`] may have.
+    pub(super) fn version(&self) -> u64 {
+        self.local.0.version.load(Ordering::Acquire)
+    }
+
+    /// Where the service port of an instance's node is reached from here.
+    pub(super) fn service_port(&self, instance: &Instance) -> SocketAddr {
+        match instance.node.as_str() == &*self.local.0.node {
+            true => behind_nat(instance.via),
+            false => instance.via,
+        }
+    }
+
+    fn source(&self, address: SocketAddr) -> io::Result<Arc<dyn SocketSource>> {
+        let state = self.local.read();
+        let mut claims = state.claims.at(Some(address.port())).filter(|it| {
+            it.address == address
+                && it.service.namespace == self.namespace
+                && Some(&it.service.name) == self.service.as_ref()
+        });
+        claims.find_map(|it| it.source.clone()).ok_or_else(|| {
+            let message = "no isolated instance of this Service has that address";
+            io::Error::new(io::ErrorKind::NotFound, message)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;
