@@ -11,7 +11,7 @@ mod parking;
 pub(crate) mod routing;
 pub(crate) mod worker;
 
-pub(crate) use active_listener::{ActiveListener, ListenerRole, OutboundListener};
+pub(crate) use active_listener::{ActiveListener, ListenerRole, OutboundKind, OutboundListener};
 pub(crate) use listener::WorkerListener;
 pub(crate) use routing::{Routing, Snapshot};
 pub(crate) use worker::{ConnectionPermit, Parked, Worker};

@@ -14,6 +14,7 @@ mod outbound;
 pub(crate) mod overload;
 pub(crate) mod passthrough;
 mod report;
+mod sample;
 pub(crate) mod service_port;
 pub(crate) mod tcp;
 pub(crate) mod udp;

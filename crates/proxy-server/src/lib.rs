@@ -13,12 +13,14 @@
 //! | `outbound` | local callers, the services' loopback addresses, hosts outside the mesh |
 //! | `stats` | counters, response flags and the access logs |
 //! | `protocol` | HTTP/1.1, HTTP/2 and gRPC on the wire |
+//! | `sample` | the sample of recent traffic |
 //! | `cluster` | the cluster manager, connection pools, circuit breakers, outlier detection |
 //! | `certificates` | loading and reloading the TLS certificates of listeners and clusters |
 //! | [`health_check`] | active health checks |
 //! | `filters` | the running instances of the configured filters |
 //! | `context` | the per-worker state that connections and requests run against |
 //! | `http` | the request pipeline: routing, filters, forwarding, local replies |
+//! | `replay` | what a proposed config would do to the sampled traffic |
 //! | `downstream` | accepting connections and serving their protocol |
 //! | `runtime` | the server handle, the worker loop, listener lifecycle and metrics |
 
@@ -35,20 +37,25 @@ mod http;
 mod net;
 mod outbound;
 mod protocol;
+mod replay;
 mod runtime;
+mod sample;
 mod stats;
 
 pub use certificates::ClusterError;
 pub use certificates::managed::{Challenge, ManagedCertificates};
 pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
-pub use cluster::ClusterUpdates;
+pub use cluster::{
+    AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, SocketSource,
+};
 pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
-pub use outbound::callers::{Callers, Identified};
+pub use outbound::callers::{Callers, Identified, WorkloadCalls};
 pub use outbound::egress::{Egress, EgressError};
 pub use outbound::options::ServiceOptions;
-pub use outbound::range::{RangeError, ServiceRange};
+pub use outbound::range::{CallerNetwork, RangeError, ServiceRange};
+pub use runtime::change_checks::{ChangeChecker, NodeNetwork};
 pub use runtime::listener_plan::ListenerOutcome;
 pub use runtime::liveness::{WorkerLiveness, WorkerState};
 pub use runtime::metrics::ProxyMetrics;

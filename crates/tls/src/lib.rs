@@ -22,7 +22,9 @@ mod version;
 mod x509;
 
 pub use error::connection::{TlsError, TlsErrorKind};
+pub use load::leaf::Leaf;
 pub use load::material::{check_ca, check_pair, check_valid_at};
+pub use load::names::dns_names;
 pub use mesh::credentials::{Anchor, MeshCredentials, MeshMaterial};
 pub use mesh::peer::{KeyHash, PeerCertificate, ServerCheck, ServerRejection};
 pub use port::acceptor::Acceptor;
@@ -33,6 +35,7 @@ pub use port::dialer::{ClientStream, Dialer};
 pub use port::server_stream::ServerStream;
 pub use proxy::client_policy::HandshakePolicy;
 pub use proxy::downstream::{ClientAuth, Expiry, ServerContext, ServerSettings};
+pub use proxy::inspect::ServedChain;
 pub use proxy::managed::{ACME_ALPN, ChallengeContext, ServerCertificate};
 pub use proxy::session::{Negotiated, Session};
 pub use proxy::upstream::{ClientContext, ClientSettings};

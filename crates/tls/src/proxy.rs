@@ -2,6 +2,7 @@
 
 pub(crate) mod client_policy;
 pub(crate) mod downstream;
+pub(crate) mod inspect;
 pub(crate) mod managed;
 pub(crate) mod session;
 pub(crate) mod sni;

@@ -644,5 +644,6 @@ fn apply_warns_of_an_unused_hash_and_of_h2_on_an_http1_cluster() {
         .map(|http| cluster(&format!("service: a, http: {http}, tls: {{alpn: [h2]}}")));
     let tcp = "{kind: Listener, name: l, bind: ':8080', protocol: tcp, to: a}";
     assert!(warns(&[&h1], "tls.alpn") && warns(&[&h1, tcp, host], "tls.alpn"));
+    mesh.skein(&["config", "delete", "VirtualHost/v"]).ok();
     assert!(!warns(&[&auto], "tls.alpn") && !warns(&[&h1, tcp], "tls.alpn"));
 }

@@ -6,7 +6,7 @@ use tls::{ClientAuth, ClientSettings, LoadError, PemSource, ServerSettings, Vers
 use crate::certificates::private_keys::PrivateKeys;
 
 /// Resolves a listener's TLS config, decrypting its private keys.
-pub(super) fn acceptor_settings(
+pub(crate) fn acceptor_settings(
     tls: &ListenerTls,
     keys: &dyn PrivateKeys,
 ) -> Result<ServerSettings, LoadError> {

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use proxy_config::compiled::{Listener, ResourceName};
 use tls::ServerContext;
+use tokio::sync::watch;
 
+use crate::outbound::addresses::ServiceAddresses;
+use crate::outbound::callers::Identified;
 use crate::outbound::options::ServiceOptions;
 use crate::stats::counters::ListenerCounters;
 
@@ -35,12 +38,23 @@ pub(crate) enum ListenerRole {
     Outbound(Arc<OutboundListener>),
 }
 
-/// The proxy port, or one port of a service's loopback address.
+/// A listener for local callers.
 #[derive(Debug)]
 pub(crate) struct OutboundListener {
-    /// The service that the address belongs to; `None` for the proxy port.
-    pub(crate) service: Option<ResourceName>,
+    pub(crate) kind: OutboundKind,
     pub(crate) options: Arc<ServiceOptions>,
+    pub(crate) addresses: watch::Receiver<Arc<ServiceAddresses>>,
+}
+
+/// How the callers of a listener choose a service.
+#[derive(Debug)]
+pub(crate) enum OutboundKind {
+    /// By the host of each request.
+    ProxyPort,
+    /// By dialling this listener's address.
+    Address,
+    /// By the address that their network namespace has redirected here. All are this service.
+    Workload(Identified),
 }
 
 impl ListenerRole {
@@ -48,9 +62,20 @@ impl ListenerRole {
         matches!(self, Self::Outbound(_))
     }
 
-    /// Whether it is a service's address, whose one socket all workers accept from.
+    /// Whether its clients have dialled a service's address. All workers accept from its one socket.
     pub(crate) fn is_service_address(&self) -> bool {
-        matches!(self, Self::Outbound(outbound) if outbound.service.is_some())
+        matches!(self, Self::Outbound(it) if !matches!(it.kind, OutboundKind::ProxyPort))
+    }
+
+    /// The calling service, if it is the listener of a workload.
+    pub(crate) fn workload(&self) -> Option<&ResourceName> {
+        let Self::Outbound(outbound) = self else {
+            return None;
+        };
+        match &outbound.kind {
+            OutboundKind::Workload(caller) => Some(&caller.service),
+            OutboundKind::ProxyPort | OutboundKind::Address => None,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use proxy_config::compiled::{
-    ClientSettings, ClientTimeouts, ConnectionKeepalive, Defaults, Protocol,
+    ClientSettings, ClientTimeouts, ConnectionKeepalive, Defaults, HeadSize, Protocol,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -185,11 +185,11 @@ impl WorkerListener {
         }
     }
 
-    /// The number of proxies in front of this listener whose forwarding headers are trusted.
-    pub(crate) fn trusted_hops(&self, defaults: &Defaults) -> u32 {
+    /// The limits of a request head.
+    pub(crate) fn head_size(&self, defaults: &Defaults) -> HeadSize {
         match &self.active().config.protocol {
-            Protocol::Http(http) => http.clients.trusted_hops(defaults),
-            _ => 0,
+            Protocol::Http(http) => http.clients.head_size(defaults),
+            _ => ClientSettings::default().head_size(defaults),
         }
     }
 

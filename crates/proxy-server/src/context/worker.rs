@@ -23,6 +23,7 @@ use crate::context::parking::ParkingTicket;
 use crate::context::routing::Routing;
 use crate::filters::WorkerFilters;
 use crate::net::clock::WallClock;
+use crate::sample::Sampler;
 use crate::stats::NodeStats;
 use crate::stats::access_log::AccessLogs;
 use crate::stats::calls::CallStats;
@@ -43,6 +44,7 @@ pub(crate) struct Worker {
     pub(crate) route_stats: WorkerRouteStats,
     pub(crate) flows: WorkerFlows,
     pub(crate) failures: WorkerFailures,
+    pub(crate) sampler: Sampler,
     pub(crate) calls: CallStats,
     pub(crate) hosted_instances: HostedInstances,
     pub(crate) spans: SpanBuffer,
@@ -65,6 +67,8 @@ pub(crate) struct Worker {
     pub(crate) mirrors: Cell<usize>,
     /// The number of clients that are being sent an overload reply.
     pub(crate) overload_replies: Cell<usize>,
+    /// Set late in a shutdown, when the service port serves only this machine.
+    pub(crate) refuses_other_nodes: Cell<bool>,
     connections_max: usize,
 }
 
@@ -123,6 +127,7 @@ impl Worker {
             route_stats: WorkerRouteStats::new(stats.routes, index),
             flows: WorkerFlows::new(stats.flows, index),
             failures: WorkerFailures::new(stats.failures),
+            sampler: Sampler::new(),
             calls: stats.calls,
             hosted_instances: stats.instances,
             spans: SpanBuffer::new(spans),
@@ -140,6 +145,7 @@ impl Worker {
             listeners: RefCell::default(),
             mirrors: Cell::new(0),
             overload_replies: Cell::new(0),
+            refuses_other_nodes: Cell::new(false),
             connections_max,
         }
     }
@@ -154,6 +160,7 @@ impl Worker {
         self.log.apply(&routing.config.defaults.access_logs);
         self.route_stats.reset();
         self.flows.reset();
+        self.sampler.apply(routing.config.defaults.traffic_sample);
         *self.routing.borrow_mut() = Rc::new(routing);
     }
 
@@ -191,6 +198,12 @@ impl Worker {
             }
         }
         can_evict
+    }
+
+    /// How many more connections can be served, if parked ones are evicted.
+    pub(crate) fn spare_capacity(&self) -> usize {
+        let unparked = self.connections.get() - self.parked.get();
+        self.connections_max.saturating_sub(unparked)
     }
 
     /// Evicts the parked connections whose idle timeout has expired.

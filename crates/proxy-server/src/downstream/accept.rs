@@ -30,6 +30,9 @@ use crate::stats::flags::ResponseFlag;
 const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The maximum back-off after `accept` fails.
 const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The most connections that are taken from the queue of a closing listener, whose clients may keep
+/// connecting. No queue is longer.
+const BACKLOG_MAX: usize = 8192;
 
 /// Accepts and serves connections until it receives a [`CloseCommand`], then drains.
 pub(crate) async fn run(
@@ -79,6 +82,7 @@ async fn accept(
     let mut pause = ACCEPT_PAUSE_MIN;
     let mut orphaned = false;
     let is_shared = listener.active().role.is_service_address();
+    let is_workload = listener.active().role.workload().is_some();
     loop {
         tokio::select! {
             biased;
@@ -90,7 +94,9 @@ async fn accept(
             accepted = socket.accept() => match accepted {
                 Ok((stream, peer)) => {
                     pause = ACCEPT_PAUSE_MIN;
-                    if worker.make_capacity() {
+                    // A workload leaves as much capacity to the others as it takes.
+                    let is_greedy = is_workload && connections.len() >= worker.spare_capacity();
+                    if !is_greedy && worker.make_capacity() {
                         serve(worker, listener, stream, peer, connections);
                     } else {
                         reject_overloaded(worker, listener, stream, peer, connections);
@@ -140,7 +146,7 @@ fn accept_backlog(
     let Ok(socket) = socket.into_std() else {
         return;
     };
-    while let Ok((stream, peer)) = socket.accept() {
+    for (stream, peer) in std::iter::from_fn(|| socket.accept().ok()).take(BACKLOG_MAX) {
         let stream = stream
             .set_nonblocking(true)
             .and_then(|()| TcpStream::from_std(stream));
@@ -165,7 +171,13 @@ fn serve(
     match &active.role {
         ListenerRole::Edge => {}
         ListenerRole::ServicePort => {
-            connections.spawn_local(service_port::serve(permit, listener, stream, peer));
+            let is_local = || {
+                let is_own = stream.local_addr().is_ok_and(|it| it.ip() == peer.ip());
+                is_own || peer.ip().to_canonical().is_loopback()
+            };
+            if !worker.refuses_other_nodes.get() || is_local() {
+                connections.spawn_local(service_port::serve(permit, listener, stream, peer));
+            }
             return;
         }
         ListenerRole::Outbound(role) => {
@@ -209,7 +221,9 @@ fn reject_overloaded(
     let can_reply = match &active.role {
         ListenerRole::Edge => matches!(active.config.protocol, Protocol::Http(_)),
         ListenerRole::ServicePort => false,
-        ListenerRole::Outbound(role) => outbound::speaks_http(worker, role),
+        ListenerRole::Outbound(role) => {
+            outbound::speaks_http(worker, role, &stream, active.address)
+        }
     };
     if can_reply && let Some(permit) = OverloadPermit::new(worker) {
         connections.spawn_local(permit.reject(listener.clone(), stream, peer));

@@ -74,7 +74,7 @@ pub(crate) async fn track_drain_deadline(
             true => None,
             false => {
                 let drain = worker.routing().config.defaults.drain_timeout;
-                deadline.get().or_else(|| Instant::now().checked_add(drain))
+                earlier(deadline.get(), Instant::now().checked_add(drain))
             }
         });
         checked = Some(config);

@@ -96,7 +96,11 @@ pub(crate) async fn prepare(
         }
         (_, None) => Some((Stream::with_read_ahead(stream, read_ahead), peer)),
         // The certificates are not loaded. Reject the client rather than fall back to plaintext.
-        (None, Some(_)) => None,
+        (None, Some(_)) => {
+            let details = "the TLS handshake failed: the listener's certificates are not loaded";
+            Opening::new(worker, &active, peer).handshake_failed(&details);
+            None
+        }
     }
 }
 
@@ -231,6 +235,7 @@ async fn accept_tls(
         Ok(Ok(None)) => return None,
         Ok(Ok(Some(stream))) => {
             counters.handshakes.increment();
+            opening.handshake_succeeded();
             if stream.session().is_some_and(|session| session.is_resumed()) {
                 counters.handshakes_resumed.increment();
             }
@@ -244,15 +249,17 @@ async fn accept_tls(
             } else {
                 tracing::debug!(%peer, breach = %cause, "TLS handshake failed");
             }
-            opening.rejected(&format_args!("the TLS handshake failed: {cause}"));
+            opening.handshake_rejected(&format_args!("the TLS handshake failed: {cause}"));
             HandshakeFailure::Tls(cause.kind())
         }
         Ok(Err(HandshakeError::Closed(error))) => {
             tracing::debug!(%peer, %error, "connection closed during the TLS handshake");
+            opening.handshake_failed(&"the client closed the connection during the TLS handshake");
             HandshakeFailure::Closed
         }
         Err(_) => {
             tracing::debug!(%peer, "TLS handshake timed out");
+            opening.handshake_failed(&"the TLS handshake timed out (see handshake_timeout)");
             HandshakeFailure::TimedOut
         }
     };

@@ -21,7 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Version, header};
-use proxy_config::compiled::{Defaults, Protocol, ResourceName};
+use proxy_config::compiled::{Defaults, Protocol};
 use tokio::time::Instant;
 
 use super::linger::DRAIN_IDLE_TIMEOUT;
@@ -34,15 +34,18 @@ use crate::http::request::client::Client;
 use crate::http::request::connection::ConnectionInfo;
 use crate::http::request::context::IncomingRequest;
 use crate::http::request::forwarded::ClientCertPolicy;
-use crate::http::request::local_client::LocalClient;
+use crate::http::request::local_client::{DialledService, LocalClient};
+use crate::http::request::origin::identify_client;
 use crate::http::request::record::RequestRecord;
 use crate::net::io::{ReadSize, Reader, Stream, Writer, reunite};
 use crate::net::timer::{Elapsed, Timer, earlier};
 use crate::protocol::http1::io::Http1BodyReader;
-use crate::protocol::http1::{HeadLimits, LineEnds, parse_request, request_framing, take_head};
+use crate::protocol::http1::{
+    HeadLimits, LineEnds, parse_request_within, request_framing, take_head,
+};
 use crate::protocol::http2::preface::Sniffed;
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
-use crate::protocol::message::{RequestHead, ResponseHead};
+use crate::protocol::message::{Origin, RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 
 pub(super) use local_reply::write_local_reply;
@@ -61,13 +64,13 @@ struct Http1Connection {
     head: RequestHead,
     response: ResponseHead,
     /// The service that the client has reached with `CONNECT`, which ends HTTP on this connection.
-    connected_to: Option<Box<ResourceName>>,
+    connected_to: Option<Box<DialledService>>,
 }
 
 /// A connection to the proxy port after a successful `CONNECT` to a service.
 pub(super) struct Connected {
     pub(super) stream: Stream,
-    pub(super) service: ResourceName,
+    pub(super) service: DialledService,
 }
 
 /// What a connection does next.
@@ -236,7 +239,7 @@ impl Http1Connection {
             self.info.worker.pacer.admit().await;
             // Each request uses the newest config, however old its connection is.
             let routing = self.info.worker.routing_of(&self.info.listener);
-            let (next, ended) = match self.proxy_destination() {
+            let (next, ended) = match self.proxy_destination(&routing.config.services) {
                 None => self.serve_request(&routing, started).await,
                 Some(to) => Box::pin(self.serve_proxy_request(to, &routing, started)).await,
             };
@@ -255,8 +258,9 @@ impl Http1Connection {
         since: Instant,
         has_served: bool,
     ) -> HeadEvent {
+        let max = self.info.listener.head_size(defaults);
         let limits = HeadLimits {
-            bytes_max: defaults.max_head_bytes,
+            bytes_max: max.bytes,
             line_ends: LineEnds::Strict,
         };
         let mut scanned = 0;
@@ -274,7 +278,7 @@ impl Http1Connection {
                 Sniffed::Http2 => return HeadEvent::Preface,
             };
             match taken {
-                Ok(Some(bytes)) => return self.parse_head(bytes),
+                Ok(Some(bytes)) => return self.parse_head(bytes, max.fields),
                 Ok(None) if first_byte.is_none() && !self.reader.buffer.is_empty() => {
                     first_byte = Some(Instant::now());
                 }
@@ -321,12 +325,13 @@ impl Http1Connection {
         }
     }
 
-    fn parse_head(&mut self, bytes: Bytes) -> HeadEvent {
-        if let Err(error) = parse_request(&bytes, &mut self.head) {
+    fn parse_head(&mut self, bytes: Bytes, fields_max: usize) -> HeadEvent {
+        let parsed = parse_request_within(&bytes, fields_max, &mut self.head);
+        self.head.raw = bytes;
+        if let Err(error) = parsed {
             self.head.headers.clear();
             return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
         }
-        self.head.raw = bytes;
         remove_lookalikes(&mut self.head.headers, is_proxy_controlled);
         if self.head.version == Version::HTTP_10 && !self.head.headers.contains_key(header::HOST) {
             self.add_default_host();
@@ -338,9 +343,7 @@ impl Http1Connection {
     /// stands in for it.
     #[cold]
     fn add_default_host(&mut self) {
-        let address = self
-            .reader
-            .local_address(self.info.listener.active().address);
+        let address = self.reader.local_address(self.info.addresses.local);
         let host = HeaderValue::from_str(&address.to_string());
         let host = host.expect("an address is visible ASCII");
         self.head.headers.insert(header::HOST, host);
@@ -361,6 +364,7 @@ impl Http1Connection {
         let _active = GaugeGuard::new(&counters.requests_active);
         let mut record = RequestRecord::new(started);
 
+        identify_client(&mut self.head, &self.info, routing);
         let (outcome, is_body_read) = match request_framing(&self.head) {
             Ok(framing) => {
                 let has_certificate = self.info.certificate.is_some();
@@ -379,6 +383,9 @@ impl Http1Connection {
                     response: &mut self.response,
                 };
                 let mut body = Http1BodyReader::new(&mut self.reader, framing);
+                if self.info.local.is_some() {
+                    body.allow_half_close();
+                }
                 let outcome = pipeline::handle(&request, &mut client, &mut body, &mut record).await;
                 (outcome, body.discard_rest())
             }
@@ -414,6 +421,7 @@ impl Http1Connection {
         self.head.headers.clear();
         self.head.target = Bytes::new();
         self.head.raw = Bytes::new();
+        self.head.origin = Origin::default();
         self.response.raw = None;
         self.response.headers.clear();
         self.response.reason = Bytes::new();

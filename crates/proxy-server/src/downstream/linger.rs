@@ -16,7 +16,7 @@ use crate::net::timer::{Progress, Timer, earlier};
 pub(super) const LINGER: Duration = Duration::from_secs(2);
 /// During a drain, a connection is closed once it has been idle for this long. A busy one is closed
 /// with its next response.
-pub(super) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Shuts a connection down, and discards input until the client closes too, or has been sent
 /// everything and is silent for [`LINGER`].

@@ -1,4 +1,4 @@
-//! A connection from a local caller, to the proxy port or to a service's address.
+//! A connection from a local caller: to the proxy port, to a service's address, or from a workload.
 //!
 //! The caller is identified once. The connection is then served like one to an edge listener, with
 //! the routes of the services, until it closes or loses its identity.
@@ -6,25 +6,27 @@
 mod tcp_service;
 
 use std::future::poll_fn;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use proxy_config::compiled::{ResourceName, Service, ServiceProtocol};
+use proxy_config::compiled::{Cluster, ServiceProtocol};
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
-use crate::context::{ConnectionPermit, OutboundListener, Worker, WorkerListener};
+use crate::context::{ConnectionPermit, OutboundKind, OutboundListener, Worker, WorkerListener};
 use crate::downstream::http1;
 use crate::downstream::report::Opening;
-use crate::http::request::local_client::LocalClient;
+use crate::http::request::local_client::{DialledService, LocalClient};
 use crate::net::io::{Stream, reset};
 use crate::outbound::callers::Identified;
+use crate::outbound::range::from_workload;
 
 /// How long the node may take to identify a caller.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,24 +42,37 @@ pub(super) async fn serve(
     stream: TcpStream,
     peer: SocketAddr,
 ) {
-    let identifying = (outbound.options.callers).identify(peer, listener.active().address);
-    let identity = timeout(IDENTIFY_TIMEOUT, identifying).await;
-    let identity = identity.unwrap_or_else(|_| Err("identifying the caller timed out".to_owned()));
-    // After a reset another process can take the client's address, and would have been identified
-    // in its place.
-    if stream.peer_addr().is_err() {
-        return;
-    }
+    let bound = listener.active().address;
+    let dialled = dialled(&permit, &outbound, &stream, bound);
+    let identity = match &outbound.kind {
+        OutboundKind::Workload(caller) => Ok(caller.clone()),
+        OutboundKind::ProxyPort | OutboundKind::Address => {
+            let identifying = outbound.options.callers.identify(peer, bound);
+            let identity = timeout(IDENTIFY_TIMEOUT, identifying).await;
+            // After a reset another process can take the client's address, and would have been
+            // identified in its place.
+            match (identity, stream.peer_addr()) {
+                (_, Err(_)) => Err("it reset the connection before it was identified".to_owned()),
+                (Err(_), _) => Err("identifying the caller timed out".to_owned()),
+                (Ok(identity), Ok(_)) => identity,
+            }
+        }
+    };
     let connection = LocalConnection {
         permit,
         listener,
         stream: Stream::from(stream),
         peer,
     };
+    let (destination, service) = match dialled {
+        Ok(dialled) => dialled,
+        Err(reason) => return connection.reject(&reason),
+    };
     let client = |caller| LocalClient {
         caller,
-        service: outbound.service.clone().map(Into::into),
-        egress: outbound.options.egress.clone(),
+        destination,
+        service,
+        listener: outbound,
     };
     match identity {
         Ok(Identified { service, revoked }) => {
@@ -71,17 +86,61 @@ pub(super) async fn serve(
     }
 }
 
-/// Whether the clients of this listener speak HTTP.
-pub(super) fn speaks_http(worker: &Worker, outbound: &OutboundListener) -> bool {
-    let service = outbound.service.as_ref();
-    service.is_none_or(|name| tcp_service(worker, name).is_none())
+/// Whether this client of the listener at `bound` speaks HTTP.
+pub(super) fn speaks_http(
+    worker: &Worker,
+    outbound: &OutboundListener,
+    stream: &TcpStream,
+    bound: SocketAddr,
+) -> bool {
+    dialled(worker, outbound, stream, bound)
+        .is_ok_and(|(_, service)| service.is_none_or(|it| tcp_cluster(worker, &it).is_none()))
 }
 
-/// The Service of this name, if it exists and its protocol is TCP.
-fn tcp_service(worker: &Worker, name: &ResourceName) -> Option<Arc<Service>> {
+/// The address that the client has dialled, and what it leads to unless it is the proxy port.
+fn dialled(
+    worker: &Worker,
+    outbound: &OutboundListener,
+    stream: &TcpStream,
+    bound: SocketAddr,
+) -> Result<(SocketAddr, Option<DialledService>), String> {
+    let address = match outbound.kind {
+        OutboundKind::ProxyPort => return Ok((bound, None)),
+        OutboundKind::Address => bound,
+        OutboundKind::Workload(_) => original_destination(stream).unwrap_or(bound),
+    };
+    let callee = match address.ip() {
+        IpAddr::V4(ip) => {
+            let ip = from_workload(ip).unwrap_or(ip);
+            outbound.addresses.borrow().callee_at(ip).cloned()
+        }
+        IpAddr::V6(_) => None,
+    };
+    let callee = callee.ok_or_else(|| format!("no Service has the address {}", address.ip()))?;
+    let service = DialledService::new(callee, address.port());
+    match service.port(&worker.routing().config.services) {
+        Ok(_) => Ok((address, Some(service))),
+        Err(_) => Err(format!(
+            "service {} has no port {}; add it to the Service's `ports`",
+            service.callee.service, service.number
+        )),
+    }
+}
+
+/// Where the client connected to, before any redirection.
+fn original_destination(stream: &TcpStream) -> Option<SocketAddr> {
+    match SockRef::from(stream).original_dst_v4() {
+        Ok(address) => address.as_socket(),
+        // The kernel does not track this connection.
+        Err(_) => stream.local_addr().ok(),
+    }
+}
+
+/// The instances behind the dialled port, if it exists and its protocol is TCP.
+fn tcp_cluster(worker: &Worker, service: &DialledService) -> Option<Arc<Cluster>> {
     let routing = worker.routing();
-    let service = routing.config.services.get(name)?;
-    (service.protocol == ServiceProtocol::Tcp).then(|| service.clone())
+    let port = service.port(&routing.config.services).ok()?;
+    (port.protocol == ServiceProtocol::Tcp).then(|| port.outbound.clone())
 }
 
 /// An accepted connection, before its protocol starts.
@@ -98,9 +157,10 @@ impl LocalConnection {
     async fn serve(mut self, mut client: LocalClient) {
         let worker = Rc::clone(&self.permit);
         loop {
-            let name = client.service.as_ref().map(|service| &service.name);
-            if let Some(service) = name.and_then(|name| tcp_service(&worker, name)) {
-                return Box::pin(self.serve_tcp(&client, &service)).await;
+            if let Some(service) = &client.service
+                && let Some(cluster) = tcp_cluster(&worker, service)
+            {
+                return Box::pin(self.serve_tcp(&client, service, cluster)).await;
             }
             let (listener, local) = (self.listener.clone(), Some(Rc::new(client.clone())));
             let serving = http1::serve_client(self.permit, listener, self.stream, self.peer, local);
@@ -109,24 +169,15 @@ impl LocalConnection {
             };
             self.permit = worker.connection_permit();
             self.stream = connected.stream;
-            client.service = Some(connected.service.into());
+            client.service = Some(connected.service);
         }
     }
 
-    async fn serve_tcp(self, client: &LocalClient, service: &Service) {
-        match &client.caller {
-            Ok(caller) => {
-                let (permit, listener) = (self.permit, &self.listener);
-                tcp_service::serve(permit, listener, self.stream, self.peer, caller, service).await;
-            }
-            Err(reason) => {
-                let details =
-                    format_args!("a caller of {} has no identity: {reason}", service.name);
-                Opening::new(&self.permit, &self.listener.active(), self.peer).rejected(&details);
-                let (reader, writer) = self.stream.split();
-                reset(reader, writer);
-            }
-        }
+    /// Resets the connection, and reports why.
+    fn reject(self, details: &str) {
+        Opening::new(&self.permit, &self.listener.active(), self.peer).rejected(&details);
+        let (reader, writer) = self.stream.split();
+        reset(reader, writer);
     }
 }
 

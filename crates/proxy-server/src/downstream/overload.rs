@@ -20,6 +20,7 @@ use crate::downstream::handshake::prepare;
 use crate::http::pipeline;
 use crate::http::reply::ReplyReason;
 use crate::http::request::connection::ConnectionInfo;
+use crate::http::request::origin::identify_client;
 use crate::http::request::record::RequestRecord;
 use crate::net::io::Stream;
 use crate::protocol::hop_by_hop::ConnectionOption;
@@ -127,7 +128,8 @@ impl OverloadPermit {
         let mut reply = pipeline::reject(ReplyReason::Overload, worker, &head, &mut record);
         record.note_local_reply(worker, &reply);
         if worker.log.is_enabled() {
-            record.write_access_log(connection, &worker.routing(), &head, Instant::now());
+            identify_client(&mut head, connection, &worker.routing());
+            record.write_access_log(connection, &head, Instant::now());
         }
         let mut out = Vec::new();
         write_local_reply(&mut out, &mut reply, &head.method, ConnectionOption::Close);

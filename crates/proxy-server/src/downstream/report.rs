@@ -1,9 +1,10 @@
-//! Adds TCP connections and UDP sessions to the node's reports.
+//! Adds handshakes, TCP connections and UDP sessions to the node's reports.
 //!
 //! They are counted when they open, because they may last for hours.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::time::Duration;
 
 use mesh_report::report::Failure;
@@ -12,10 +13,13 @@ use tokio::time::Instant;
 
 use crate::cluster::Upstream;
 use crate::context::{ActiveListener, Worker};
+use crate::http::reply::ReplyReason;
+use crate::http::request::record::DENIED_REMOTELY;
 use crate::stats::failures::excerpt;
 use crate::stats::flags::ResponseFlag;
-use crate::stats::flows::FlowParts;
+use crate::stats::flows::{FlowCounters, FlowParts};
 use crate::stats::outcome::OutcomeClass;
+use crate::stats::signal::Signal;
 
 /// What is known about a connection or session when it opens, or fails to.
 #[derive(Debug, Clone, Copy)]
@@ -49,26 +53,61 @@ impl<'a> Opening<'a> {
     }
 
     pub(super) fn succeeded(&self) {
-        (self.worker.flows).count(self.flow(), OutcomeClass::Success, None);
+        self.count(OutcomeClass::Success, Signal::Session);
     }
 
     /// Reports that it reached no endpoint.
     pub(super) fn failed(&self, flag: ResponseFlag) {
         let class = OutcomeClass::of_failed_connection(flag);
-        self.worker.flows.count(self.flow(), class, None);
-        self.keep(class, Some(flag), &details(flag));
+        let is_service_call = self.upstream.is_some_and(|it| it.cluster.service.is_some());
+        let signal = Signal::of_failed_connection(flag, is_service_call);
+        self.count(class, signal);
+        let details = match signal {
+            Signal::RemoteDenial => DENIED_REMOTELY,
+            Signal::RemoteError => {
+                "the instance or its node cannot be reached (see skein services)"
+            }
+            _ => details(flag),
+        };
+        self.keep(class, Some(flag), &details);
     }
 
     /// Reports that the endpoint of a UDP session that had opened turned out to be unreachable.
     pub(super) fn failed_later(&self, flag: ResponseFlag) {
-        self.worker.flows.count_late_error(self.flow());
+        self.counters().count_late_error();
         self.keep(OutcomeClass::Error, Some(flag), &details(flag));
     }
 
-    /// Reports that its PROXY header or TLS handshake was not acceptable.
+    /// Reports that its PROXY header or its caller was not acceptable.
     pub(super) fn rejected(&self, details: &dyn Display) {
-        (self.worker.flows).count(self.flow(), OutcomeClass::ClientError, None);
+        self.count(OutcomeClass::ClientError, Signal::RejectedConnection);
         self.keep(OutcomeClass::ClientError, None, details);
+    }
+
+    pub(super) fn handshake_succeeded(&self) {
+        self.counters().count_signal(Signal::Handshake);
+    }
+
+    /// Reports that either side rejected the TLS handshake.
+    pub(super) fn handshake_rejected(&self, details: &dyn Display) {
+        self.counters().count(OutcomeClass::ClientError, None);
+        self.handshake_failed(details);
+    }
+
+    /// Reports a TLS handshake that did not complete. It is not among the requests.
+    pub(super) fn handshake_failed(&self, details: &dyn Display) {
+        self.counters().count_signal(Signal::FailedHandshake);
+        self.keep(OutcomeClass::ClientError, None, details);
+    }
+
+    pub(super) fn counters(&self) -> Rc<FlowCounters> {
+        self.worker.flows.get(self.flow())
+    }
+
+    fn count(&self, class: OutcomeClass, signal: Signal) {
+        let counters = self.counters();
+        counters.count(class, None);
+        counters.count_signal(signal);
     }
 
     fn flow(&self) -> FlowParts<'a> {
@@ -107,9 +146,12 @@ fn details(flag: ResponseFlag) -> &'static str {
         ResponseFlag::NoCluster => "the cluster does not exist",
         ResponseFlag::NoHealthyUpstream => "the cluster has no usable endpoint",
         ResponseFlag::UpstreamConnectFailure => "failed to connect to the upstream",
-        ResponseFlag::UpstreamOverflow | ResponseFlag::Overload => "a connection limit was reached",
+        ResponseFlag::UpstreamOverflow => "a connection limit of the cluster was reached",
+        ResponseFlag::Overload => ReplyReason::Overload.details(),
         ResponseFlag::FilterDenied => "a filter denied the connection",
         ResponseFlag::DrainTimeout => "the listener is draining",
-        _ => "the client sent no valid ClientHello in time",
+        ResponseFlag::DownstreamTermination => "the client gave up during its ClientHello",
+        ResponseFlag::RequestTimeout => "the ClientHello did not arrive in time (see head_timeout)",
+        _ => "the connection does not start with a valid TLS ClientHello",
     }
 }

@@ -44,12 +44,19 @@ pub(crate) async fn serve(
         return;
     };
     let (stream, identities) = (accepted.stream, accepted.identities);
-    let peer = Peer::new(&worker, &identities, accepted.instance, expiry(&identities));
+    let peer = Peer::new(
+        &worker,
+        &identities,
+        accepted.instance,
+        accepted.port,
+        expiry(&identities),
+    );
     let peer = Rc::new(peer);
 
     let session = ClientSession::default();
     let mut info = ConnectionInfo::new(Rc::clone(&worker), listener, &stream, client, session);
     info.addresses.local = local;
+    info.ends.local = local;
     info.caller = Some(peer.caller.clone());
 
     let watch = Watch {

@@ -3,13 +3,15 @@
 //! Half-close is supported: when one direction ends, that is forwarded and the other direction
 //! stays open.
 
+mod copy;
 mod link;
 
-use std::cell::{Cell, RefCell};
-use std::io::{self, ErrorKind};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_config::compiled::{Caller, Protocol, Split};
@@ -17,24 +19,37 @@ use rand::RngExt as _;
 use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
 
+use self::copy::{CopyError, copy, discard};
 use self::link::{Dialer, Link};
-use crate::cluster::{ConnectionScope, Upstream};
+use crate::cluster::{ConnectionScope, Endpoint, Upstream};
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::downstream::report::Opening;
+use crate::downstream::sample;
 use crate::net::byte_stream::{ByteSink, ByteSource, SocketSource};
 use crate::net::io::{Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Progress, Timer, earlier};
+use crate::sample::shape::Shape;
+use crate::sample::{Hold, Observed};
 use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
+use crate::stats::flows::FlowCounters;
+use crate::stats::signal::Signal;
 
 /// The timeout for sending a TLS alert to a client that cannot be routed.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client has to receive the data that precedes a reset.
 const RESET_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What sets a local service's connection apart from one to an edge listener.
+pub(crate) struct ServiceCall {
+    pub(crate) caller: Caller,
+    /// Set if only an instance with this name will do.
+    pub(crate) instance_name: Option<Arc<str>>,
+}
 
 /// Serves a connection to an edge listener until it closes.
 pub(crate) fn serve(
@@ -46,10 +61,9 @@ pub(crate) fn serve(
     serve_as(None, permit, listener, stream, peer)
 }
 
-/// Serves a connection until it closes. A Service sees it as coming from `caller`, or from the edge
-/// if that is `None`.
+/// Serves a connection until it closes. Without `call`, a Service sees it as coming from the edge.
 pub(crate) async fn serve_as(
-    caller: Option<Caller>,
+    call: Option<Box<ServiceCall>>,
     permit: ConnectionPermit,
     listener: Rc<WorkerListener>,
     stream: Stream,
@@ -62,7 +76,9 @@ pub(crate) async fn serve_as(
     let _active = GaugeGuard::new(&counters.connections_active);
     let started = Instant::now();
     let mut timer = Timer::new(started);
-    let record = ConnectionRecord::new(&stream);
+    let mut record = ConnectionRecord::new(&stream);
+    let caller = call.as_ref().map(|call| &call.caller);
+    record.shape = sample::connection(worker, &active, caller, &stream, peer);
     let (mut reader, writer) = stream.split();
     let target = match &active.config.protocol {
         // The listener has changed its protocol since the accept. The client has to reconnect.
@@ -86,7 +102,7 @@ pub(crate) async fn serve_as(
         Ok((to, idle_timeout)) => {
             let proxy = TcpProxy {
                 worker,
-                caller: caller.as_ref(),
+                call: call.as_deref(),
                 listener: &listener,
                 addresses: &addresses,
                 idle_timeout,
@@ -137,10 +153,12 @@ struct ConnectionRecord {
     upstream: RefCell<Option<Rc<Upstream>>>,
     /// The index of the last endpoint tried.
     endpoint: Cell<Option<usize>>,
-    is_connected: Cell<bool>,
+    /// Set once the connection has reached an endpoint.
+    flow: OnceCell<Rc<FlowCounters>>,
     /// The SNI of a passthrough connection.
     server_name: RefCell<Option<Box<str>>>,
     tls: Option<Box<Handshake>>,
+    shape: Option<Box<Shape>>,
 }
 
 /// The result of the handshake on a listener that terminates TLS.
@@ -164,9 +182,25 @@ impl ConnectionRecord {
         }
     }
 
+    fn add_received(&self, bytes: u64) {
+        self.received.update(|total| total + bytes);
+    }
+
+    fn add_sent(&self, bytes: u64) {
+        if self.sent.get() == 0
+            && let Some(flow) = self.flow.get()
+        {
+            flow.count_signal(Signal::Replied);
+        }
+        self.sent.update(|total| total + bytes);
+    }
+
     /// A connection that reached an endpoint has been reported as a success, however it ended.
     fn report_failure(&self, opening: Opening<'_>, flag: ResponseFlag, duration: Duration) {
-        if self.is_connected.get() {
+        if let Some(flow) = self.flow.get() {
+            if let Some(signal) = Signal::of_close(flag) {
+                flow.count_signal(signal);
+            }
             return;
         }
         let (upstream, server_name) = (self.upstream.borrow(), self.server_name.borrow());
@@ -214,7 +248,7 @@ impl ConnectionRecord {
 /// Proxies one downstream connection.
 struct TcpProxy<'a> {
     worker: &'a Worker,
-    caller: Option<&'a Caller>,
+    call: Option<&'a ServiceCall>,
     listener: &'a WorkerListener,
     addresses: &'a AddressPair,
     idle_timeout: Option<Duration>,
@@ -261,24 +295,25 @@ impl TcpProxy<'_> {
             worker: self.worker,
             upstream,
             subset: target.subset.as_ref(),
+            instance_name: self.call.and_then(|it| it.instance_name.as_deref()),
             scope: ConnectionScope {
                 addresses: Some(self.addresses),
-                identity: upstream.identity_for(self.caller, certificates),
+                identity: upstream.identity_for(self.call.map(|it| &it.caller), certificates),
                 ..ConnectionScope::default()
             },
         };
-        let on_attempt = |endpoint| self.record.endpoint.set(Some(endpoint));
-        let (mut link, endpoint) = match dialer.dial(timer, on_attempt).await {
+        let (mut link, endpoint) = match self.dial(&dialer, timer).await {
             Ok(opened) => opened,
             Err(flag) => {
+                self.sample(&reader, Observed::Error);
                 // Unlike a close, a reset signals the failure to the client.
                 reset(reader, writer);
                 return Some(flag);
             }
         };
-        let _in_use = upstream.endpoints[endpoint].enter();
+        let _sampled = self.sample(&reader, Observed::Success);
+        let _in_use = endpoint.enter();
         counters.requests.increment();
-        self.report_connected(upstream);
 
         let cluster = &upstream.cluster.key;
         let client = Peer {
@@ -315,14 +350,34 @@ impl TcpProxy<'_> {
         outcome.flag
     }
 
-    fn report_connected(&self, upstream: &Upstream) {
-        self.record.is_connected.set(true);
+    /// Connects to an endpoint, and reports the wait and a success.
+    async fn dial(
+        &self,
+        dialer: &Dialer<'_>,
+        timer: &mut Timer,
+    ) -> Result<(Link, Rc<Endpoint>), ResponseFlag> {
         let active = self.listener.active();
-        let opening = Opening {
-            upstream: Some(upstream),
+        let opening = || Opening {
+            upstream: Some(dialer.upstream),
             ..Opening::new(self.worker, &active, self.addresses.client)
         };
-        opening.succeeded();
+        let (flow, in_flight) = (opening().counters(), &self.worker.flows.in_flight);
+        let _waiting = in_flight.track(flow.clone(), Instant::now());
+        let on_attempt = |upstream: &Rc<Upstream>, endpoint| {
+            self.record.upstream.replace(Some(upstream.clone()));
+            self.record.endpoint.set(Some(endpoint));
+        };
+        let opened = dialer.dial(timer, on_attempt).await?;
+        opening().succeeded();
+        self.record.flow.get_or_init(|| flow);
+        Ok(opened)
+    }
+
+    fn sample(&self, reader: &Reader, observed: Observed) -> Option<Hold> {
+        let (shape, active) = (self.record.shape.as_ref()?, self.listener.active());
+        let name = self.record.server_name.borrow();
+        let name = name.as_deref();
+        sample::record(self.worker, &active, shape, name, &reader.buffer, observed)
     }
 
     /// Copies both directions until they have ended, one fails, or a deadline passes.
@@ -333,20 +388,14 @@ impl TcpProxy<'_> {
         cluster: &str,
         timer: &mut Timer,
     ) -> RelayOutcome {
-        use ResponseFlag::{DownstreamTermination, UpstreamTermination};
+        use ResponseFlag::{DownstreamTermination, DrainTimeout, UpstreamTermination};
 
         let progress = Progress::new(Instant::now());
         let drain_deadline = Cell::new(None);
         let (sent_all, write_error) = (Cell::new(false), Cell::new(None));
         let to_upstream = async {
-            match copy(
-                client.source,
-                upstream.sink,
-                &progress,
-                &self.record.received,
-            )
-            .await
-            {
+            let count = |bytes| self.record.add_received(bytes);
+            match copy(client.source, upstream.sink, &progress, count).await {
                 Ok(()) => sent_all.set(true),
                 // The upstream has stopped reading, but may have sent an error that the client
                 // should get.
@@ -356,7 +405,17 @@ impl TcpProxy<'_> {
             Ok(())
         };
         let to_client = async {
-            let copied = copy(upstream.source, client.sink, &progress, &self.record.sent).await;
+            let count = |bytes| self.record.add_sent(bytes);
+            let copied = copy(upstream.source, client.sink, &progress, count).await;
+            // A caller that has sent and closed refuses the response. Aborting the tunnel now would
+            // discard what it has sent.
+            if let Err(CopyError::Write(ErrorKind::BrokenPipe | ErrorKind::NotConnected)) = copied
+                && self.call.is_some()
+                && Box::pin(discard(upstream.source)).await
+            {
+                write_error.set(Some(DownstreamTermination));
+                return Ok(());
+            }
             copied.map_err(|error| match error {
                 CopyError::Read(kind) => (UpstreamTermination, kind),
                 CopyError::Write(kind) => (DownstreamTermination, kind),
@@ -380,16 +439,11 @@ impl TcpProxy<'_> {
             ended,
             Ok(Err((DownstreamTermination, kind))) if kind != ErrorKind::UnexpectedEof
         );
+        let has_passed = |end| end <= Instant::now();
         let flag = match ended {
             Ok(Ok(_)) => write_error.get(),
             Ok(Err((flag, _))) => Some(flag),
-            Err(_)
-                if drain_deadline
-                    .get()
-                    .is_some_and(|end| end <= Instant::now()) =>
-            {
-                Some(ResponseFlag::DrainTimeout)
-            }
+            Err(_) if drain_deadline.get().is_some_and(has_passed) => Some(DrainTimeout),
             Err(_) => Some(ResponseFlag::StreamIdleTimeout),
         };
         RelayOutcome {
@@ -397,34 +451,5 @@ impl TcpProxy<'_> {
             is_truncated: is_aborted && !sent_all.get(),
             is_upstream_aborted: matches!(ended, Ok(Err((UpstreamTermination, _)))),
         }
-    }
-}
-
-/// The side on which a [`copy`] failed.
-enum CopyError {
-    Read(ErrorKind),
-    Write(ErrorKind),
-}
-
-/// Copies one direction until it ends, then shuts down the writer.
-async fn copy(
-    from: &mut impl ByteSource,
-    to: &mut impl ByteSink,
-    progress: &Progress,
-    copied: &Cell<u64>,
-) -> Result<(), CopyError> {
-    let read_error = |error: io::Error| CopyError::Read(error.kind());
-    let write_error = |error: io::Error| CopyError::Write(error.kind());
-    loop {
-        let data = from.peek().await.map_err(read_error)?;
-        let count = data.len();
-        if count == 0 {
-            return to.half_close().await.map_err(write_error);
-        }
-        progress.mark();
-        to.write(data).await.map_err(write_error)?;
-        from.consume();
-        progress.mark();
-        copied.set(copied.get() + count as u64);
     }
 }

@@ -241,7 +241,7 @@ impl UdpListener {
             return Err(ResponseFlag::NoHealthyUpstream);
         };
         let socket = open_udp(&upstream, endpoint)?;
-        Ok(Session::new(flow, &upstream, endpoint, socket))
+        Ok(Session::new(self, flow, &upstream, endpoint, socket))
     }
 
     /// Sends a datagram to a client. Returns whether it was sent.

@@ -47,6 +47,7 @@ use self::upload::Upload;
 use crate::http::request::client::Client;
 use crate::http::request::context::RequestContext;
 use crate::http::request::record::RequestRecord;
+use crate::http::request::report::track;
 use crate::protocol::io::{RequestBody, ResponseWriter};
 use crate::protocol::message::Framing;
 
@@ -94,6 +95,8 @@ pub(crate) async fn forward<W: ResponseWriter, B: RequestBody>(
         context.recheck_route();
     }
 
+    let tracked = track(record, context.connection);
+    context.tracked.set(Some(tracked.key));
     let mut retries = RetryState::new(&context.route.retry, request);
     let mut dispatching = pin!(dispatch(request, client, upload, &mut retries, record));
     // Config changes wake the request, because they may start or cancel its drain.

@@ -16,7 +16,7 @@ use std::pin::{Pin, pin};
 
 use http::{Method, header};
 use proxy_config::RequestPath;
-use proxy_config::compiled::{SERVICE_DOMAIN, Service};
+use proxy_config::compiled::{Endpoint, EndpointSource, SERVICE_DOMAIN, ServicePort};
 use proxy_http2::Reason;
 use rand::RngExt as _;
 use tokio::time::Instant;
@@ -34,7 +34,7 @@ use super::request::client::Client;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::{incoming_request_id, new_request_id};
 use super::request::record::RequestRecord;
-use super::request::report::classify;
+use super::request::report::{classify, end_signal};
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
 use super::trace;
@@ -82,6 +82,9 @@ pub(crate) fn count_end(
     let (class, is_tunnel) = classify(record, head);
     let latency = (!is_tunnel).then(|| ended - record.started);
     peer.counters.count_end(class, latency);
+    if let Some(signal) = end_signal(record, class) {
+        peer.counters.count_signal(signal);
+    }
 }
 
 async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
@@ -94,8 +97,9 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     let (head, worker) = (request.head, &request.connection.worker);
     let trace = trace::start(worker, request.routing, head, record);
     let service = request.routing.config.services.get(&peer.instance.service);
-    let (Some(service), Some(_in_flight)) = (service, peer.instance.start_call()) else {
-        return undelivered("the instance has stopped");
+    let port = service.and_then(|service| peer.port(service));
+    let (Some(port), Some(_in_flight)) = (port, peer.instance.start_call()) else {
+        return undelivered("the instance has stopped, or its Service has no such port");
     };
     let hosts = request.listener.router.virtual_hosts();
     let Some(route) = hosts.first().and_then(|host| host.route_at(0)) else {
@@ -131,7 +135,7 @@ async fn deliver<'l, W: ResponseWriter, B: RequestBody>(
     let ended = {
         let forwarding = pin!(forward_to_instance(
             peer,
-            service,
+            port,
             &mut context,
             client,
             body,
@@ -194,7 +198,7 @@ fn requested_upgrade(head: &RequestHead) -> Result<Option<Upgrade<'_>>, ReplyRea
 
 async fn forward_to_instance<W: ResponseWriter, B: RequestBody>(
     peer: &Peer,
-    service: &Service,
+    port: &ServicePort,
     context: &mut RequestContext<'_>,
     client: &mut Client<'_, W>,
     body: &mut B,
@@ -204,13 +208,16 @@ async fn forward_to_instance<W: ResponseWriter, B: RequestBody>(
         Ok(upgrade) => upgrade,
         Err(reason) => return reason.into(),
     };
-    let Some(upstream) = context.routing.upstream(&service.local) else {
+    let Some(upstream) = context.routing.upstream(&port.local) else {
         return ReplyReason::NoCluster.into();
     };
     context.set_upstream(&upstream);
     record.upstream = Some(upstream.clone());
-    let mut endpoints = upstream.endpoints.iter();
-    let Some(endpoint) = endpoints.position(|it| it.address == peer.instance.address) else {
+    let is_own = |it: &Endpoint| match &it.source {
+        EndpointSource::Local(port) => port.instance == peer.instance.address,
+        _ => false,
+    };
+    let Some(endpoint) = upstream.cluster.endpoints.iter().position(is_own) else {
         return undelivered("the instance is starting or has stopped");
     };
     let filters = FilterChain::default();
@@ -220,6 +227,7 @@ async fn forward_to_instance<W: ResponseWriter, B: RequestBody>(
     request.instance = Some(InstanceTarget {
         endpoint,
         caller: &peer.headers,
+        counters: &peer.counters,
     });
     if let Some(upgrade) = upgrade {
         request.set_upgrade(upgrade);

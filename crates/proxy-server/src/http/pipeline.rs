@@ -6,13 +6,15 @@
 //! 4. Run the response filters.
 //! 5. Log it.
 //!
-//! A downstream connection calls [`handle`] for the first four steps, writes the local reply if
-//! there is one, and then calls [`log`].
+//! A downstream connection first identifies the client (`request::origin`). It calls [`handle`] for
+//! the first four steps, writes the local reply if there is one, and then calls [`log`].
 
 use std::cell::Cell;
+use std::pin::pin;
+use std::sync::Arc;
 
 use http::Method;
-use proxy_config::compiled::{Action, RequestUrl, Split};
+use proxy_config::compiled::{Action, Cluster, RequestUrl, RouteMatch, ServiceProtocol, Split};
 use proxy_config::normalize_host;
 use rand::RngExt as _;
 use tokio::time::Instant;
@@ -30,7 +32,7 @@ use super::request::connection::ConnectionInfo;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::{incoming_request_id, new_request_id};
 use super::request::record::RequestRecord;
-use super::request::report::report;
+use super::request::report::{report, track_filters};
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
 use super::trace;
@@ -41,6 +43,7 @@ use crate::protocol::grpc;
 use crate::protocol::io::{RequestBody, ResponseWriter};
 use crate::protocol::message::RequestHead;
 use crate::stats::counters::ListenerCounters;
+use crate::stats::flags::ResponseFlag;
 
 /// Serves a request. An upstream's response is relayed here; a local reply is returned.
 pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
@@ -62,8 +65,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     }
 
     // Step 1: route. Filters belong to a route, so a request without one passes through none.
-    let url_rules = listener.clients.url_rules(&request.routing.config.defaults);
-    let target = match Target::parse(head, url_rules, request.connection.is_tls) {
+    let target = match request.target() {
         Ok(target) => target,
         Err(error) => {
             record.request_id = request_id;
@@ -76,6 +78,10 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     {
         record.request_id = request_id;
         return Outcome::Reply(reply);
+    }
+    if let Some(reason) = refusal(request, &target) {
+        record.request_id = request_id;
+        return Outcome::Reply(reject(reason, worker, head, record));
     }
     let headers = request.trusted_headers(&target);
     let Some(matched) = headers.find_match(listener, &head.method, &target) else {
@@ -97,15 +103,47 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
         trace::attach(trace, matched, &mut context, record);
     }
 
-    let mut outcome = filter_and_forward(&mut context, &mut filters, client, body, record).await;
-    if let Outcome::Reply(reply) = &mut outcome {
-        filter_local_reply(&context, &filters, reply, client.timer, record).await;
+    let mut outcome =
+        filter_and_forward(matched, &mut context, &mut filters, client, body, record).await;
+    match &mut outcome {
+        Outcome::Reply(reply) => {
+            filter_local_reply(&context, &filters, reply, client.timer, record).await
+        }
+        Outcome::Relayed => record.share_flags(None),
+        Outcome::Disconnected => record.share_flags(Some(ResponseFlag::DownstreamTermination)),
     }
     if !matches!(outcome, Outcome::Relayed) {
         record.ended = None;
     }
     record.request_id = context.request_id.into_owned();
     outcome
+}
+
+/// Why the request must not be routed on its connection.
+fn refusal(request: &IncomingRequest<'_, '_>, target: &Target<'_>) -> Option<ReplyReason> {
+    let (connection, config) = (request.connection, &request.routing.config);
+    if connection.local.is_some() {
+        let error = match connection.dialled()?.port(&config.services) {
+            Ok(port) if port.protocol == ServiceProtocol::Tcp => Some(OutboundError::TcpService),
+            port => port.err(),
+        };
+        return error.map(ReplyReason::Outbound);
+    }
+    if config.refuses_at_edge(target.host) {
+        return Some(ReplyReason::ServiceHost);
+    }
+    request
+        .is_misdirected(target)
+        .then_some(ReplyReason::Misdirected)
+}
+
+/// The cluster and the name of the instance that the caller has dialled. It takes the place of the
+/// route's targets.
+fn named_instance<'a>(context: &RequestContext<'a>) -> Option<(&'a Arc<Cluster>, &'a str)> {
+    let dialled = context.connection.dialled()?;
+    let name = dialled.callee.instance.as_deref()?;
+    let port = dialled.port(&context.routing.config.services).ok()?;
+    Some((&port.outbound, name))
 }
 
 /// The response to a pending HTTP-01 challenge. Any other request for such a path is routed as
@@ -129,6 +167,7 @@ fn challenge_reply(
 }
 
 async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
+    matched: RouteMatch<'_>,
     context: &mut RequestContext<'_>,
     filters: &mut FilterChain<'_>,
     client: &mut Client<'_, W>,
@@ -141,10 +180,16 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     };
 
     // Step 2: request filters. They run once, however many attempts follow.
-    if !filters.is_empty()
-        && let Err(outcome) = filter_request(context, filters, client, body).await
-    {
-        return outcome;
+    if !filters.is_empty() {
+        let connection = context.connection;
+        let filtering = pin!(filter_request(context, filters, client, body));
+        if let Err(outcome) = track_filters(record, connection, filtering).await {
+            return outcome;
+        }
+    }
+    // `cors` has not replied, because the request lost its `Origin` or its method on the way.
+    if matched.is_filters_only {
+        return ReplyReason::NoRoute.into();
     }
 
     // Step 3: forward.
@@ -152,7 +197,11 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         Ok(split) => choose_cluster(context, split),
         Err(reply) => return Outcome::Reply(reply),
     };
-    let Some(upstream) = context.routing.upstream(&destination.cluster) else {
+    let (cluster, subset, instance_name) = match named_instance(context) {
+        Some((cluster, name)) => (cluster, None, Some(name)),
+        None => (&destination.cluster, destination.subset.as_ref(), None),
+    };
+    let Some(upstream) = context.routing.upstream(cluster) else {
         return ReplyReason::NoCluster.into();
     };
     context.set_upstream(&upstream);
@@ -170,7 +219,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         data.edit_target(context.target, &mut target);
     }
     let mut request = UpstreamRequest::new(context, filters, &upstream, &head, &target);
-    request.subset = destination.subset.as_ref();
+    (request.subset, request.instance_name) = (subset, instance_name);
     if let Some(upgrade) = upgrade {
         request.set_upgrade(upgrade);
     }
@@ -196,19 +245,29 @@ async fn filter_request<W: ResponseWriter, B: RequestBody>(
         let end = prefix.map_or(filters.len(), |prefix| prefix.position);
         let filtering = filters.on_request(start..end, context, client.timer);
         let filtered = unless_disconnected(client.writer, body, filtering).await;
-        filtered
+        let holder = filtered
             .ok_or(Outcome::Disconnected)?
             .map_err(Outcome::Reply)?;
-        let Some(prefix) = prefix.take() else {
+        if holder.is_none() && prefix.is_none() {
             return Ok(());
-        };
+        }
         // Boxed, to keep the future of every other request small.
-        let reading = Box::pin(read_prefix(context, client, body, prefix.bytes));
+        let reading = Box::pin(async {
+            // First, because the prefix is the body as the client sent it.
+            if let Some(prefix) = prefix.take() {
+                read_prefix(context, client, body, prefix.bytes).await?;
+            }
+            // Tunnel data is not a body.
+            match holder.filter(|_| context.received.method != Method::CONNECT) {
+                Some(holder) => (filters.feed_request_body(holder, context, client, body)).await,
+                None => Ok(()),
+            }
+        });
         reading.await.map_err(|error| match error {
             PrefixError::Disconnected => Outcome::Disconnected,
             PrefixError::Reply(reply) => Outcome::Reply(reply),
         })?;
-        start = end;
+        start = holder.unwrap_or(end);
     }
 }
 
@@ -241,11 +300,12 @@ async fn filter_local_reply(
     record: &mut RequestRecord<'_>,
 ) {
     loop {
+        record.share_flags(reply.flag);
         let status = reply.status;
-        let (worker, head) = (context.worker(), context.received);
-        record.grpc_status = complete_reply(reply, worker, head, &context.request_id);
+        reply.add_standard_headers(&context.request_id, context.worker().clock().date());
+        record.grpc_status = (context.is_grpc).then(|| reply.convert_to_grpc(context.received));
         match filters.on_local_reply(context, reply, status, timer).await {
-            Ok(()) => return,
+            Ok(()) => return drop(context.sample(status.as_u16(), None)),
             Err(replacement) => *reply = replacement,
         }
     }
@@ -258,6 +318,7 @@ pub(crate) fn reject(
     head: &RequestHead,
     record: &mut RequestRecord<'_>,
 ) -> Box<LocalReply> {
+    worker.sampler.count_unrouted();
     if record.request_id.is_empty() {
         record.request_id = new_request_id(worker.rng().random());
     }
@@ -305,8 +366,8 @@ pub(crate) fn log(
     head: &RequestHead,
     record: &RequestRecord<'_>,
 ) -> Instant {
-    let ended = record.finish(connection, routing, counters, head);
-    report(record, connection, routing, head, ended);
+    let ended = record.finish(connection, counters, head);
+    report(record, connection, head, ended);
     trace::finish(connection, routing, head, record, ended);
     ended
 }

@@ -1,7 +1,5 @@
 //! The span of a request. Those of its attempts are in `forward::span`.
 
-use std::borrow::Cow;
-
 use http::header;
 use proxy_config::compiled::Tracing;
 use proxy_config::{RouteMatch, first_scheme};
@@ -11,7 +9,7 @@ use tokio::time::Instant;
 
 use super::request::connection::ConnectionInfo;
 use super::request::context::RequestContext;
-use super::request::forwarded::{X_FORWARDED_PROTO, client_address};
+use super::request::forwarded::X_FORWARDED_PROTO;
 use super::request::record::RequestRecord;
 use super::request::trusted_headers::joined_values;
 use crate::context::{Routing, Worker};
@@ -64,7 +62,6 @@ pub(super) fn finish(
             head,
             record,
             ended,
-            trusted_hops: connection.listener.trusted_hops(&routing.config.defaults),
         };
         finished.record_span(settings);
     }
@@ -75,7 +72,6 @@ struct FinishedRequest<'a> {
     head: &'a RequestHead,
     record: &'a RequestRecord<'a>,
     ended: Instant,
-    trusted_hops: u32,
 }
 
 impl FinishedRequest<'_> {
@@ -89,7 +85,7 @@ impl FinishedRequest<'_> {
         let flags: SmallVec<[_; 4]> = record.flags().map(ResponseFlag::code).collect();
         let span = RequestSpan {
             exchange,
-            client_address: &self.client_address(),
+            client_address: &connection.client_ip(self.head).to_string(),
             listener: &connection.listener.active().label,
             route: record.route.map(|route| &**route),
             route_path: record.route_path,
@@ -147,18 +143,9 @@ impl FinishedRequest<'_> {
         (self.record.status == 0 || (self.record.is_truncated && !has_left)).then_some(flag)
     }
 
-    fn client_address(&self) -> Cow<'_, str> {
-        if self.trusted_hops == 0 {
-            return Cow::Borrowed(&self.connection.peer_ip);
-        }
-        let peer = self.connection.addresses.client.ip();
-        let client = client_address(&self.head.headers, peer, self.trusted_hops);
-        client.to_canonical().to_string().into()
-    }
-
     fn scheme(&self) -> &'static str {
         let forwarded = || joined_values(&self.head.headers, X_FORWARDED_PROTO);
-        match (self.trusted_hops > 0).then(forwarded).flatten() {
+        match self.head.origin.client.and_then(|_| forwarded()) {
             Some(schemes) => first_scheme(&schemes),
             None => self.connection.scheme(),
         }

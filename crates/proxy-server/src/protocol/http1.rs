@@ -7,8 +7,10 @@
 mod body;
 mod case;
 mod framing;
+mod half_close;
 mod head;
 pub(crate) mod io;
+mod repair;
 mod response;
 #[cfg(test)]
 mod tests;
@@ -16,7 +18,7 @@ mod trailers;
 
 pub(crate) use case::restore_case;
 pub(crate) use framing::request_framing;
-pub(crate) use head::{HeadLimits, LineEnds, parse_request, take_head};
+pub(crate) use head::{HeadLimits, LineEnds, parse_request, parse_request_within, take_head};
 pub(crate) use response::{write_head_end, write_status_line};
 #[cfg(any(test, fuzzing))]
 pub(crate) use {

@@ -4,18 +4,14 @@
 //! must not be able to forge a protected header that way.
 
 use http::{HeaderMap, HeaderName, header};
+use proxy_config::compiled::resembles;
 
 /// The SPIFFE id of the service that makes a call. Only the service port sets it.
 pub(crate) const X_SKEIN_CALLER: &str = "x-skein-caller";
 
-/// Whether a lower-case name is that of a header with a caller's identity, in any punctuation. PHP
-/// also reads `.` as `_`, and some CGI servers every character that is not a letter or digit.
+/// Whether a lower-case name is that of a header with a caller's identity, in any punctuation.
 pub(crate) fn resembles_identity(name: &str) -> bool {
-    let is_alike =
-        |(sent, own): (u8, u8)| sent == own || (own == b'-' && !sent.is_ascii_alphanumeric());
-    [X_SKEIN_CALLER, "x-forwarded-client-cert"]
-        .iter()
-        .any(|own| own.len() == name.len() && name.bytes().zip(own.bytes()).all(is_alike))
+    resembles(name, X_SKEIN_CALLER) || resembles(name, "x-forwarded-client-cert")
 }
 
 /// Removes the fields that imitate a protected name. Does not allocate unless a name contains an

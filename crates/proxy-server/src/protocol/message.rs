@@ -1,9 +1,11 @@
 //! The version-independent parts of an HTTP message: heads, framing, and the errors in them.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, Version};
 
-/// A request head with more fields is rejected.
+/// The most fields of a request at the edge. So many are parsed without an allocation.
 pub(crate) const FIELDS_MAX: usize = 100;
 /// A longer path gets a 414, because regular expressions may scan all of it. The query is limited
 /// only by the size of the head.
@@ -23,6 +25,25 @@ pub(crate) struct RequestHead {
     pub(crate) headers: HeaderMap,
     /// The whole head as received, to restore the case of its names. Empty for HTTP/2.
     pub(crate) raw: Bytes,
+    pub(crate) origin: Origin,
+}
+
+/// What `http::request::origin` has established about a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Origin {
+    /// The client's address. `None` until the forwarded headers have been checked.
+    pub(crate) client: Option<IpAddr>,
+    /// The peer has been appended to `X-Forwarded-For`.
+    pub(crate) lists_peer: bool,
+    /// The peer is a local service, which is not a hop in `X-Forwarded-For`.
+    pub(crate) omits_peer: bool,
+}
+
+impl Origin {
+    /// Whether the peer is still to be appended to `X-Forwarded-For`.
+    pub(crate) fn lacks_peer(self) -> bool {
+        !self.lists_peer && !self.omits_peer
+    }
 }
 
 impl Default for RequestHead {
@@ -33,6 +54,7 @@ impl Default for RequestHead {
             version: Version::HTTP_11,
             headers: HeaderMap::new(),
             raw: Bytes::new(),
+            origin: Origin::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Decides which trailers may pass through a proxy (RFC 9110, 6.5.1).
 
 use http::{HeaderMap, HeaderName, header};
+use proxy_config::compiled::is_forwarded_header;
 
 use super::lookalikes::{is_proxy_controlled, normalized, resembles_identity};
 
@@ -35,11 +36,9 @@ pub(crate) fn is_allowed_trailer(name: &HeaderName) -> bool {
     }
     let identifies_sender = matches!(
         *name,
-        header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE | header::FORWARDED
-    ) || matches!(
-        name.as_str(),
-        "x-envoy-original-path" | "x-real-ip" | "x-request-id"
-    ) || name.as_str().starts_with("x-forwarded-")
+        header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE
+    ) || name == "x-request-id"
+        || is_forwarded_header(name.as_str())
         || resembles_identity(name.as_str());
     !identifies_sender && !is_framing_field(name)
 }

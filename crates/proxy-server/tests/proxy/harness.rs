@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use model::{ConfigRevision, NodeName};
@@ -32,7 +34,7 @@ fn has_short_timeout(yaml: &str) -> bool {
 
 /// A running proxy with a config.
 pub(crate) struct TestProxy {
-    pub(crate) server: ProxyServer,
+    pub(crate) server: Arc<ProxyServer>,
     pub(crate) log: Log,
     edge: SocketAddr,
     previous: Option<Compiled>,
@@ -64,7 +66,7 @@ impl TestProxy {
             ..options
         });
         let mut proxy = Self {
-            server: server.unwrap(),
+            server: Arc::new(server.unwrap()),
             log,
             edge: fresh_address(),
             previous: None,
@@ -143,6 +145,17 @@ impl TestProxy {
     pub(crate) async fn wait_for_metric(&self, name: &str, labels: &str, value: f64) {
         let description = format!("{name} {labels} {value}");
         eventually(&description, || self.metric(name, labels) == value).await;
+    }
+}
+
+/// Stops the workers. Hundreds of idle proxies would otherwise slow down the tests that follow.
+impl Drop for TestProxy {
+    fn drop(&mut self) {
+        // The first poll sends the command to every worker.
+        let drain = pin!(tokio::task::unconstrained(
+            self.server.drain(Duration::ZERO)
+        ));
+        let _ = drain.poll(&mut Context::from_waker(Waker::noop()));
     }
 }
 

@@ -84,6 +84,29 @@ async fn irregular_responses_are_forwarded_with_clean_framing() {
     }
 }
 
+/// `tests/system/run old-upstreams` has the long list.
+#[tokio::test]
+async fn a_head_is_repaired_unless_that_could_change_its_framing() {
+    for (start, value) in [
+        ("HTTP/1.2\t0200\tO\x01K\r\nx-a: a\x01b\0", Some("a b")),
+        ("HTTP/1.1 200 OK\r\nx-a: a\r\ntransfer-encoding:", Some("a")),
+        ("HTTP/1.1 200 OK\r\nx-a: a\rcontent-length: 1", None),
+        ("HTTP/1.1 200 OK\rcontent-length: 1", None),
+        (
+            "HTTP/1.1 200 OK\r\ntransfer-encoding:\r\n \x0bchunked",
+            None,
+        ),
+        ("HTTP/1.1 200 OK\r\ntransfer-encoding\x01: chunked", None),
+    ] {
+        let sent = format!("{start}\r\ncontent-length: 2\r\n\r\nhi");
+        let backend = Backend::http(move |_| sent.clone().into_bytes()).await;
+        let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let response = proxy.get("/").await;
+        assert_eq!(response.status, value.map_or(502, |_| 200), "{start:?}");
+        assert_eq!(response.header("x-a"), value.as_slice(), "{start:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_folded_header_is_unfolded() {
     let sent = b"HTTP/1.1 200 OK\r\nx-policy: a;\r\n \t b;\n\tc\r\ncontent-length: 0\r\n\r\n";

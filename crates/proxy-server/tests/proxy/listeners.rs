@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mesh_health::{Health, HealthView};
-use proxy_server::BindError;
+use proxy_server::{BindError, ProxyOptions, ProxyServer};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Client, TIMEOUT, TestProxy, config, eventually, fresh_address, ok, read_request,
+    Backend, Client, TIMEOUT, TestProxy, compiled, config, eventually, fresh_address, ok,
+    read_request,
 };
 use crate::http2;
 
@@ -466,9 +467,16 @@ async fn reports_panic_mode() {
 #[tokio::test]
 async fn workers_keep_serving_after_the_handle_is_dropped() {
     let backend = Backend::with_body("hi").await;
-    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
-    let address = proxy.address("edge");
-    drop(proxy);
+    // Unlike the server, a `TestProxy` stops its workers when it is dropped.
+    let server = ProxyServer::start(ProxyOptions {
+        workers: 2,
+        ..ProxyOptions::default()
+    })
+    .unwrap();
+    let address = fresh_address();
+    let yaml = config("", "", &[backend.address]).replace("EDGE", &address.to_string());
+    server.apply(compiled(&yaml)).await;
+    drop(server);
     for _ in 0..20 {
         let mut client = Client::connect(address).await;
         client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;

@@ -22,6 +22,7 @@ mod http2_errors;
 mod http2_floods;
 mod http2_upstream;
 mod http2_upstream_failures;
+mod impact;
 mod lenient_upstreams;
 mod listener_settings;
 mod listeners;

@@ -38,6 +38,11 @@ async fn a_mirrored_request_differs_only_in_its_host() {
         .send("GET /a?b HTTP/1.1\r\nhost: Shop.test:81\r\nx-request-id: me\r\n\r\n")
         .await;
     assert_eq!(client.response().await.text(), "ok");
+    // The copy is detached, and keeps its connection until it has its own response.
+    wait_for_requests(&copies, 1).await;
+    proxy
+        .wait_for_metric("cluster_upstream_rq_active", "copies", 0.0)
+        .await;
     client
         .send(
             "POST /p HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n\

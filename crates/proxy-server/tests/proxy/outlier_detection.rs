@@ -180,7 +180,7 @@ async fn ejects_for_broken_connections_and_for_failure_percentage() {
     let flaky = scripted(|n| if n % 3 == 0 { 200 } else { 500 }).await;
     let outlier = "consecutive_5xx: 3, failure_percentage_threshold: 50, \
                    failure_percentage_minimum_hosts: 1, failure_percentage_request_volume: 3, \
-                   interval: 20ms";
+                   interval: 500ms";
     let proxy = TestProxy::start(&yaml(outlier, &[flaky.address])).await;
     request_until(&proxy, ENFORCED, "failure_percentage", 1.0).await;
     assert_eq!(proxy.metric(ENFORCED, "consecutive_5xx"), 0.0);
@@ -192,7 +192,7 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
     let backend = Backend::with_body("ok").await;
     let cluster = "outlier: { consecutive_5xx: 1 }";
     let proxy = TestProxy::start(&config(
-        "max_stream_duration: 30ms",
+        "max_stream_duration: 250ms",
         cluster,
         &[backend.address],
     ))

@@ -386,12 +386,12 @@ async fn rejects_a_101_that_does_not_match_the_request() {
     for (response, old, new) in [
         (format!("{switch}upgrade: other\r\n\r\n"), 502, 502),
         (format!("{switch}\r\n"), 502, 502),
+        // An HTTP/1.1 client verifies the accept value itself.
         (
             switch.replace("1.1", "1.0") + "upgrade: websocket\r\n\r\n",
-            502,
+            101,
             502,
         ),
-        // An HTTP/1.1 client verifies the accept value itself.
         (format!("{switch}upgrade: websocket\r\n\r\n"), 101, 502),
     ] {
         let backend = Backend::http(move |_| response.clone().into_bytes()).await;

@@ -141,6 +141,10 @@ impl ServerContext {
             .has_unexpired_match(server_name, now())
     }
 
+    pub(super) fn resolver(&self) -> Arc<SniResolver> {
+        Arc::clone(&self.0.current().resolver)
+    }
+
     /// Whether a failed handshake should be logged as a warning: the operator can fix its cause,
     /// and no similar one was logged recently.
     pub fn should_warn(&self, failure: &TlsError) -> bool {

@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _, IoSlice, Write as _};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
 use crate::error::connection::TlsError;
@@ -227,8 +227,13 @@ impl Session {
 
     /// The identity in the peer's verified certificate, if it sent one.
     pub fn peer(&self) -> Option<PeerIdentity> {
-        let chain = self.connection.peer_certificates()?;
-        chain.first().map(PeerIdentity::from_certificate)
+        self.peer_chain()
+            .first()
+            .map(PeerIdentity::from_certificate)
+    }
+
+    pub(super) fn peer_chain(&self) -> &[CertificateDer<'static>] {
+        self.connection.peer_certificates().unwrap_or_default()
     }
 }
 

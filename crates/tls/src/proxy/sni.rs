@@ -103,6 +103,11 @@ impl SniResolver {
         }
     }
 
+    /// The first certificate of each chain, in DER.
+    pub(super) fn leaves(&self) -> impl Iterator<Item = &[u8]> {
+        self.all.iter().filter_map(|it| Some(&**it.cert.first()?))
+    }
+
     /// Whether a certificate matches `name`, and the first that does has not expired at `now`.
     pub(crate) fn has_unexpired_match(&self, name: &str, now: u64) -> bool {
         self.matching(name)

@@ -1,20 +1,26 @@
-//! The requests on the proxy port that are not routed: `CONNECT` to a service, and requests for
-//! hosts outside the mesh, which arrive because `http_proxy` applies to every host.
+//! The requests on the proxy port that their host alone does not route: `CONNECT`, calls to a named
+//! port or instance, and requests for other hosts, which arrive because `http_proxy` applies to all.
 
 use std::mem::take;
+use std::net::SocketAddr;
+use std::rc::Rc;
 
 use http::Method;
-use proxy_config::compiled::{ResourceName, is_service_domain};
+use proxy_config::compiled::{Services, is_forwarded_header, is_service_domain};
 use proxy_config::split_host;
 use tokio::time::Instant;
 
-use super::pass_through::{Origin, PassThrough};
+use super::pass_through::{OPEN_TIMEOUT, Origin, PassThrough};
 use super::{Http1Connection, Next, close};
 use crate::context::Routing;
 use crate::downstream::linger::LINGER;
 use crate::http::pipeline;
 use crate::http::reply::{OutboundError, ReplyReason};
+use crate::http::request::local_client::{DialledService, LocalClient};
 use crate::http::request::record::RequestRecord;
+use crate::net::timer::earlier;
+use crate::outbound::callee::Callee;
+use crate::outbound::egress::EgressError;
 use crate::protocol::message::RequestHead;
 use crate::stats::counters::GaugeGuard;
 
@@ -22,16 +28,22 @@ const SCHEME: &str = "http://";
 const DEFAULT_PORT: u16 = 80;
 
 /// Where a request goes instead of the router.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum Destination {
-    /// `CONNECT` to this host under `.skein`. Its port is ignored, like the one in `Host`.
-    Service(String),
+    /// A host under `.skein`; `None` if it names no Service.
+    Service(Option<DialledService>),
     Outside(Origin),
+}
+
+/// A destination after the look-up of its host.
+enum Resolved {
+    Service(DialledService),
+    Outside(Origin, Vec<SocketAddr>),
 }
 
 impl Destination {
     /// `None` for a request that is routed, or that the pipeline rejects as malformed.
-    fn of(head: &RequestHead) -> Option<Self> {
+    fn of(head: &RequestHead, services: &Services) -> Option<Self> {
         let is_connect = head.method == Method::CONNECT;
         let (authority, path) = match is_connect {
             true => (head.target(), ""),
@@ -44,7 +56,17 @@ impl Destination {
         let (host, port) = split_host(authority).ok()?;
         let port = port.or_else(|| (!is_connect).then_some(DEFAULT_PORT))?;
         if is_service_domain(&host) {
-            return is_connect.then(|| Self::Service(host.into_owned()));
+            let has_one_port = || {
+                services
+                    .by_host(&host)
+                    .is_some_and(|it| it.all_ports.len() == 1)
+            };
+            if !is_connect && has_one_port() {
+                return None;
+            }
+            let callee = Callee::of_host(&host);
+            let service = callee.and_then(|it| DialledService::by_proxy(services, it, port));
+            return (is_connect || service.is_some()).then_some(Self::Service(service));
         }
         Some(Self::Outside(Origin {
             host: host.trim_matches(['[', ']']).to_owned(),
@@ -60,10 +82,10 @@ impl Destination {
 
 impl Http1Connection {
     /// The destination of the request in `self.head`, if it is not for the router.
-    pub(super) fn proxy_destination(&self) -> Option<Destination> {
+    pub(super) fn proxy_destination(&self, services: &Services) -> Option<Destination> {
         let local = self.info.local.as_ref()?;
         let is_proxy_client = local.service.is_none() && local.caller.is_ok();
-        is_proxy_client.then(|| Destination::of(&self.head))?
+        is_proxy_client.then(|| Destination::of(&self.head, services))?
     }
 
     /// Serves such a request. Returns what to do next, and when the request ended.
@@ -73,28 +95,33 @@ impl Http1Connection {
         routing: &Routing,
         started: Instant,
     ) -> (Next, Instant) {
-        if let Destination::Service(host) = &destination
-            && let Some(service) = routing.config.services.by_host(host)
-        {
-            return (self.accept_connect(&service.name).await, started);
-        }
+        let resolved = match destination {
+            Destination::Service(Some(service)) => Ok(Resolved::Service(service)),
+            Destination::Service(None) => Err(ReplyReason::Outbound(OutboundError::UnknownService)),
+            Destination::Outside(origin) => self.resolve(origin, routing, started).await,
+        };
+        let outside = match resolved {
+            Ok(Resolved::Service(service)) => return self.call(service, routing, started).await,
+            Ok(Resolved::Outside(origin, addresses)) => Ok((origin, addresses)),
+            Err(reason) => Err(reason),
+        };
         let active = self.info.listener.active();
         let counters = active.counters(self.info.listener.worker);
         counters.requests.increment();
         let _active = GaugeGuard::new(&counters.requests_active);
         let mut record = RequestRecord::new(started);
-        let relayed = match (&destination, &self.info.local) {
-            (Destination::Outside(origin), Some(local)) => {
+        let relayed = match &outside {
+            Ok((origin, addresses)) => {
                 let pass_through = PassThrough {
                     connection: &self.info,
-                    egress: &*local.egress,
+                    addresses,
                     head: &self.head,
                     origin,
                 };
                 let (reader, writer) = (&mut self.reader, &mut self.writer);
                 (pass_through.run(reader, writer, &mut self.timer, &mut record)).await
             }
-            _ => Err(ReplyReason::Outbound(OutboundError::UnknownService)),
+            Err(reason) => Err(*reason),
         };
         let next = match relayed {
             Ok(()) => close::after_response(&record, true),
@@ -109,13 +136,84 @@ impl Http1Connection {
         (next, ended)
     }
 
+    /// Looks up a host that is not under `.skein`. It still names a service if it resolves to that
+    /// service's address, or if it is that service's short name and does not resolve.
+    async fn resolve(
+        &mut self,
+        origin: Origin,
+        routing: &Routing,
+        started: Instant,
+    ) -> Result<Resolved, ReplyReason> {
+        let Some(LocalClient {
+            caller: Ok(caller),
+            listener,
+            ..
+        }) = self.info.local.as_deref()
+        else {
+            return Err(ReplyReason::Outbound(OutboundError::NoIdentity));
+        };
+        let deadline = || {
+            earlier(
+                Some(started + OPEN_TIMEOUT),
+                self.info.listener.drain_deadline(),
+            )
+        };
+        let resolving = listener.options.egress.resolve(&origin.host, origin.port);
+        let (callee, error) = match self.timer.until(deadline, resolving).await {
+            Ok(Ok(addresses)) => return Ok(Resolved::Outside(origin, addresses)),
+            Ok(Err(EgressError::Unresolved)) => (
+                Callee::of_short_host(&origin.host, &caller.namespace),
+                OutboundError::UnresolvedHost,
+            ),
+            Ok(Err(EgressError::Loopback(ip))) => (
+                listener.addresses.borrow().callee_at(ip).cloned(),
+                OutboundError::ProhibitedHost,
+            ),
+            Ok(Err(EgressError::Prohibited)) => (None, OutboundError::ProhibitedHost),
+            Err(_) => return Err(ReplyReason::ConnectTimeout),
+        };
+        let services = &routing.config.services;
+        let service = callee.and_then(|it| DialledService::by_proxy(services, it, origin.port));
+        let service = service.ok_or(ReplyReason::Outbound(error))?;
+        // Some reverse proxies put their client's `Host` into the URL. The edge keeps hosts under
+        // `.skein` from them, but cannot recognize these.
+        match self
+            .head
+            .headers
+            .keys()
+            .any(|it| is_forwarded_header(it.as_str()))
+        {
+            true => Err(ReplyReason::Outbound(OutboundError::ForwardedShortName)),
+            false => Ok(Resolved::Service(service)),
+        }
+    }
+
+    /// Serves one request as if the client had dialled `service`.
+    async fn call(
+        &mut self,
+        service: DialledService,
+        routing: &Routing,
+        started: Instant,
+    ) -> (Next, Instant) {
+        if self.head.method == Method::CONNECT {
+            return (self.accept_connect(service).await, started);
+        }
+        let local = self.info.local.clone();
+        if let Some(local) = &mut self.info.local {
+            Rc::make_mut(local).service = Some(service);
+        }
+        let served = Box::pin(self.serve_request(routing, started)).await;
+        self.info.local = local;
+        served
+    }
+
     /// Accepts `CONNECT` to a service. It is not logged, but the calls that follow are.
-    async fn accept_connect(&mut self, service: &ResourceName) -> Next {
+    async fn accept_connect(&mut self, service: DialledService) -> Next {
         (self.writer.pending).extend_from_slice(b"HTTP/1.1 200 OK\r\n\r\n");
         let deadline = Instant::now() + LINGER;
         let flushing = self.writer.flush();
         if let Ok(Ok(())) = self.timer.until(|| Some(deadline), flushing).await {
-            self.connected_to = Some(Box::new(service.clone()));
+            self.connected_to = Some(Box::new(service));
         }
         Next::Close
     }
@@ -126,11 +224,12 @@ mod tests {
     use super::*;
 
     fn destination(method: Method, target: &'static str) -> Option<Destination> {
-        Destination::of(&RequestHead {
+        let head = RequestHead {
             method,
             target: target.into(),
             ..RequestHead::default()
-        })
+        };
+        Destination::of(&head, &Services::default())
     }
 
     #[test]
@@ -138,9 +237,9 @@ mod tests {
         let targets =
             "/x * http://api.skein/x HTTP://API.Skein.:80 https://a/ http://u@a/ http:///";
         for target in targets.split(' ') {
-            assert_eq!(destination(Method::GET, target), None, "{target}");
+            assert!(destination(Method::GET, target).is_none(), "{target}");
         }
-        assert_eq!(destination(Method::CONNECT, "api.skein"), None);
+        assert!(destination(Method::CONNECT, "api.skein").is_none());
     }
 
     #[test]

@@ -59,12 +59,32 @@ impl Http1Connection {
         let counters = active.counters(self.info.listener.worker);
         counters.requests.increment();
         let mut record = RequestRecord::new(Instant::now());
+        // A complete head has been taken out of the buffer.
+        let details = match self.head.raw.is_empty() {
+            true => wrong_protocol(&self.reader.buffer),
+            false => wrong_protocol(&self.head.raw),
+        };
         self.head = RequestHead::default();
-        let reply = pipeline::reject(reason, &self.info.worker, &self.head, &mut record);
+        let mut reply = pipeline::reject(reason, &self.info.worker, &self.head, &mut record);
+        if let Some(details) = details {
+            reply.details = details.into();
+        }
         self.send_local_reply(reply, false, &mut record).await;
         record.bytes_sent = take(&mut self.writer.body_bytes);
         let routing = self.info.worker.routing();
         pipeline::log(&self.info, &routing, counters, &self.head, &record);
+    }
+}
+
+/// Names what a client sent in place of a request head, if another listener would accept it.
+fn wrong_protocol(received: &[u8]) -> Option<&'static str> {
+    let text = received.trim_ascii_start();
+    if received.starts_with(&[22, 3]) {
+        Some("the client sent a TLS handshake where the listener expects HTTP (see tls)")
+    } else if text.starts_with(b"PROXY ") || text.starts_with(b"\0\r\nQUIT\n") {
+        Some("the client sent a PROXY header where the listener expects HTTP (see proxy_protocol)")
+    } else {
+        None
     }
 }
 

@@ -6,6 +6,7 @@
 use std::cell::Cell;
 use std::future::{pending, poll_fn};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use tokio::time::{Instant, timeout};
 use crate::http::reply::{OutboundError, ReplyReason};
 use crate::http::request::connection::ConnectionInfo;
 use crate::http::request::record::RequestRecord;
+use crate::http::request::report::report_tunnel;
 use crate::net::io::{Reader, Stream, Writer, reset};
 use crate::net::timer::{Progress, Timer, earlier};
-use crate::outbound::egress::{Egress, EgressError};
 use crate::protocol::fields::FieldSink as _;
 use crate::protocol::hop_by_hop::{ConnectionOption, is_hop_by_hop, named_by_connection};
 use crate::protocol::http1::io::{Http1BodyReader, Http1BodyWriter, Http1ResponseReader};
@@ -33,7 +34,7 @@ use crate::protocol::response::ResponseOptions;
 use crate::stats::flags::ResponseFlag;
 
 /// The timeout for resolving the host and connecting to one of its addresses.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for connecting to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request or tunnel ends after this time without traffic, as on a TCP listener.
@@ -54,7 +55,8 @@ pub(super) struct Origin {
 /// One request that is passed through.
 pub(super) struct PassThrough<'a> {
     pub(super) connection: &'a ConnectionInfo,
-    pub(super) egress: &'a dyn Egress,
+    /// The origin's addresses, in the order in which they are tried.
+    pub(super) addresses: &'a [SocketAddr],
     pub(super) head: &'a RequestHead,
     pub(super) origin: &'a Origin,
 }
@@ -118,6 +120,7 @@ impl PassThrough<'_> {
         let transfer = async {
             if self.head.method == Method::CONNECT {
                 record.status = StatusCode::OK.as_u16();
+                report_tunnel(record, self.connection);
                 return tunnel(client, origin, &progress).await;
             }
             self.exchange(client, origin, framing, &progress, record)
@@ -144,13 +147,8 @@ impl PassThrough<'_> {
     }
 
     async fn open(&self) -> Result<TcpStream, ReplyReason> {
-        let resolving = self.egress.resolve(&self.origin.host, self.origin.port);
-        let addresses = resolving.await.map_err(|error| match error {
-            EgressError::Unresolved => ReplyReason::Outbound(OutboundError::UnresolvedHost),
-            EgressError::Prohibited => ReplyReason::Outbound(OutboundError::ProhibitedHost),
-        })?;
         let mut reason = ReplyReason::Outbound(OutboundError::UnresolvedHost);
-        for address in addresses {
+        for address in self.addresses {
             reason = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     // If this fails the connection is dead, which the first write reports.

@@ -4,42 +4,54 @@
 //! service. So each connection gets a listener of its own, which follows the one that accepted it.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use proxy_config::compiled::{
-    Caller, Listener, Protocol, ResourceName, Service, Split, SplitTarget, TcpListener,
+    Caller, Cluster, Listener, Protocol, Split, SplitTarget, TcpListener,
 };
 use tokio::time::Instant;
 
-use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
-use crate::downstream::tcp;
-use crate::net::io::Stream;
+use super::LocalConnection;
+use crate::context::{ActiveListener, Worker, WorkerListener};
+use crate::downstream::tcp::{self, ServiceCall};
+use crate::http::request::local_client::{DialledService, LocalClient};
 
-/// Relays the connection to an instance of `service`.
-pub(super) async fn serve(
-    permit: ConnectionPermit,
-    accepted_by: &WorkerListener,
-    stream: Stream,
-    peer: SocketAddr,
-    caller: &ResourceName,
-    service: &Service,
-) {
-    let worker = Rc::clone(&permit);
-    let active = listener_for(&accepted_by.active(), service);
-    let own = Rc::new(WorkerListener::new(worker.index, active));
-    let caller = Some(Caller::Service(caller.clone()));
-    tokio::select! {
-        () = tcp::serve_as(caller, permit, own.clone(), stream, peer) => {}
-        never = follow_drain(&worker, accepted_by, &own, &service.name) => match never {},
+impl LocalConnection {
+    /// Relays the connection to an instance in `cluster`, which is that of the dialled port.
+    pub(super) async fn serve_tcp(
+        self,
+        client: &LocalClient,
+        service: &DialledService,
+        cluster: Arc<Cluster>,
+    ) {
+        let call = match &client.caller {
+            Ok(caller) => Box::new(ServiceCall {
+                caller: Caller::Service(caller.clone()),
+                instance_name: service.callee.instance.clone(),
+            }),
+            Err(reason) => {
+                let name = &service.callee.service;
+                return self.reject(&format!("a caller of {name} has no identity: {reason}"));
+            }
+        };
+        let worker = Rc::clone(&self.permit);
+        let active = ActiveListener {
+            address: client.destination,
+            ..listener_for(&self.listener.active(), cluster)
+        };
+        let own = Rc::new(WorkerListener::new(worker.index, active));
+        tokio::select! {
+            () = tcp::serve_as(Some(call), self.permit, own.clone(), self.stream, self.peer) => {}
+            never = follow_drain(&worker, &self.listener, &own, service) => match never {},
+        }
     }
 }
 
-fn listener_for(accepted_by: &ActiveListener, service: &Service) -> ActiveListener {
+fn listener_for(accepted_by: &ActiveListener, cluster: Arc<Cluster>) -> ActiveListener {
     let target = SplitTarget {
         cumulative_weight: 1,
-        cluster: service.outbound.clone(),
+        cluster,
         subset: None,
     };
     let tcp = TcpListener {
@@ -67,18 +79,18 @@ fn listener_for(accepted_by: &ActiveListener, service: &Service) -> ActiveListen
     }
 }
 
-/// Drains `own` while `accepted_by` drains or the service does not exist.
+/// Drains `own` while `accepted_by` drains or the service's port does not exist.
 async fn follow_drain(
     worker: &Worker,
     accepted_by: &WorkerListener,
     own: &WorkerListener,
-    service: &ResourceName,
+    service: &DialledService,
 ) -> Infallible {
     loop {
         let remaining = accepted_by.drain_deadline().map(|end| end - Instant::now());
         let timeout = remaining.or_else(|| {
             let config = &worker.routing().config;
-            let is_removed = config.services.get(service).is_none();
+            let is_removed = service.port(&config.services).is_err();
             is_removed.then_some(config.defaults.drain_timeout)
         });
         match timeout {

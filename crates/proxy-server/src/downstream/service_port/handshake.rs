@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::cluster::limit_outage;
 use crate::context::{ActiveListener, Worker};
 use crate::downstream::handshake::read_client_hello;
 use crate::downstream::passthrough::UNRECOGNIZED_NAME;
@@ -28,6 +29,7 @@ pub(super) struct Accepted {
     pub(super) stream: Stream,
     pub(super) identities: Authenticated,
     pub(super) instance: Arc<InstanceState>,
+    pub(super) port: Option<u16>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -52,9 +54,11 @@ pub(super) async fn accept(
     client: SocketAddr,
 ) -> Option<Accepted> {
     let counters = listener.counters(worker.index);
+    let opening = Opening::new(worker, listener, client);
     let error = match timeout(HANDSHAKE_TIMEOUT, handshake(worker, stream)).await {
         Ok(Ok(accepted)) => {
             counters.handshakes.increment();
+            opening.handshake_succeeded();
             return Some(accepted);
         }
         // A bare connect, such as a port check, is not a failure.
@@ -69,7 +73,7 @@ pub(super) async fn accept(
     };
     counters.handshake_failures[failure.index()].increment();
     tracing::debug!(peer = %client, %error, "rejected a connection to the service port");
-    Opening::new(worker, listener, client).rejected(&error);
+    opening.handshake_rejected(&error);
     None
 }
 
@@ -82,13 +86,20 @@ async fn handshake(worker: &Worker, mut stream: TcpStream) -> Result<Accepted, A
         });
     };
     let name = hello.server_name.as_deref().and_then(parse_server_name);
-    let instance = name.and_then(|(id, service)| worker.hosted_instances.find(service, id));
+    let port = name.as_ref().and_then(|it| it.port);
+    let instance = name.and_then(|it| worker.hosted_instances.find(it.service, it.id));
     let Some(instance) = instance else {
         // The connection is closed either way.
         let _ = stream.write_all(UNRECOGNIZED_NAME).await;
         return Err(AcceptError::UnknownInstance);
     };
     let service = &instance.service;
+    let called = worker.routing().config.services.get(service).cloned();
+    let target = called.as_ref().and_then(|it| it.outbound.service.as_ref());
+    limit_outage(
+        &stream,
+        target.ok_or(AcceptError::UnknownInstance)?.outage_timeout,
+    );
     let own = ServiceId::service(service.namespace.clone(), service.name.clone());
     let ServiceSession { session, handshake } =
         (worker.service_certificates.server(&own)).map_err(HandshakeError::Tls)?;
@@ -98,5 +109,6 @@ async fn handshake(worker: &Worker, mut stream: TcpStream) -> Result<Accepted, A
         identities: identities.ok_or(AcceptError::Unauthenticated)?,
         stream,
         instance,
+        port,
     })
 }

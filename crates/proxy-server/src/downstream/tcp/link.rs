@@ -6,11 +6,12 @@ use http::StatusCode;
 use proxy_balance::PickContext;
 use proxy_config::compiled::Labels;
 use smallvec::SmallVec;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::cluster::{
-    AttemptOutcome, ConnectDeadline, ConnectError, Connection, ConnectionScope, Negotiated, Permit,
-    REDELIVERIES_MAX, Reuse, StreamSlot, Upstream, acquire_stream, connect,
+    AttemptOutcome, ConnectDeadline, ConnectError, Connection, ConnectionScope, Endpoint, Fallback,
+    InstanceWait, Negotiated, Permit, REDELIVERIES_MAX, Reuse, StreamSlot, Undelivered, Upstream,
+    acquire_stream, connect,
 };
 use crate::context::Worker;
 use crate::http::address_key;
@@ -45,6 +46,13 @@ enum Failure {
     Final(ResponseFlag),
 }
 
+/// Why no endpoint gave a link.
+struct DialError {
+    flag: ResponseFlag,
+    /// Set if an instance that returns would help.
+    cause: Option<Undelivered>,
+}
+
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         match error {
@@ -71,32 +79,65 @@ pub(super) struct Dialer<'a> {
     pub(super) worker: &'a Worker,
     pub(super) upstream: &'a Rc<Upstream>,
     pub(super) subset: Option<&'a Labels>,
+    /// Restricts the choice to the instances of a Service that have this name.
+    pub(super) instance_name: Option<&'a str>,
     pub(super) scope: ConnectionScope<'a>,
 }
 
 impl Dialer<'_> {
-    /// Connects to an endpoint, and tries another after a failure. Reports the index of each to
-    /// `on_attempt`, and returns that of the last.
+    /// Connects to an endpoint, which may mean waiting for an instance of a Service to return.
+    /// Reports the index of each endpoint that it tries to `on_attempt`.
     pub(super) async fn dial(
         &self,
         timer: &mut Timer,
-        on_attempt: impl Fn(usize),
-    ) -> Result<(Link, usize), ResponseFlag> {
+        on_attempt: impl Fn(&Rc<Upstream>, usize),
+    ) -> Result<(Link, Rc<Endpoint>), ResponseFlag> {
+        let (mut upstream, mut wait) = (self.upstream.clone(), InstanceWait::default());
+        loop {
+            let dialer = Dialer {
+                upstream: &upstream,
+                ..*self
+            };
+            let DialError { flag, cause } = match dialer.try_endpoints(timer, &on_attempt).await {
+                Ok((link, endpoint)) => return Ok((link, upstream.endpoints[endpoint].clone())),
+                Err(error) => error,
+            };
+            let Some(pause) = cause.and_then(|it| wait.claim(&upstream, it, self.instance_name))
+            else {
+                if cause == Some(Undelivered::NoInstance) {
+                    upstream.counters().none_healthy.increment();
+                }
+                return Err(flag);
+            };
+            let delay = pause.duration(&mut *self.worker.rng());
+            sleep(delay).await;
+            let current = self.worker.routing().upstream(&upstream.configured);
+            upstream = current.ok_or(ResponseFlag::NoCluster)?;
+        }
+    }
+
+    /// Connects to an endpoint, and tries another after a failure.
+    async fn try_endpoints(
+        &self,
+        timer: &mut Timer,
+        on_attempt: impl Fn(&Rc<Upstream>, usize),
+    ) -> Result<(Link, usize), DialError> {
         let upstream = self.upstream;
         let mut failed = SmallVec::<[usize; CONNECT_ATTEMPTS_MAX]>::new();
         loop {
-            let Some(endpoint) = self.pick(&failed) else {
-                upstream.counters().none_healthy.increment();
-                return Err(ResponseFlag::NoHealthyUpstream);
-            };
-            on_attempt(endpoint);
+            let endpoint = self.pick(&failed).ok_or(DialError {
+                flag: ResponseFlag::NoHealthyUpstream,
+                cause: Some(Undelivered::NoInstance),
+            })?;
+            on_attempt(upstream, endpoint);
             let started = Instant::now();
             match self.attempt(endpoint, timer).await {
                 Ok(link) => {
                     upstream.record_response(endpoint, 200, started);
+                    upstream.shared.absence.note_delivery(self.instance_name);
                     return Ok((link, endpoint));
                 }
-                Err(Failure::Final(flag)) => return Err(flag),
+                Err(Failure::Final(flag)) => return Err(DialError { flag, cause: None }),
                 Err(Failure::Stale) => {}
                 Err(Failure::Endpoint) => {
                     let elapsed = || started.elapsed();
@@ -105,7 +146,10 @@ impl Dialer<'_> {
             }
             failed.push(endpoint);
             if failed.len() >= self.attempts_max() {
-                return Err(ResponseFlag::UpstreamConnectFailure);
+                return Err(DialError {
+                    flag: ResponseFlag::UpstreamConnectFailure,
+                    cause: Some(Undelivered::Refused),
+                });
             }
             upstream.counters().retries.increment();
         }
@@ -122,6 +166,9 @@ impl Dialer<'_> {
 
     fn pick(&self, avoid: &[usize]) -> Option<usize> {
         let upstream = self.upstream;
+        if let Some(name) = self.instance_name {
+            return upstream.pick_named(name, avoid);
+        }
         let hashes = upstream.cluster.balance.is_hashing();
         let addresses = self.scope.addresses.filter(|_| hashes);
         let key = addresses.map(|addresses| address_key(addresses.client.ip()));
@@ -155,7 +202,11 @@ impl Dialer<'_> {
         // Longer than the instance's node takes to give up on its own connect.
         let deadline = Instant::now() + 2 * upstream.cluster.connect_timeout;
         let opened = timer.until(|| Some(deadline), Tunnel::open(slot.opener(), &authority));
-        let tunnel = opened.await.map_err(|_| Failure::Endpoint)??;
+        let tunnel = tokio::select! {
+            biased;
+            opened = opened => opened.map_err(|_| Failure::Endpoint)??,
+            () = slot.abandoned(|| Fallback::Retry) => return Err(Failure::Endpoint),
+        };
         Ok(Link::Tunnel {
             tunnel,
             _slot: slot,

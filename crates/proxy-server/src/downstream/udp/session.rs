@@ -20,10 +20,13 @@ use crate::cluster::{AttemptOutcome, Endpoint, Upstream, UpstreamSocket};
 use crate::context::{ActiveListener, WorkerListener};
 use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::report::Opening;
+use crate::downstream::sample;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::stats::access_log::entry::{Entry, Transferred};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
+use crate::stats::flows::{FlowCounters, FlowParts};
+use crate::stats::signal::Signal;
 
 /// The idle timeout of a session while its listener drains.
 const DRAIN_IDLE: Duration = Duration::from_secs(1);
@@ -40,6 +43,7 @@ pub(super) struct Session {
     /// too.
     endpoint_index: usize,
     endpoint: Rc<Endpoint>,
+    counters: Rc<FlowCounters>,
     started: Instant,
     progress: Progress,
     /// Set when the session ends, to its response flag if it has one.
@@ -53,18 +57,25 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(
+        udp: &UdpListener,
         flow: Flow,
         upstream: &Rc<Upstream>,
         endpoint_index: usize,
         upstream_socket: UpstreamSocket,
     ) -> Rc<Self> {
         let started = Instant::now();
+        let counters = udp.worker.flows.get(FlowParts {
+            listener: &udp.listener.active().label,
+            route: None,
+            cluster: Some(&upstream.configured.key),
+        });
         Rc::new(Self {
             flow,
             upstream_socket,
             upstream: upstream.clone(),
             endpoint_index,
             endpoint: upstream.endpoints[endpoint_index].clone(),
+            counters,
             started,
             progress: Progress::new(started),
             outcome: RefCell::default(),
@@ -101,6 +112,7 @@ impl Session {
         // Tokio's `try_send` would fail until the runtime has seen the socket become writable.
         match SockRef::from(&self.upstream_socket.socket).send(datagram) {
             Ok(_) => {
+                self.counters.count_signal(Signal::Datagram);
                 let (count, bytes) = self.received.get();
                 self.received
                     .set((count + 1, bytes + datagram.len() as u64));
@@ -141,6 +153,7 @@ impl Session {
             GaugeGuard::new(&upstream.requests_active),
             self.endpoint.enter(),
         );
+        let sampled = sample::session(&udp.worker, &active, self.flow);
         let cleanup = Cleanup(&self, udp);
         let mut timer = Timer::new(self.started);
         let drain_deadline = Cell::new(None);
@@ -186,6 +199,7 @@ impl Session {
         }
         if let Some(flag @ ResponseFlag::UpstreamConnectFailure) = flag {
             self.opening(udp, &active).failed_later(flag);
+            sampled.inspect(|hold| hold.fail());
         }
         counters.time.record(self.started.elapsed());
         drop(cleanup);
@@ -229,7 +243,9 @@ impl Session {
                 match self.upstream_socket.socket.try_recv(buffer) {
                     Ok(count) => {
                         self.progress.mark();
+                        self.counters.count_signal(Signal::DatagramReply);
                         if !self.has_response.replace(true) {
+                            self.counters.count_signal(Signal::Replied);
                             self.upstream
                                 .record_response(self.endpoint_index, 200, self.started);
                         }

@@ -12,7 +12,7 @@ use proxy_config::compiled::{Balance, Cluster, HashOn, HashPolicy, NewCookie};
 use rand::{Rng, RngExt as _};
 use smallvec::SmallVec;
 
-use crate::http::request::forwarded::{X_FORWARDED_FOR, client_address};
+use crate::http::request::forwarded::X_FORWARDED_FOR;
 
 /// The maximum length of an IP address as text.
 const ADDRESS_BYTES_MAX: usize = 48;
@@ -39,7 +39,7 @@ pub(super) struct HashInput<'a> {
     pub(super) query: &'a str,
     /// The IP address of the downstream peer.
     pub(super) peer: &'a str,
-    pub(super) trusted_hops: u32,
+    pub(super) client: IpAddr,
 }
 
 impl Affinity {
@@ -52,7 +52,7 @@ impl Affinity {
     ) -> Self {
         match cluster.balance {
             Balance::IpHash => Self {
-                key: input.source_ip(),
+                key: Some(address_key(input.client)),
                 cookie: None,
             },
             Balance::RingHash | Balance::Maglev => Self::from_policies(policies, input, rng),
@@ -65,7 +65,7 @@ impl Affinity {
         for policy in policies {
             let policy_hash = match &policy.on {
                 HashOn::Header(name) => input.header(name),
-                HashOn::SourceIp => input.source_ip(),
+                HashOn::SourceIp => Some(address_key(input.client)),
                 HashOn::QueryParameter(name) => input.query_parameter(name),
                 HashOn::Cookie { name, new } => match (input.cookie(name), new) {
                     (Some(value), _) => Some(hash(value, 0)),
@@ -119,8 +119,14 @@ impl HashInput<'_> {
         };
         let values = headers.get_all(name);
         let mut values: SmallVec<[&[u8]; 4]> = values.iter().map(HeaderValue::as_bytes).collect();
-        if values.is_empty() && name == X_FORWARDED_FOR {
-            values.push(self.peer.as_bytes());
+        if name == X_FORWARDED_FOR {
+            // The key must not depend on which of several proxies a client came through.
+            let peer = self.peer.as_bytes();
+            let last = values.pop().unwrap_or(peer);
+            let before_peer = last
+                .strip_suffix(peer)
+                .and_then(|it| it.strip_suffix(b", "));
+            values.push(before_peer.unwrap_or(last));
         }
         if values.is_empty() {
             return None;
@@ -152,18 +158,6 @@ impl HashInput<'_> {
         })?;
         Some(hash(value.as_bytes(), 0))
     }
-
-    fn source_ip(&self) -> Option<u64> {
-        if self.trusted_hops == 0 {
-            return Some(hash(self.peer.as_bytes(), 0));
-        }
-        let peer = self.peer.parse().ok()?;
-        Some(address_key(client_address(
-            self.received,
-            peer,
-            self.trusted_hops,
-        )))
-    }
 }
 
 /// The hash key of an address. Like Envoy, it hashes the textual form.
@@ -191,13 +185,22 @@ pub(crate) fn check_client_identity(bytes: &[u8]) {
         overwritten: &[],
         query: &String::from_utf8_lossy(bytes),
         peer: "10.0.0.1",
-        trusted_hops: 2,
+        client: [10, 0, 0, 1].into(),
     };
     assert!(input.cookie("id").is_none_or(|it| !it.contains(&b';')));
     assert!(input.query_parameter("id").is_none() || input.query.contains("id"));
-    assert!(input.source_ip().is_some());
-    let client = client_address(&headers, [10, 0, 0, 1].into(), 1);
-    assert_eq!(client, IpAddr::from([192, 0, 2, 7]));
+    let client = |hops| {
+        let policy = proxy_config::compiled::ForwardingPolicy {
+            proxies: None,
+            hops,
+            removes_untrusted: true,
+            appends_before_routing: true,
+        };
+        let lists = headers.get_all(X_FORWARDED_FOR).iter();
+        policy.client(lists.map(HeaderValue::as_bytes))
+    };
+    assert_eq!(client(1), Some([192, 0, 2, 7].into()));
+    assert!(client(2).is_none_or(|it| it == it.to_canonical()));
 }
 
 #[cfg(test)]

@@ -3,12 +3,14 @@
 mod http2_request;
 mod instance;
 mod open;
+mod silence;
 mod transport;
 
 use std::pin::pin;
 
 use tokio::time::Instant;
 
+use self::http2_request::is_oversized;
 use self::open::{Opened, open};
 use self::transport::{Delivery, over_http1, over_http2, over_tcp};
 use super::blame;
@@ -41,9 +43,9 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
     let (context, upstream) = (request.context, request.upstream);
     let _in_use = upstream.endpoints[endpoint].enter();
     let span = TracedAttempt::start(request, endpoint, record.attempts);
+    let is_oversized = is_oversized(request, endpoint);
     let opened = {
-        let needs_new = retries.needs_new_connection;
-        let opening = pin!(open(request, client.timer, endpoint, needs_new));
+        let opening = pin!(open(request, client.timer, endpoint, retries, is_oversized));
         unless_disconnected(client.writer, &mut upload.body, opening).await
     };
     let opened = match opened {
@@ -59,17 +61,14 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
     };
     let state = context.upload;
     let owes_continue = request.expects_continue && !request.forwards_expect;
-    if owes_continue && !state.has_sent_continue.replace(true) && upload.is_untouched() {
-        let sending = pin!(client.writer.send_continue());
-        let deadline = || context.deadlines.before_response();
-        if !matches!(within(client.timer, deadline, sending).await, Ok(Ok(()))) {
-            return AttemptResult::Finished(Outcome::Disconnected);
-        }
+    if owes_continue && !send_continue(request, client, upload).await {
+        return AttemptResult::Finished(Outcome::Disconnected);
     }
     // Read the clock only if it matters. Neither a per-try timeout nor the time that an endpoint
     // waits for the body may include the wait for a connection.
     let is_timed = context.deadlines.per_try_timeout().is_some() || !state.is_complete();
-    let started = match is_timed || record.attempts > 1 || context.was_delayed {
+    let is_late = record.attempts > 1 || context.was_delayed || retries.has_paused();
+    let started = match is_timed || is_late {
         true => Instant::now(),
         false => record.started,
     };
@@ -100,7 +99,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         return result;
     }
     if !retries.is_reported_slow()
-        && let Some(failure) = blame::endpoint_failure(context, &result, started)
+        && let Some(failure) = blame::endpoint_failure(context, &result, started, is_oversized)
     {
         let ended = record.ended.unwrap_or(started);
         upstream.record_failure(endpoint, failure, || ended - started);
@@ -108,6 +107,21 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
     // The wait for a retry starts now, however long the client has been silent.
     state.progress.mark();
     result
+}
+
+/// Sends 100 Continue if the client still waits for it. False if the client has disconnected.
+async fn send_continue<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &Upload<'_, B>,
+) -> bool {
+    let context = request.context;
+    if context.upload.has_sent_continue.replace(true) || !upload.is_untouched() {
+        return true;
+    }
+    let sending = pin!(client.writer.send_continue());
+    let deadline = || context.deadlines.before_response();
+    matches!(within(client.timer, deadline, sending).await, Ok(Ok(())))
 }
 
 /// The reply to a request whose deadline passed while it waited for a connection or a retry.

@@ -1,7 +1,7 @@
 //! Decides whether a failed attempt counts against its endpoint in outlier detection.
 //!
-//! A client can make a healthy endpoint fail, with a short deadline or a slow upload. Such failures
-//! must not count, or any client could get endpoints ejected.
+//! A client can make a healthy endpoint fail, with a short deadline, a slow upload or a huge head.
+//! Such failures must not count, or any client could get endpoints ejected.
 
 use std::time::Duration;
 
@@ -25,6 +25,7 @@ pub(super) fn endpoint_failure(
     context: &RequestContext<'_>,
     result: &AttemptResult,
     started: Instant,
+    is_oversized: bool,
 ) -> Option<AttemptOutcome> {
     match result {
         AttemptResult::Failed(AttemptFailure::TimedOut, _)
@@ -32,6 +33,7 @@ pub(super) fn endpoint_failure(
             let blames_client = context.upload.awaits_client() || is_cut_short(context, started);
             (!blames_client).then_some(AttemptOutcome::LocalFailure)
         }
+        AttemptResult::Failed(..) if is_oversized => None,
         AttemptResult::Failed(..) => {
             // Every server eventually gives up on a body that is withheld or trickles in. It does
             // not matter which side the upload was waiting for: a slow client can choose that, too.

@@ -180,7 +180,11 @@ impl Call<'_> {
                 (error, Some(AttemptOutcome::LocalFailure))
             }
         };
-        if let Some(outcome) = outcome {
+        // A client can choose the size of a head that is passed on.
+        if let Some(outcome) = outcome
+            && !(matches!(outcome, AttemptOutcome::Broken)
+                && self.request.is_oversized(upstream, endpoint))
+        {
             upstream.record_failure(endpoint, outcome, || sent.elapsed());
         }
         Err(error)
@@ -196,6 +200,8 @@ impl Call<'_> {
         let sni = upstream.auto_sni(self.request.host());
         let scope = ConnectionScope {
             host: sni.as_deref(),
+            // A call that is sent again may be what ended its first connection.
+            is_exclusive: !may_reuse || self.request.is_oversized(upstream, endpoint),
             ..ConnectionScope::default()
         };
         let reuse = match may_reuse {

@@ -1,6 +1,7 @@
 //! The retry loop: picks an endpoint and makes an attempt, until one decides the request.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use proxy_balance::PickContext;
 use tokio::time::sleep;
@@ -12,6 +13,7 @@ use super::request::{InstanceTarget, UpstreamRequest};
 use super::retry_policy::AttemptFailure;
 use super::retry_state::RetryState;
 use super::upload::Upload;
+use crate::cluster::{Pause, Undelivered};
 use crate::http::reply::ReplyReason;
 use crate::http::request::client::{Client, unless_disconnected};
 use crate::http::request::deadlines::within;
@@ -30,7 +32,7 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
     retries: &mut RetryState<'_>,
     record: &mut RequestRecord<'_>,
 ) -> Outcome {
-    let (context, upstream) = (request.context, request.upstream);
+    let upstream = request.upstream;
     let _active = GaugeGuard::new(&upstream.counters().requests_active);
     let tunnel_permit = request.upgrade.as_ref().map(|_| upstream.tunnel_permit());
     let Ok(_tunnel_permit) = tunnel_permit.transpose() else {
@@ -40,12 +42,71 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
         return ReplyReason::Overflow.into();
     };
     retries.request_permit = permit;
+    match try_endpoints(request, client, upload, retries, record).await {
+        Ok(outcome) => outcome,
+        // Boxed, so that it does not enlarge the future of every other request.
+        Err(pause) => {
+            Box::pin(wait_for_instance(
+                request, client, upload, retries, record, pause,
+            ))
+            .await
+        }
+    }
+}
+
+/// Offers a call to its Service's current instances after each pause.
+async fn wait_for_instance<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    retries: &mut RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+    mut pause: Pause,
+) -> Outcome {
+    let context = request.context;
+    loop {
+        let delay = pause.duration(&mut *context.worker().rng());
+        if let Err(outcome) = back_off(request, client, upload, delay, record).await {
+            return outcome;
+        }
+        drop(pause);
+        let Some(upstream) = context
+            .worker()
+            .routing()
+            .upstream(&request.upstream.configured)
+        else {
+            return ReplyReason::NoCluster.into();
+        };
+        let mut request = request.clone();
+        request.upstream = &upstream;
+        let mut next = retries.after_pause(&upstream);
+        pause = match try_endpoints(&request, client, upload, &mut next, record).await {
+            Ok(outcome) => return outcome,
+            Err(pause) => pause,
+        };
+        retries.take_back(next);
+    }
+}
+
+/// Makes attempts at the endpoints of `request.upstream`. Returns a pause if the request is to wait
+/// for an instance.
+async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    retries: &mut RetryState<'_>,
+    record: &mut RequestRecord<'_>,
+) -> Result<Outcome, Pause> {
+    let (context, upstream) = (request.context, request.upstream);
     let group = upstream.group(request.subset);
     let mut stale_connections = 0;
     loop {
         let Some(choice) = group.and_then(|group| pick(request, retries, group)) else {
+            if let Some(pause) = retries.claim_pause(Undelivered::NoInstance) {
+                return Err(pause);
+            }
             upstream.counters().none_healthy.increment();
-            return ReplyReason::NoHealthyUpstream.into();
+            return Ok(ReplyReason::NoHealthyUpstream.into());
         };
         record.endpoint = Some(upstream.endpoints[choice.endpoint].clone());
         record.attempts += 1;
@@ -65,9 +126,9 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
                     retries.finish();
                     record.retry_denied = retries.denied;
                 }
-                return outcome;
+                return Ok(outcome);
             }
-            AttemptResult::Aborted(reason) => return reason.into(),
+            AttemptResult::Aborted(reason) => return Ok(reason.into()),
             AttemptResult::Retry => false,
             AttemptResult::Stale(failure, _)
                 if stale_connections <= STALE_CONNECTIONS_MAX
@@ -76,9 +137,14 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
                 continue;
             }
             AttemptResult::Stale(failure, reason) | AttemptResult::Failed(failure, reason) => {
+                if retries.is_refused_by_all(failure, context.upload)
+                    && let Some(pause) = retries.claim_pause(Undelivered::Refused)
+                {
+                    return Err(pause);
+                }
                 if !retries.claim(failure, context.upload) {
                     record.retry_denied = retries.denied;
-                    return reason.into();
+                    return Ok(reason.into());
                 }
                 matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
             }
@@ -86,9 +152,10 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
         retries.avoid(choice.endpoint);
         // A request that no upstream has processed can go to another endpoint at once.
         if !(is_unprocessed && upstream.has_other_than(choice.group, &retries.failed))
-            && let Err(outcome) = back_off(request, client, upload, retries, record).await
+            && let Err(outcome) =
+                back_off(request, client, upload, retries.delay(context), record).await
         {
-            return outcome;
+            return Ok(outcome);
         }
     }
 }
@@ -98,6 +165,10 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
 fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -> Option<Choice> {
     let (context, upstream) = (request.context, request.upstream);
     if let Some(InstanceTarget { endpoint, .. }) = request.instance {
+        return Some(Choice { group, endpoint });
+    }
+    if let Some(name) = request.instance_name {
+        let endpoint = upstream.pick_named(name, &retries.failed)?;
         return Some(Choice { group, endpoint });
     }
     let pick = PickContext {
@@ -117,7 +188,8 @@ fn can_hedge(request: &UpstreamRequest<'_>, endpoint: usize) -> bool {
     // 401 would win the race.
     let session = &request.context.connection.session;
     let owner = session.owner_at(&request.upstream.endpoints[endpoint]);
-    let is_pinned = request.authenticates_connection || owner.is_some();
+    let is_pinned =
+        request.authenticates_connection || owner.is_some() || request.instance_name.is_some();
     !is_pinned && request.upgrade.is_none() && !request.expects_continue
 }
 
@@ -126,11 +198,11 @@ async fn back_off<W: ResponseWriter, B: RequestBody>(
     request: &UpstreamRequest<'_>,
     client: &mut Client<'_, W>,
     upload: &mut Upload<'_, B>,
-    retries: &RetryState<'_>,
+    delay: Duration,
     record: &mut RequestRecord<'_>,
 ) -> Result<(), Outcome> {
     let context = request.context;
-    let delay = pin!(sleep(retries.delay(context)));
+    let delay = pin!(sleep(delay));
     let waiting = within(client.timer, || context.deadlines.before_attempt(), delay);
     match unless_disconnected(client.writer, &mut upload.body, waiting).await {
         Some(Ok(())) => Ok(()),

@@ -21,16 +21,18 @@ use super::reuse::{UpstreamReuse, reuse_after};
 use super::span::TracedAttempt;
 use super::upload::UploadError;
 use crate::http::filter::body::{BodyFilters, FilteredBody};
+use crate::http::filter::hold::EarlyBody;
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::client::Client;
 use crate::http::request::deadlines::{Timeout, within};
 use crate::http::request::record::{MAX_STREAM_DURATION_EXPIRED, RequestRecord, status_class};
 use crate::protocol::grpc;
 use crate::protocol::hop_by_hop::ConnectionOption;
-use crate::protocol::io::{BodySink, ResponseError, ResponseReader, ResponseWriter};
+use crate::protocol::io::{BodySink, BodySource, ResponseError, ResponseReader, ResponseWriter};
 use crate::protocol::message::{Framing, HeadError};
 use crate::protocol::response::ResponseOptions;
 use crate::stats::flags::ResponseFlag;
+use crate::stats::flows::Phase;
 
 /// The upload, which is polled alongside whatever else the exchange awaits.
 pub(super) struct Uploading<'a, U> {
@@ -68,6 +70,8 @@ impl<U: Future<Output = UploadError>> Uploading<'_, U> {
 enum Interruption {
     Relay(RelayError),
     Timeout(Timeout),
+    /// A timeout that a gRPC status has reported, so the client has a complete HTTP response.
+    ReportedTimeout(Timeout),
     /// The request body is invalid, or a filter rejected either body.
     Rejected(Box<LocalReply>),
 }
@@ -125,10 +129,10 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         };
         let status = response.status;
         let grpc_status = request.is_grpc.then(|| grpc::status(&response.headers));
-        let mut body_filters = BodyFilters::default();
+        let (source, mut body_filters) = (&mut reader.body(framing), BodyFilters::default());
         if !request.filters.is_empty() {
-            let has_body = framing != Framing::Empty;
-            let filtering = pin!(self.filter_response(status, has_body));
+            let body = (framing != Framing::Empty).then_some::<&mut dyn EarlyBody>(source);
+            let filtering = pin!(self.filter_response(status, body));
             match uploading.alongside(filtering, |_| Poll::Pending).await {
                 Ok(Ok(filters)) => body_filters = filters,
                 Ok(Err(end)) => return end,
@@ -136,12 +140,18 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             }
         }
         self.add_affinity_cookie();
+        request.context.set_phase(Phase::Streaming);
+        self.record.upstream_status = status.as_u16();
         self.record.status = self.client.response.status.as_u16();
         self.record.grpc_status = grpc_status.flatten();
         let headers = &self.client.response.headers;
         self.record.note_response(request.context.worker(), headers);
+        let _sampled = match request.is_mirror {
+            true => None,
+            false => (request.context).sample(self.record.status, self.record.grpc_status),
+        };
 
-        match self.relay(reader, uploading, framing, body_filters).await {
+        match self.relay(source, uploading, framing, body_filters).await {
             Ok(()) if request.context.upload.is_complete() => ExchangeEnd::Complete(reuse),
             Ok(()) => {
                 // The client is still sending a body that will not be read.
@@ -220,6 +230,8 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
 
     /// Reports the response to the balancer, outlier detection, the metrics and the span.
     fn record_response(&self) {
+        let absence = &self.request.upstream.shared.absence;
+        absence.note_delivery(self.request.instance_name);
         let (request, response) = (self.request, &*self.client.response);
         // The latency of an endpoint excludes the time that a slow client takes to upload.
         let completed = request.context.upload.completed.get();
@@ -247,21 +259,22 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
     pub(super) async fn filter_response(
         &mut self,
         status: StatusCode,
-        has_body: bool,
+        body: Option<&mut dyn EarlyBody>,
     ) -> Result<BodyFilters, ExchangeEnd> {
         let (request, context) = (self.request, self.request.context);
         let mut response = Response {
             status,
             headers: &mut self.client.response.headers,
             endpoint: Some(&request.upstream.endpoints[self.endpoint].label),
-            has_body,
+            has_body: body.is_some(),
         };
         let body_filters = {
             let (timer, deadline) = (&mut *self.client.timer, || {
                 context.deadlines.response_body()
             });
             let filters = request.filters;
-            let mut filtering = pin!(filters.on_response(context, &mut response, timer, deadline));
+            let mut filtering =
+                pin!(filters.on_response(context, &mut response, body, timer, deadline));
             poll_fn(|cx| {
                 if let Poll::Ready(filtered) = filtering.as_mut().poll(cx) {
                     return Poll::Ready(filtered.map_err(ExchangeEnd::Reply));
@@ -290,7 +303,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
     /// Chooses the framing, and sends the response, whose body arrives with framing `incoming`.
     async fn relay<U: Future<Output = UploadError>>(
         &mut self,
-        reader: &mut impl ResponseReader,
+        source: &mut impl BodySource,
         uploading: &mut Uploading<'_, U>,
         incoming: Framing,
         body_filters: BodyFilters,
@@ -321,8 +334,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
                 .writer
                 .start_response(request.head, client.response, options)
         };
-        let mut source = reader.body(incoming);
-        let mut body = FilteredBody::new(&mut source, body_filters);
+        let mut body = FilteredBody::new(source, body_filters);
         let relayed = {
             let relaying = pin!(relay(&mut body, &mut sink, &context.upload.progress));
             let work = pin!(uploading.alongside(relaying, |_| Poll::Pending));
@@ -330,6 +342,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         };
         let interruption = match relayed {
             Ok(Ok(Ok(grpc_status))) => {
+                let grpc_status = grpc_status.or_else(|| body.grpc_status());
                 self.record.grpc_status = grpc_status.or(self.record.grpc_status);
                 return Ok(());
             }
@@ -348,8 +361,10 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         if let Interruption::Timeout(cause) = interruption
             && request.is_grpc
             && !matches!(framing, Framing::Length(_))
+            && let Some(code) = end_grpc_call(request, cause, &mut body, &mut sink)
         {
-            self.record.grpc_status = end_grpc_call(request, cause, &mut sink);
+            self.record.grpc_status = Some(code);
+            return Err(Interruption::ReportedTimeout(cause));
         }
         Err(interruption)
     }
@@ -371,6 +386,12 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
                     _ => ResponseFlag::UpstreamTermination,
                 };
                 record.fail(flag, "the upstream aborted its response");
+            }
+            Interruption::ReportedTimeout(cause) => {
+                let announced = record.connection;
+                let end = self.interrupt(Interruption::Timeout(cause));
+                (self.record.is_truncated, self.record.connection) = (false, announced);
+                return end;
             }
             Interruption::Timeout(Timeout::Request) => {
                 let reply = LocalReply::error(ReplyReason::RequestTimeout);
@@ -432,9 +453,10 @@ fn describe_body_timeout(cause: Timeout) -> (ResponseFlag, &'static str) {
 
 /// Ends a gRPC call that timed out with trailers, because its client would report a reset as an
 /// internal error. Returns the status, or `None` if flow control holds back the preceding data.
-fn end_grpc_call(
+fn end_grpc_call<S>(
     request: &UpstreamRequest<'_>,
     cause: Timeout,
+    body: &mut FilteredBody<'_, S>,
     sink: &mut impl BodySink,
 ) -> Option<u16> {
     let (flag, details) = describe_body_timeout(cause);
@@ -443,7 +465,12 @@ fn end_grpc_call(
         true => grpc::DEADLINE_EXCEEDED,
         false => grpc::UNAVAILABLE,
     };
-    let trailers = grpc::error_trailers(code, details);
-    sink.finish(Some(trailers)).now_or_never()?.ok()?;
+    let mut trailers = Some(grpc::error_trailers(code, details));
+    let is_grpc_web = request.context.is_grpc && !grpc::is_call(request.context.received);
+    if is_grpc_web {
+        let frame = body.end_with(trailers.take()?)?;
+        sink.send(&frame, false).now_or_never()?.ok()?;
+    }
+    sink.finish(trailers).now_or_never()?.ok()?;
     Some(code)
 }

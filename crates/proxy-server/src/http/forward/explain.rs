@@ -1,5 +1,7 @@
 //! Predicts the hash key of a hypothetical request, for `skein explain`.
 
+use std::net::IpAddr;
+
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use proxy_config::compiled::{Balance, Cluster};
 
@@ -24,14 +26,15 @@ pub(crate) fn explain_hash_key(
     let headers = header_map(request).ok_or(MALFORMED)?;
     let query = format!("?{}", request.query);
     // The peer is unknown. It is irrelevant if two different peers produce the same key.
-    let [first, second] = ["192.0.2.1", "192.0.2.2"].map(|peer| {
+    let [first, second] = [1, 2].map(|last| {
+        let peer = IpAddr::from([192, 0, 2, last]);
         let input = HashInput {
             received: &headers,
             forwarded: &headers,
             overwritten: &[],
             query: &query,
-            peer,
-            trusted_hops: request.trusted_hops,
+            peer: &peer.to_string(),
+            client: request.client.unwrap_or(peer),
         };
         Affinity::for_cluster(cluster, request.policies, &input, &mut rand::rng())
     });

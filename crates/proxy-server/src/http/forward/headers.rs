@@ -9,9 +9,7 @@ use smallvec::SmallVec;
 
 use super::caller_headers::CallerHeaders;
 use super::upgrade::UpgradeHandshake;
-use crate::http::request::forwarded::{
-    X_FORWARDED_CLIENT_CERT, X_FORWARDED_FOR, X_FORWARDED_PROTO, X_REQUEST_ID,
-};
+use crate::http::request::forwarded::{X_FORWARDED_CLIENT_CERT, X_FORWARDED_FOR, X_REQUEST_ID};
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink;
 use crate::protocol::hop_by_hop::{accepts_trailers, is_hop_by_hop, named_by_connection};
@@ -20,6 +18,9 @@ use crate::protocol::message::{Framing, RequestHead};
 
 /// The path before a rewrite, under Envoy's name.
 const X_ORIGINAL_PATH: &str = "x-envoy-original-path";
+/// Asks an instance's node to keep a retried call off its shared HTTP/2 connections. Only the
+/// caller's node sets it, and it is never forwarded.
+pub(super) const X_SKEIN_ISOLATE: &str = "x-skein-isolate";
 
 /// A request head and everything that the proxy adds to it.
 #[derive(Debug)]
@@ -31,11 +32,6 @@ pub(super) struct OutgoingHead<'a> {
     pub(super) original_target: Option<&'a Target<'a>>,
     pub(super) framing: Framing,
     pub(super) peer_ip: &'a str,
-    pub(super) scheme: &'static str,
-    /// An `X-Forwarded-Proto` in `head` is forwarded.
-    pub(super) trusts_proto: bool,
-    /// An `X-Forwarded-Client-Cert` in `head` is forwarded.
-    pub(super) trusts_xfcc: bool,
     /// The element to add to `X-Forwarded-Client-Cert`.
     pub(super) xfcc_element: Option<&'a str>,
     /// Set on the way from the service port to an instance.
@@ -102,7 +98,8 @@ impl OutgoingHead<'_> {
     fn add_fields(&self, out: &mut impl FieldSink, drops_websocket_key: bool) -> bool {
         let named = named_by_connection(&self.head.headers);
         let mut wants_trailers = false;
-        let mut has_proto = false;
+        // At the service port the peer is the caller's node, which is not another hop.
+        let adds_peer = self.head.origin.lacks_peer() && self.caller.is_none();
         let mut forwarded_for: SmallVec<[&[u8]; 2]> = SmallVec::new();
         for (name, value) in &self.head.headers {
             wants_trailers |= *name == header::TE && accepts_trailers(value.as_bytes());
@@ -117,27 +114,19 @@ impl OutgoingHead<'_> {
                 // An application must be able to trust it, whichever way a request reaches it.
                 X_SKEIN_CALLER => {}
                 text if self.caller.is_some() && resembles_identity(text) => {}
-                // The caller's node has added the client, and is not another one.
-                X_FORWARDED_FOR if self.caller.is_some() => out.forward(name, value),
                 X_FORWARDED_FOR if value.is_empty() => {}
-                X_FORWARDED_FOR => forwarded_for.push(value.as_bytes()),
-                X_REQUEST_ID => {}
+                X_FORWARDED_FOR if adds_peer => forwarded_for.push(value.as_bytes()),
+                X_REQUEST_ID | X_SKEIN_ISOLATE => {}
                 X_ORIGINAL_PATH if self.original_target.is_some() => {}
-                X_FORWARDED_PROTO if !self.trusts_proto => {}
-                X_FORWARDED_CLIENT_CERT if !self.trusts_xfcc => {}
                 text if self.trace.is_some_and(|trace| trace.replaces(text)) => {}
-                text => {
-                    has_proto |= text == X_FORWARDED_PROTO;
-                    out.forward(name, value);
-                }
+                _ => out.forward(name, value),
             }
         }
-        match self.caller {
-            Some(caller) => caller.add_to(out),
-            None => out.add_list(X_FORWARDED_FOR, &forwarded_for, self.peer_ip),
+        if let Some(caller) = self.caller {
+            caller.add_to(out);
         }
-        if !has_proto {
-            out.add(X_FORWARDED_PROTO, self.scheme.as_bytes());
+        if adds_peer {
+            out.add_list(X_FORWARDED_FOR, &forwarded_for, self.peer_ip);
         }
         out.add(X_REQUEST_ID, self.request_id.as_bytes());
         // Multiple fields form one list (RFC 9110, 5.3), with the nearest client last.

@@ -104,11 +104,13 @@ pub(super) async fn race<W: ResponseWriter, B: RequestBody>(
             }
         };
         let has_other = attempts.iter().any(Option::is_some);
+        retries.catch_up(&finished.retries);
         if let AttemptResult::Stale(failure, _) = finished.result
             && has_other
             && finished.retries.claim_resend_once(failure, context.upload)
         {
             record.attempts += 1;
+            retries.catch_up(&finished.retries);
             let endpoint = hedge.race.slots[slot].get().endpoint;
             let again = hedge.start(slot, endpoint, record.attempts, finished.retries);
             attempts[slot] = Some(Box::pin(again));

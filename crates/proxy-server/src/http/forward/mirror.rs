@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use proxy_config::RequestPath;
-use proxy_config::compiled::{Mirror, Percent, Protocol, RetryOn, RetryPolicy, Route};
+use proxy_config::compiled::{Labels, Mirror, Percent, Protocol, RetryOn, RetryPolicy, Route};
 use proxy_trace::Trace;
 use rand::RngExt as _;
 use tokio::task::spawn_local;
@@ -102,9 +102,9 @@ struct MirroredRequest {
     listener: Rc<ActiveListener>,
     route: Arc<Route>,
     upstream: Rc<Upstream>,
+    subset: Option<Labels>,
     /// The head after all filters, with the header edits of the mirror's cluster.
     head: RequestHead,
-    trusts_xfcc: bool,
     client_cert: ClientCertPolicy,
     original_target: OwnedTarget,
     target: OwnedTarget,
@@ -131,7 +131,7 @@ impl MirroredRequest {
             listener: context.connection.listener.active(),
             route: context.route.clone(),
             upstream,
-            trusts_xfcc: head.trusts_xfcc(),
+            subset: mirror.subset.clone(),
             head: head.into_owned(),
             client_cert: context.client_cert,
             original_target: OwnedTarget::new(context.target.host, context.target),
@@ -168,10 +168,11 @@ impl MirroredRequest {
         context.deadlines.set_total_timeout(timeout);
         // The head and the body have passed through the filters, and the response is discarded.
         let filters = FilterChain::default();
-        let head = CowHead::new(&self.head, self.trusts_xfcc);
+        let head = CowHead::new(&self.head);
         let mut request = UpstreamRequest::new(&context, &filters, &self.upstream, &head, &target);
         request.expects_continue = false;
         request.is_mirror = true;
+        request.subset = self.subset.as_ref();
 
         let client = &mut Client {
             writer: &mut Discard,

@@ -19,6 +19,7 @@ use crate::http::request::head::CowHead;
 use crate::http::request::target::Target;
 use crate::protocol::grpc;
 use crate::protocol::message::{Framing, RequestHead, Upgrade};
+use crate::stats::calls::CallCounters;
 
 /// What all attempts at one cluster share. Each mirror has one of its own.
 #[derive(Clone)]
@@ -29,6 +30,8 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(super) upstream: &'a Rc<Upstream>,
     /// Restricts the choice to the endpoints with these labels.
     pub(crate) subset: Option<&'a Labels>,
+    /// Restricts the choice to the instances of a Service that have this name.
+    pub(crate) instance_name: Option<&'a str>,
     /// Set for a call that arrived at the service port.
     pub(crate) instance: Option<InstanceTarget<'a>>,
     /// The head after all filters.
@@ -45,7 +48,6 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(super) expects_continue: bool,
     /// The upstream responds to `Expect`, instead of Skein.
     pub(super) forwards_expect: bool,
-    trusts_xfcc: bool,
 }
 
 /// The service instance on this node that a call is for.
@@ -54,6 +56,7 @@ pub(crate) struct InstanceTarget<'a> {
     /// Its index in the upstream. The caller's node has chosen it, so its health is not considered.
     pub(crate) endpoint: usize,
     pub(crate) caller: &'a CallerHeaders,
+    pub(crate) counters: &'a CallCounters,
 }
 
 impl<'a> UpstreamRequest<'a> {
@@ -70,18 +73,18 @@ impl<'a> UpstreamRequest<'a> {
             filters,
             upstream,
             subset: None,
+            instance_name: None,
             instance: None,
             head,
             target,
             affinity: affinity(context, &upstream.cluster, head),
             upgrade: None,
-            is_grpc: grpc::is_call(head),
+            is_grpc: context.is_grpc || grpc::is_call(head),
             is_mirror: false,
             authenticates_connection: has_credentials(&head.headers),
             expects_continue: context.expects_continue(),
             forwards_expect: head.version != Version::HTTP_10
                 && upstream.cluster.http_options.forward_expect,
-            trusts_xfcc: head.trusts_xfcc(),
         }
     }
 
@@ -123,9 +126,6 @@ impl<'a> UpstreamRequest<'a> {
             original_target: is_rewritten.then_some(context.target),
             framing: context.framing,
             peer_ip: &connection.peer_ip,
-            scheme: connection.scheme(),
-            trusts_proto: context.trusted_headers.trusted_hops > 0 || self.instance.is_some(),
-            trusts_xfcc: self.trusts_xfcc,
             xfcc_element: certificate.map(|certificate| &*certificate.xfcc_element),
             caller: self.instance.map(|instance| instance.caller),
             request_id: &context.request_id,
@@ -153,7 +153,7 @@ fn affinity(context: &RequestContext<'_>, cluster: &Cluster, head: &RequestHead)
         overwritten: &overwritten,
         query: context.target.query,
         peer: &context.connection.peer_ip,
-        trusted_hops: context.trusted_headers.trusted_hops,
+        client: context.connection.client_ip(context.received),
     };
     let rng = &mut *context.worker().rng();
     Affinity::for_cluster(cluster, &context.route.hash, &input, rng)

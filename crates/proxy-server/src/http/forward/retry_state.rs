@@ -8,13 +8,14 @@ use proxy_config::compiled::{BackOff, Labels, RetryPolicy};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::headers::X_SKEIN_ISOLATE;
 use super::race::Race;
 use super::request::UpstreamRequest;
 use super::retry_policy::{
     AttemptFailure, RetrySafety, back_off, classify_response, is_idempotent, retry_after,
     should_retry,
 };
-use crate::cluster::{Permit, REDELIVERIES_MAX, Upstream};
+use crate::cluster::{InstanceWait, Pause, Permit, REDELIVERIES_MAX, Undelivered, Upstream};
 use crate::http::request::context::RequestContext;
 use crate::http::request::upload_state::UploadState;
 use crate::protocol::message::ResponseHead;
@@ -26,11 +27,18 @@ pub(super) struct RetryState<'a> {
     policy: &'a RetryPolicy,
     upstream: &'a Upstream,
     subset: Option<&'a Labels>,
+    instance_name: Option<&'a str>,
+    /// `None` for a mirror, which does not wait.
+    wait: Option<InstanceWait>,
     is_idempotent: bool,
     /// How often the call has moved on from an instance that did not receive it.
     redeliveries: usize,
     /// The retries so far.
     pub(super) count: u32,
+    /// How often it was sent again after a closed pooled connection may have delivered it.
+    resends: u32,
+    /// The request may have ended an HTTP/2 connection, so it shares no further one.
+    pub(super) is_suspect: bool,
     /// The request was lost on a pooled connection. The other pooled ones may be dead as well.
     pub(super) needs_new_connection: bool,
     /// Why a retry that the policy asked for was denied.
@@ -53,9 +61,14 @@ impl<'a> RetryState<'a> {
             policy,
             upstream: request.upstream,
             subset: request.subset,
+            instance_name: request.instance_name,
+            wait: (!request.is_mirror).then(InstanceWait::default),
             is_idempotent: is_idempotent(&request.head.method),
             redeliveries: 0,
             count: 0,
+            resends: 0,
+            is_suspect: request.instance.is_some()
+                && request.head.headers.contains_key(X_SKEIN_ISOLATE),
             needs_new_connection: false,
             denied: None,
             failed: SmallVec::new(),
@@ -66,8 +79,40 @@ impl<'a> RetryState<'a> {
         }
     }
 
+    /// The state for the attempts at `upstream` after a pause. The request's permit moves to it.
+    pub(super) fn after_pause<'b>(&mut self, upstream: &'b Upstream) -> RetryState<'b>
+    where
+        'a: 'b,
+    {
+        RetryState {
+            upstream,
+            redeliveries: 0,
+            failed: SmallVec::new(),
+            retry_permit: None,
+            request_permit: self.request_permit.take(),
+            race: None,
+            ..*self
+        }
+    }
+
+    /// Takes over from the result of [`Self::after_pause`], for another pause.
+    pub(super) fn take_back(&mut self, other: RetryState<'_>) {
+        self.catch_up(&other);
+        self.needs_new_connection = other.needs_new_connection;
+        self.request_permit = other.request_permit;
+    }
+
     pub(super) fn has_retries_left(&self) -> bool {
-        self.count < self.policy.times
+        self.count + self.resends < self.policy.times
+    }
+
+    /// Whether the policy retries the request after a reset, provided that its body can be replayed.
+    pub(super) fn retries_reset(&self) -> bool {
+        let safety = RetrySafety {
+            idempotent: self.is_idempotent,
+            body_buffered: true,
+        };
+        self.has_retries_left() && should_retry(self.policy, AttemptFailure::Reset, safety)
     }
 
     /// Whether the policy allows a second attempt beside the next one.
@@ -91,9 +136,16 @@ impl<'a> RetryState<'a> {
         }
     }
 
+    /// Adopts what the fork `other` knows of the request's attempts.
+    pub(super) fn catch_up(&mut self, other: &RetryState<'_>) {
+        self.count = self.count.max(other.count);
+        self.resends = self.resends.max(other.resends);
+        self.is_suspect |= other.is_suspect;
+    }
+
     /// Takes over the state of the attempt that decided a race.
     pub(super) fn merge(&mut self, attempt: Self) {
-        self.count = self.count.max(attempt.count);
+        self.catch_up(&attempt);
         self.denied = attempt.denied;
         self.retry_after = attempt.retry_after;
         self.retry_permit = attempt.retry_permit;
@@ -120,25 +172,32 @@ impl<'a> RetryState<'a> {
     }
 
     /// Whether to send the request again after a pooled connection turned out to be closed. This
-    /// does not count as a retry.
+    /// needs neither a retry condition nor the budget.
     ///
     /// A request that may have arrived is sent again only once, since it may be what killed the
-    /// connection, and not at all if retries are disabled.
+    /// connection, and that uses up one of the policy's retries.
     pub(super) fn claim_resend(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        (failure == AttemptFailure::NotSent || self.has_retries_left())
+            && self.claim_resend_if_safe(failure, upload)
+    }
+
+    fn claim_resend_if_safe(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
         let is_safe = failure == AttemptFailure::NotSent || {
             let is_first = !std::mem::replace(&mut self.needs_new_connection, true);
-            is_first && self.is_idempotent && self.policy.times > 0
+            self.resends += u32::from(is_first && self.is_idempotent);
+            is_first && self.is_idempotent
         };
         is_safe && upload.is_replayable.get()
     }
 
     /// Like [`RetryState::claim_resend`], but at most once, and always on a new connection.
+    /// It needs no retry left: a hedge often takes the last, and would be lost for nothing.
     pub(super) fn claim_resend_once(
         &mut self,
         failure: AttemptFailure,
         upload: &UploadState,
     ) -> bool {
-        let is_claimed = !self.needs_new_connection && self.claim_resend(failure, upload);
+        let is_claimed = !self.needs_new_connection && self.claim_resend_if_safe(failure, upload);
         self.needs_new_connection = true;
         is_claimed
     }
@@ -221,18 +280,46 @@ impl<'a> RetryState<'a> {
     /// Whether to offer a call that no instance has received to another instance of its Service.
     /// That adds no load, so neither the policy nor the budget applies.
     fn claim_redelivery(&mut self, failure: AttemptFailure, upload: &UploadState) -> bool {
-        let upstream = self.upstream;
-        let has_other = |group| upstream.has_other_than(group, &self.failed);
-        let is_claimed = upstream.cluster.service.is_some()
-            && matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
-            && upload.is_replayable.get()
-            && self.redeliveries < REDELIVERIES_MAX
-            && upstream.group(self.subset).is_some_and(has_other);
+        let is_claimed = self.is_undelivered(failure, upload) && self.has_other_instance();
         if is_claimed {
             self.redeliveries += 1;
-            upstream.counters().retries.increment();
+            self.upstream.counters().retries.increment();
         }
         is_claimed
+    }
+
+    /// Whether `failure` leaves a call undelivered, with no other instance to offer it to.
+    pub(super) fn is_refused_by_all(&self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        self.is_undelivered(failure, upload) && !self.has_other_instance()
+    }
+
+    /// Whether the call waits for an instance of its Service to return. That is no retry either.
+    pub(super) fn claim_pause(&mut self, cause: Undelivered) -> Option<Pause> {
+        let pause = (self.wait.as_mut()?).claim(self.upstream, cause, self.instance_name)?;
+        self.release_retry_permit();
+        Some(pause)
+    }
+
+    pub(super) fn has_paused(&self) -> bool {
+        self.wait.is_some_and(InstanceWait::has_started)
+    }
+
+    fn is_undelivered(&self, failure: AttemptFailure, upload: &UploadState) -> bool {
+        self.upstream.cluster.service.is_some()
+            && matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
+            && upload.is_replayable.get()
+    }
+
+    fn has_other_instance(&self) -> bool {
+        let (upstream, failed) = (self.upstream, &self.failed);
+        self.redeliveries < REDELIVERIES_MAX
+            && match self.instance_name {
+                Some(name) => {
+                    (upstream.pick_named(name, failed)).is_some_and(|it| !failed.contains(&it))
+                }
+                None => (upstream.group(self.subset))
+                    .is_some_and(|it| upstream.has_other_than(it, failed)),
+            }
     }
 
     /// How long to wait before the next attempt.

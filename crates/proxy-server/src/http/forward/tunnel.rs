@@ -20,12 +20,15 @@ use super::upgrade::UpgradeHandshake;
 use crate::http::reply::ReplyReason;
 use crate::http::request::deadlines::{Timeout, earliest, within};
 use crate::http::request::record::MAX_STREAM_DURATION_EXPIRED;
+use crate::http::request::report::report_tunnel;
 use crate::http::request::upload_state::UploadState;
 use crate::net::timer::Progress;
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::io::{BodySink, BodySource, RequestBody, ResponseReader, ResponseWriter};
 use crate::protocol::message::{ResponseHead, Step, Upgrade};
 use crate::stats::flags::ResponseFlag;
+use crate::stats::flows::Phase;
+use crate::stats::signal::Signal;
 
 /// Sends the client the response that accepts its upgrade, and relays both directions.
 pub(super) async fn tunnel<W: ResponseWriter>(
@@ -41,6 +44,12 @@ pub(super) async fn tunnel<W: ResponseWriter>(
     if let Err(end) = prepare_response(exchange, handshake).await {
         return end;
     }
+    context.set_phase(Phase::Tunnel);
+    report_tunnel(exchange.record, context.connection);
+    if let Some(instance) = request.instance {
+        instance.counters.count_signal(Signal::Success);
+    }
+    let _sampled = context.sample(exchange.record.status, None);
     from_client.upgrade();
     to_upstream.upgrade();
     let watch = RouteWatch::new(context, &request.upstream.cluster.key, handshake.upgrade);
@@ -135,7 +144,7 @@ async fn prepare_response<W: ResponseWriter>(
         true => StatusCode::OK,
         false => StatusCode::SWITCHING_PROTOCOLS,
     };
-    exchange.filter_response(status, false).await?;
+    exchange.filter_response(status, None).await?;
     exchange.add_affinity_cookie();
     exchange.record.status = status.as_u16();
     let headers = &exchange.client.response.headers;

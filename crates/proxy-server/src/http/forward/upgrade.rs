@@ -61,6 +61,18 @@ fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
         .map(str::trim)
 }
 
+/// Whether a 101 with these headers switches to the protocol `name`. Old servers add a version, or
+/// confirm a WebSocket only by its accept value.
+fn switches_to(name: &str, headers: &HeaderMap) -> bool {
+    if !headers.contains_key(header::UPGRADE) {
+        return name == WEBSOCKET && headers.contains_key(header::SEC_WEBSOCKET_ACCEPT);
+    }
+    protocols(headers).any(|chosen| {
+        let unversioned = chosen.split_once('/').map_or(chosen, |(name, _)| name);
+        chosen.eq_ignore_ascii_case(name) || unversioned.eq_ignore_ascii_case(name)
+    })
+}
+
 /// The handshake of an upgrade with the upstream.
 #[derive(Debug, Clone)]
 pub(super) struct UpgradeHandshake<'a> {
@@ -127,8 +139,7 @@ impl<'a> UpgradeHandshake<'a> {
         let Upgrade::Protocol(name) = self.upgrade else {
             return malformed("unsolicited upgrade");
         };
-        let is_same = protocols(&response.headers).any(|it| it.eq_ignore_ascii_case(name));
-        if response.version == Version::HTTP_10 || !is_same {
+        if !switches_to(name, &response.headers) {
             return malformed("upgrade to a different protocol");
         }
         if let Some(key) = &self.key {

@@ -133,7 +133,8 @@ impl<'a> InboundCall<'a> {
         let name = &self.peer.instance.service;
         // The policy of a deleted Service is usually deleted with it, which must permit nothing.
         let service = (config.services.get(name)).ok_or("the Service was deleted")?;
-        match (service.protocol == ServiceProtocol::Tcp, &self.request) {
+        let port = self.peer.port(service).ok_or("the port was removed")?;
+        match (port.protocol == ServiceProtocol::Tcp, &self.request) {
             // A tunnel would bypass the rules on paths, and let the caller write its own identity.
             (false, None) => return Err("an HTTP service accepts no TCP connections".to_owned()),
             (true, Some(_)) => return Err("a TCP service accepts no HTTP requests".to_owned()),
@@ -143,6 +144,7 @@ impl<'a> InboundCall<'a> {
         let decision = config.policy.decide(&Call {
             caller: &self.peer.caller,
             service: name,
+            port: port.as_called(),
             caller_address: addresses.client.ip().to_canonical(),
             local_address: addresses.local.ip().to_canonical(),
             request: self.request,

@@ -4,7 +4,7 @@ use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_config::compiled::{Caller, ResourceName};
+use proxy_config::compiled::{Caller, PortRef, ResourceName, Service, ServicePort};
 use tls::service::{Authenticated, ServiceId};
 use tokio::time::Instant;
 
@@ -22,6 +22,8 @@ pub(crate) struct Peer {
     pub(crate) caller: Caller,
     /// The instance that the connection's server name selected.
     pub(crate) instance: Arc<InstanceState>,
+    /// The port that it selected; `None` for the default port.
+    port: Option<PortRef>,
     pub(crate) counters: CallCounters,
     pub(super) headers: CallerHeaders,
     /// Later requests are refused: a certificate has expired, or the connection was retired.
@@ -37,6 +39,7 @@ impl Peer {
         worker: &Worker,
         identities: &Authenticated,
         instance: Arc<InstanceState>,
+        port: Option<u16>,
         expires: Instant,
     ) -> Self {
         let caller = match &identities.peer.id {
@@ -51,10 +54,16 @@ impl Peer {
             headers: CallerHeaders::new(identities),
             caller,
             instance,
+            port: port.map(PortRef::Number),
             accepts_until: Cell::new(expires),
             is_retired: Cell::new(false),
             revocation: OnceCell::new(),
         }
+    }
+
+    /// The port that the calls are for, if this version of the Service has it.
+    pub(super) fn port<'a>(&self, service: &'a Service) -> Option<&'a ServicePort> {
+        service.find_port(self.port.as_ref())
     }
 
     /// Whether a request that arrives at `now` is served.

@@ -34,6 +34,10 @@ pub(crate) enum ReplyReason {
     Drained,
     /// No virtual host or route matches.
     NoRoute,
+    /// The host does not belong to the server name of the TLS connection.
+    Misdirected,
+    /// A client of the edge has sent a host under `.skein`.
+    ServiceHost,
     /// A local caller's request goes nowhere.
     Outbound(OutboundError),
     /// The route's rewrite or redirect produced an invalid path.
@@ -85,6 +89,10 @@ pub(crate) enum OutboundError {
     NoIdentity,
     /// The host of a call names no Service.
     UnknownService,
+    /// The Service no longer has the port that the client dialled.
+    UnknownPort,
+    /// A request that has passed a reverse proxy names a service by a host outside `.skein`.
+    ForwardedShortName,
     /// An HTTP request names a TCP service.
     TcpService,
     /// A host outside the mesh has no address.
@@ -153,6 +161,10 @@ impl ReplyReason {
                 "the listener, route or cluster was removed, and the drain timeout expired"),
             Self::NoRoute => (404, NoRoute, "destination_not_found",
                 "no route matches"),
+            Self::Misdirected => (421, NoRoute, "http_request_error",
+                "this host needs a connection with its own server name (see sni_domains)"),
+            Self::ServiceHost => (404, NoRoute, "destination_not_found",
+                "hosts under .skein are served only to services"),
             Self::Outbound(error) => error.describe(),
             Self::InvalidRewrite => (500, NoRoute, "proxy_configuration_error",
                 "the route rewrites this path to an invalid one"),
@@ -208,6 +220,10 @@ impl OutboundError {
                 "the caller has no service identity"),
             Self::UnknownService => (404, NoRoute, "destination_not_found",
                 "no Service has this name (see skein services)"),
+            Self::UnknownPort => (404, NoRoute, "destination_not_found",
+                "the Service does not have this port (see skein services)"),
+            Self::ForwardedShortName => (403, FilterDenied, "http_request_denied",
+                "a request with forwarded headers must call a service by its name under .skein"),
             Self::TcpService => (404, NoRoute, "destination_not_found",
                 "this is a TCP service; dial its address or use CONNECT"),
             Self::UnresolvedHost => (503, UpstreamConnectFailure, "dns_error",

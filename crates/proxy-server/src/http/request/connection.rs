@@ -1,26 +1,33 @@
 //! The properties of a downstream connection that all its requests share.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use proxy_config::compiled::Caller;
 use tls::{Negotiated, PeerIdentity, Session};
 
-use super::local_client::LocalClient;
+use super::local_client::{DialledService, LocalClient};
 use crate::cluster::ClientSession;
 use crate::context::{Worker, WorkerListener};
 use crate::net::io::Stream;
 use crate::net::proxy_protocol::AddressPair;
+use crate::protocol::message::RequestHead;
+use crate::sample::shape::Ends;
 use crate::stats::rejection::RejectReason;
 
 /// A downstream HTTP/1 or HTTP/2 connection, without its socket.
 #[derive(Debug)]
 pub(crate) struct ConnectionInfo {
+    /// Unique in this process.
+    pub(crate) id: u64,
     pub(crate) worker: Rc<Worker>,
     pub(crate) listener: Rc<WorkerListener>,
     /// `local` starts as the listener's address. Finding the actual one takes a system call, so
     /// HTTP/1 does that only if a cluster sends PROXY headers or an access log shows it.
     pub(crate) addresses: AddressPair,
+    /// The addresses for the traffic sample.
+    pub(crate) ends: Ends,
     /// The peer's IP address, formatted once for `X-Forwarded-For`.
     pub(crate) peer_ip: String,
     pub(crate) is_tls: bool,
@@ -30,7 +37,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) session: ClientSession,
     /// The calling service. `None` on an edge listener, and for a client without an identity.
     pub(crate) caller: Option<Caller>,
-    /// Set on the proxy port and on the addresses of services.
+    /// Set for a local caller of services.
     pub(crate) local: Option<Rc<LocalClient>>,
 }
 
@@ -50,16 +57,23 @@ impl ConnectionInfo {
         peer: SocketAddr,
         session: ClientSession,
     ) -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
         let certificate = stream.session().and_then(Session::peer).map(|identity| {
             Rc::new(ClientCertificate {
                 xfcc_element: identity.xfcc_element(),
                 identity,
             })
         });
+        let addresses = AddressPair {
+            client: peer,
+            local: listener.active().address,
+        };
         Self {
-            addresses: AddressPair {
-                client: peer,
-                local: listener.active().address,
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            addresses,
+            ends: match worker.sampler.is_enabled() {
+                true => Ends::of(stream, &listener.active().config, addresses),
+                false => Ends::new(addresses),
             },
             peer_ip: peer.ip().to_canonical().to_string(),
             is_tls: stream.is_tls(),
@@ -77,9 +91,11 @@ impl ConnectionInfo {
     /// uses the client's private upstream connections.
     pub(crate) fn detached(&self) -> Self {
         Self {
+            id: self.id,
             worker: self.worker.clone(),
             listener: self.listener.clone(),
             addresses: self.addresses,
+            ends: self.ends,
             peer_ip: self.peer_ip.clone(),
             is_tls: self.is_tls,
             tls: self.tls.clone(),
@@ -94,6 +110,9 @@ impl ConnectionInfo {
     pub(crate) fn set_local(&mut self, local: Option<Rc<LocalClient>>) {
         let service = local.as_ref().and_then(|it| it.caller.as_ref().ok());
         self.caller = service.cloned().map(Caller::Service);
+        if let Some(local) = &local {
+            (self.addresses.local, self.ends.local) = (local.destination, local.destination);
+        }
         self.local = local;
     }
 
@@ -110,7 +129,17 @@ impl ConnectionInfo {
     /// The host that requests are routed by instead of their own: that of the service that a local
     /// client has dialled.
     pub(crate) fn dialled_host(&self) -> Option<&str> {
-        Some(&self.local.as_ref()?.service.as_ref()?.host)
+        Some(&self.dialled()?.host)
+    }
+
+    /// The service that a local client has dialled.
+    pub(crate) fn dialled(&self) -> Option<&DialledService> {
+        self.local.as_ref()?.service.as_ref()
+    }
+
+    /// The address of the client of a request on this connection. IPv4 is never mapped into IPv6.
+    pub(crate) fn client_ip(&self, head: &RequestHead) -> IpAddr {
+        (head.origin.client).unwrap_or_else(|| self.addresses.client.ip().to_canonical())
     }
 
     pub(crate) fn scheme(&self) -> &'static str {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use http::{Version, header};
 use proxy_config::compiled::{Cluster, HeaderChanges, HttpListener, Listener, Protocol, Route};
+use proxy_filters::is_grpc_web_call;
 use proxy_trace::Trace;
 use tls::PeerIdentity;
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use super::connection::ConnectionInfo;
 use super::deadlines::Deadlines;
 use super::filter_data::FilterData;
-use super::forwarded::{ClientCertPolicy, X_FORWARDED_CLIENT_CERT};
+use super::forwarded::ClientCertPolicy;
 use super::head::CowHead;
 use super::target::Target;
 use super::trusted_headers::TrustedHeaders;
@@ -24,6 +25,7 @@ use crate::context::{Routing, Worker};
 use crate::protocol::grpc;
 use crate::protocol::hop_by_hop::named_by_connection;
 use crate::protocol::message::{Framing, RequestHead};
+use crate::stats::flows::{Phase, RequestKey};
 
 /// A request with a valid head, as a downstream connection hands it to the pipeline.
 ///
@@ -43,15 +45,19 @@ pub(crate) struct IncomingRequest<'a, 'l> {
 impl<'a> IncomingRequest<'a, '_> {
     /// The headers as routing sees them.
     pub(crate) fn trusted_headers(&self, target: &Target<'a>) -> TrustedHeaders<'a> {
-        let defaults = &self.routing.config.defaults;
         TrustedHeaders {
             headers: &self.head.headers,
             host: target.host,
             dialled_host: self.connection.dialled_host(),
-            scheme: self.connection.scheme(),
-            trusted_hops: self.listener.clients.trusted_hops(defaults),
-            trusts_xfcc: self.client_cert.trusts_received(),
         }
+    }
+
+    /// Whether the listener serves the target's host only on connections with another SNI.
+    pub(crate) fn is_misdirected(&self, target: &Target<'_>) -> bool {
+        let domains = self.listener.clients.sni_domains.as_deref();
+        (domains.zip(self.connection.tls.as_deref())).is_some_and(|(domains, tls)| {
+            domains.is_misdirected(tls.server_name.as_deref(), target.host)
+        })
     }
 }
 
@@ -63,14 +69,16 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) routing: &'a Routing,
     pub(crate) listener: &'a HttpListener,
     pub(crate) route: &'a Arc<Route>,
-    /// The head as the client sent it.
+    /// The head before any filter.
     pub(crate) received: &'a RequestHead,
-    /// The headers of `received`, without the values that cannot be trusted.
+    /// The headers of `received`, as routing sees them.
     pub(crate) trusted_headers: TrustedHeaders<'a>,
     /// The normalised host, path and query of `received`, before any rewrite.
     pub(crate) target: &'a Target<'a>,
     /// The head to forward, which request filters may edit.
     pub(crate) head: CowHead<'a>,
+    /// A gRPC call, or a gRPC-Web call that a filter translates.
+    pub(crate) is_grpc: bool,
     /// The framing of the body to forward.
     pub(crate) framing: Framing,
     pub(crate) client_cert: ClientCertPolicy,
@@ -85,6 +93,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) filter_data: Option<Box<FilterData>>,
     /// The request's span, if tracing is enabled.
     pub(crate) trace: Option<Trace>,
+    /// Set while a client's request is being forwarded.
+    pub(crate) tracked: Cell<Option<RequestKey>>,
 }
 
 impl<'a> RequestContext<'a> {
@@ -101,7 +111,10 @@ impl<'a> RequestContext<'a> {
         let listener = &request.connection.listener;
         let timeouts = listener.timeouts(&request.routing.config.defaults);
         let mut deadlines = Deadlines::new(listener, timeouts, route, upload, route_drain);
-        if grpc::is_call(request.head) {
+        let is_grpc = grpc::is_call(request.head)
+            || (route.filters.grpc_web(&request.listener.filters).is_some()
+                && is_grpc_web_call(&request.head.method, &request.head.headers));
+        if is_grpc {
             deadlines.apply_grpc_timeout(request.head, route);
         }
         Self {
@@ -112,7 +125,8 @@ impl<'a> RequestContext<'a> {
             received: request.head,
             trusted_headers: request.trusted_headers(target),
             target,
-            head: CowHead::new(request.head, request.client_cert.trusts_received()),
+            head: CowHead::new(request.head),
+            is_grpc,
             framing: request.framing,
             client_cert: request.client_cert,
             request_id: request_id.into(),
@@ -123,6 +137,7 @@ impl<'a> RequestContext<'a> {
             deadlines,
             filter_data: None,
             trace: None,
+            tracked: Cell::new(None),
         }
     }
 
@@ -135,12 +150,21 @@ impl<'a> RequestContext<'a> {
             upload,
             deadlines: self.deadlines.for_hedged_attempt(upload),
             filter_data: self.filter_data.clone(),
+            tracked: self.tracked.clone(),
             ..*self
         }
     }
 
     pub(crate) fn worker(&self) -> &'a Worker {
         &self.connection.worker
+    }
+
+    /// Records how far the response has come, for the ages of the requests in flight.
+    #[inline]
+    pub(crate) fn set_phase(&self, phase: Phase) {
+        if let Some(key) = self.tracked.get() {
+            self.worker().flows.in_flight.set_phase(key, phase);
+        }
     }
 
     /// The identity in the client's verified certificate, if it presented one.
@@ -163,16 +187,10 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn filter_data_mut(&mut self) -> &mut FilterData {
         self.filter_data.get_or_insert_with(|| {
             // Copying the head drops what the upstream will not get, so that no filter relies on it.
-            let headers = &self.head.headers;
-            if (!self.head.trusts_xfcc() && headers.contains_key(X_FORWARDED_CLIENT_CERT))
-                || !named_by_connection(headers).is_empty()
-            {
+            if !named_by_connection(&self.head.headers).is_empty() {
                 self.head.headers_mut();
             }
-            Box::new(FilterData {
-                is_grpc: grpc::is_call(self.received),
-                ..FilterData::default()
-            })
+            Box::default()
         })
     }
 

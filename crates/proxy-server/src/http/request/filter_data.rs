@@ -11,7 +11,6 @@ use super::target::Target;
 /// Exists only for a request that has a configured filter.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FilterData {
-    pub(crate) is_grpc: bool,
     pub(crate) claims: Option<Rc<Claims>>,
     /// The host, if a filter has set it.
     pub(crate) host: Option<String>,

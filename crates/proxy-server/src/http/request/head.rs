@@ -4,7 +4,6 @@ use std::ops::Deref;
 
 use http::{HeaderMap, HeaderValue, Method, header};
 
-use super::forwarded::X_FORWARDED_CLIENT_CERT;
 use crate::protocol::hop_by_hop::connection_tokens;
 use crate::protocol::message::RequestHead;
 
@@ -16,34 +15,25 @@ const CONNECTION_OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
 pub(crate) struct CowHead<'a> {
     original: &'a RequestHead,
     copy: Option<Box<RequestHead>>,
-    trusts_xfcc: bool,
 }
 
 impl<'a> CowHead<'a> {
-    /// `trusts_xfcc` is whether an `X-Forwarded-Client-Cert` in `head` may be forwarded.
-    pub(crate) fn new(head: &'a RequestHead, trusts_xfcc: bool) -> Self {
+    pub(crate) fn new(head: &'a RequestHead) -> Self {
         Self {
             original: head,
             copy: None,
-            trusts_xfcc,
         }
     }
 
     /// A head that starts out as this one, and whose edits do not affect it.
     pub(crate) fn fork(&self) -> CowHead<'_> {
-        CowHead::new(self, self.trusts_xfcc)
-    }
-
-    /// Whether an `X-Forwarded-Client-Cert` in this head may be forwarded.
-    pub(crate) fn trusts_xfcc(&self) -> bool {
-        self.trusts_xfcc
+        CowHead::new(self)
     }
 
     /// The headers, for editing. The first call copies the head.
     ///
-    /// The copy lacks what would otherwise be dropped later: an untrusted
-    /// `X-Forwarded-Client-Cert`, and the fields that `Connection` lists. So a header that is set
-    /// here always reaches the upstream, whatever the client sent.
+    /// The copy lacks the fields that `Connection` lists, which would otherwise be dropped later. So
+    /// a header that is set here always reaches the upstream, whatever the client sent.
     pub(crate) fn headers_mut(&mut self) -> &mut HeaderMap {
         &mut self.copy_mut().headers
     }
@@ -55,9 +45,6 @@ impl<'a> CowHead<'a> {
     fn copy_mut(&mut self) -> &mut RequestHead {
         self.copy.get_or_insert_with(|| {
             let mut copy = Box::new(self.original.clone());
-            if !std::mem::replace(&mut self.trusts_xfcc, true) {
-                copy.headers.remove(X_FORWARDED_CLIENT_CERT);
-            }
             remove_connection_fields(&mut copy.headers);
             copy
         })
@@ -125,14 +112,11 @@ mod tests {
 
     #[test]
     fn head_is_copied_only_on_write() {
-        let mut received = RequestHead::default();
-        let forged = "Hash=forged".parse().unwrap();
-        received.headers.insert(X_FORWARDED_CLIENT_CERT, forged);
-        let mut head = CowHead::new(&received, false);
-        assert!(std::ptr::eq(&*head.fork(), &received) && !head.trusts_xfcc());
+        let received = RequestHead::default();
+        let mut head = CowHead::new(&received);
+        assert!(std::ptr::eq(&*head.fork(), &received));
 
         head.headers_mut().insert("x-a", "1".parse().unwrap());
-        assert!(!head.headers.contains_key(X_FORWARDED_CLIENT_CERT) && head.trusts_xfcc());
         assert!(head.fork().headers.contains_key("x-a"));
         assert!(!received.headers.contains_key("x-a"));
     }

@@ -1,57 +1,73 @@
-//! A client on the proxy port or on a service's address: who it is, and what it has dialled.
+//! A client that calls services from this machine: who it is, and what it has dialled.
 
-use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use proxy_config::compiled::{ResourceName, SERVICE_DOMAIN, ServiceProtocol, Services};
+use proxy_config::compiled::{
+    ResourceName, SERVICE_DOMAIN, ServicePort, ServiceProtocol, Services,
+};
 
+use crate::context::OutboundListener;
 use crate::http::reply::{OutboundError, ReplyReason};
-use crate::outbound::egress::Egress;
+use crate::outbound::callee::Callee;
 
-/// A client that calls services from this machine.
-#[derive(Clone)]
+/// A client on the proxy port, on a service's address or in a workload.
+#[derive(Debug, Clone)]
 pub(crate) struct LocalClient {
     /// The calling service, or why the client has no identity.
     pub(crate) caller: Result<ResourceName, String>,
+    /// The address that it connected to, before any redirection.
+    pub(crate) destination: SocketAddr,
     /// The service that it dialled or named in `CONNECT`. All its requests go there, whatever their
     /// host. `None` on the proxy port, where the host chooses.
     pub(crate) service: Option<DialledService>,
-    /// The way to hosts outside the mesh.
-    pub(crate) egress: Arc<dyn Egress>,
+    pub(crate) listener: Arc<OutboundListener>,
 }
 
-/// A service that a client has chosen for its whole connection.
+/// The port of a service, or of one instance, that a client has chosen.
 #[derive(Debug, Clone)]
 pub(crate) struct DialledService {
-    pub(crate) name: ResourceName,
+    pub(crate) callee: Callee,
+    pub(crate) number: u16,
     /// Its host in the router, formatted once.
     pub(crate) host: String,
 }
 
-impl From<ResourceName> for DialledService {
-    fn from(name: ResourceName) -> Self {
-        let host = format!("{}.{}.{SERVICE_DOMAIN}", name.name, name.namespace);
-        Self { name, host }
+impl DialledService {
+    pub(crate) fn new(callee: Callee, number: u16) -> Self {
+        let ResourceName { namespace, name } = &callee.service;
+        Self {
+            host: format!("{name}.{namespace}.{SERVICE_DOMAIN}:{number}"),
+            callee,
+            number,
+        }
+    }
+
+    /// On the proxy port, a number that the service does not list stands for its default port.
+    pub(crate) fn by_proxy(services: &Services, callee: Callee, number: u16) -> Option<Self> {
+        let port = services.get(&callee.service)?.port_or_default(Some(number));
+        Some(Self::new(callee, *port.numbers.first()?))
+    }
+
+    /// The port in this config, which may be newer than the connection.
+    pub(crate) fn port<'a>(
+        &self,
+        services: &'a Services,
+    ) -> Result<&'a ServicePort, OutboundError> {
+        let service = services.get(&self.callee.service);
+        let service = service.ok_or(OutboundError::UnknownService)?;
+        service.port(self.number).ok_or(OutboundError::UnknownPort)
     }
 }
 
 impl LocalClient {
     /// Why a request with this host has no route.
     pub(crate) fn no_route(&self, services: &Services, host: &str) -> ReplyReason {
-        let host = self.service.as_ref().map_or(host, |service| &service.host);
         match services.by_host(host).map(|service| service.protocol) {
+            _ if self.service.is_some() => ReplyReason::NoRoute,
             None => ReplyReason::Outbound(OutboundError::UnknownService),
             Some(ServiceProtocol::Tcp) => ReplyReason::Outbound(OutboundError::TcpService),
             Some(_) => ReplyReason::NoRoute,
         }
-    }
-}
-
-impl fmt::Debug for LocalClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalClient")
-            .field("caller", &self.caller)
-            .field("service", &self.service)
-            .finish_non_exhaustive()
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -15,15 +16,15 @@ use tokio::time::Instant;
 
 use super::connection::ConnectionInfo;
 use super::deadlines::Timeout;
-use super::forwarded::client_address;
 use crate::cluster::{Endpoint, Upstream};
-use crate::context::{Routing, Worker};
+use crate::context::Worker;
 use crate::http::reply::LocalReply;
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::message::RequestHead;
 use crate::stats::access_log::entry::{Entry, HttpEntry, ResponseInfo, Transferred};
 use crate::stats::counters::ListenerCounters;
 use crate::stats::flags::ResponseFlag;
+use crate::stats::flows::FlowCounters;
 
 /// The record of one request. It is filled in as the request proceeds.
 #[derive(Debug)]
@@ -33,6 +34,8 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) ended: Option<Instant>,
     /// 0 until a response has started.
     pub(crate) status: u16,
+    /// The status of the relayed response before the filters, or 0.
+    pub(crate) upstream_status: u16,
     pub(crate) grpc_status: Option<u16>,
     pub(crate) flag: Option<ResponseFlag>,
     /// Why a failed attempt was not retried although the policy asked for it.
@@ -45,6 +48,12 @@ pub(crate) struct RequestRecord<'a> {
     pub(crate) connection: ConnectionOption,
     /// The response started but did not complete.
     pub(crate) is_truncated: bool,
+    /// The request has become a tunnel.
+    pub(crate) has_tunnel: bool,
+    /// The request is a service call that the instance's node denied.
+    pub(crate) is_denied_remotely: bool,
+    /// The counters of the request's flow, once it is being forwarded.
+    pub(crate) flow: Option<Rc<FlowCounters>>,
     pub(crate) route: Option<&'a Arc<Route>>,
     /// The path condition of the route, if the request is traced.
     pub(crate) route_path: Option<&'a PathCondition>,
@@ -66,6 +75,7 @@ impl RequestRecord<'_> {
             started,
             ended: None,
             status: 0,
+            upstream_status: 0,
             grpc_status: None,
             flag: None,
             retry_denied: None,
@@ -74,6 +84,9 @@ impl RequestRecord<'_> {
             bytes_sent: 0,
             connection: ConnectionOption::Close,
             is_truncated: false,
+            has_tunnel: false,
+            is_denied_remotely: false,
+            flow: None,
             route: None,
             route_path: None,
             upstream: None,
@@ -91,7 +104,8 @@ impl RequestRecord<'_> {
         self.response = worker.log.capture(headers, false);
         let is_forbidden = self.status == 403 || self.grpc_status.is_some_and(|code| code != 0);
         if is_forbidden && self.flag.is_none() && self.is_denial(headers) {
-            self.details = "denied by the instance's node (see skein authz check)".into();
+            self.is_denied_remotely = true;
+            self.details = DENIED_REMOTELY.into();
         }
     }
 
@@ -145,6 +159,8 @@ impl RequestRecord<'_> {
     pub(crate) fn merge(&mut self, attempt: RequestRecord<'_>) {
         self.ended = attempt.ended;
         self.status = attempt.status;
+        self.upstream_status = attempt.upstream_status;
+        self.is_denied_remotely = attempt.is_denied_remotely;
         self.grpc_status = attempt.grpc_status;
         self.connection = attempt.connection;
         self.is_truncated = attempt.is_truncated;
@@ -157,7 +173,6 @@ impl RequestRecord<'_> {
     pub(crate) fn finish(
         &self,
         connection: &ConnectionInfo,
-        routing: &Routing,
         counters: &ListenerCounters,
         head: &RequestHead,
     ) -> Instant {
@@ -165,7 +180,7 @@ impl RequestRecord<'_> {
         self.count(counters, ended - self.started);
         self.count_for_route(&connection.worker, ended - self.started);
         if connection.worker.log.is_enabled() {
-            self.write_access_log(connection, routing, head, ended);
+            self.write_access_log(connection, head, ended);
         }
         ended
     }
@@ -210,12 +225,10 @@ impl RequestRecord<'_> {
     pub(crate) fn write_access_log(
         &self,
         connection: &ConnectionInfo,
-        routing: &Routing,
         head: &RequestHead,
         ended: Instant,
     ) {
         let (listener, peer) = (connection.listener.active(), connection.addresses.client);
-        let trusted_hops = connection.listener.trusted_hops(&routing.config.defaults);
         let filters = self.filters.as_ref().map(|log| log.borrow());
         let target = redacted_target(head.target(), filters.as_deref());
         let http = HttpEntry {
@@ -223,8 +236,9 @@ impl RequestRecord<'_> {
             method: head.method.as_str(),
             target: &target,
             headers: &head.headers,
-            client: client_address(&head.headers, peer.ip(), trusted_hops),
-            trusts_proto: trusted_hops > 0,
+            client: connection.client_ip(head),
+            trusts_proto: head.origin.client.is_some(),
+            lists_peer: head.origin.lists_peer,
             status: self.status,
             grpc_status: self.grpc_status,
             details: &self.details,
@@ -255,6 +269,18 @@ impl RequestRecord<'_> {
         });
     }
 
+    /// Passes the response flags to a filter that has asked for them. `pending` is not recorded yet.
+    #[inline]
+    pub(crate) fn share_flags(&self, pending: Option<ResponseFlag>) {
+        if let Some(log) = &self.filters
+            && let Some(shared) = &log.borrow().response_flags
+        {
+            let flags = self.flags().chain(pending.filter(|_| self.flag.is_none()));
+            let bits = flags.fold(0, |bits, flag| bits | flag.envoy_bit());
+            shared.store(bits, Ordering::Relaxed);
+        }
+    }
+
     /// All response flags of the request.
     pub(crate) fn flags(&self) -> impl Iterator<Item = ResponseFlag> {
         let denied = self.retry_denied.filter(|flag| Some(*flag) != self.flag);
@@ -269,6 +295,9 @@ impl RequestRecord<'_> {
 
 /// The `details` that go with [`ResponseFlag::StreamDuration`].
 pub(crate) const MAX_STREAM_DURATION_EXPIRED: &str = "the route's max_stream_duration expired";
+
+/// The `details`, on the caller's node, of a call that the service port denies.
+pub(crate) const DENIED_REMOTELY: &str = "denied by the instance's node (see skein authz check)";
 
 /// The `Proxy-Status` of a call that the service port denies (RFC 9209, 2.3.17).
 pub(crate) const DENIED_STATUS: &[u8] = b"skein; error=http_request_denied";

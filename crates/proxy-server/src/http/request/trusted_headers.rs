@@ -1,7 +1,6 @@
 //! The request headers as route matching and header variables see them.
 //!
-//! This view keeps a client from showing the config one host, scheme or certificate and the
-//! upstream another. It never modifies a header.
+//! This view keeps a client from showing the config one host and the upstream another.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -10,14 +9,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use proxy_config::compiled::{HttpListener, Route};
 use proxy_config::{Headers, RequestView, RouteMatch, first_scheme};
 
-use super::forwarded::{X_FORWARDED_CLIENT_CERT, X_FORWARDED_PROTO};
-use super::head::CowHead;
+use super::forwarded::X_FORWARDED_PROTO;
 use super::target::Target;
 
-/// Headers that every request has in this view, whether or not the client sent them.
-pub(crate) const SUPPLIED: [&str; 2] = ["host", X_FORWARDED_PROTO];
-
-/// The received headers, without the values that cannot be trusted.
+/// The headers of a request, with the host of its target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrustedHeaders<'a> {
     pub(super) headers: &'a HeaderMap,
@@ -25,14 +20,9 @@ pub(crate) struct TrustedHeaders<'a> {
     pub(super) host: &'a str,
     /// The host that is routed by instead, if the client has dialled a service.
     pub(super) dialled_host: Option<&'a str>,
-    /// The scheme of the downstream connection.
-    pub(super) scheme: &'static str,
-    /// The number of trusted proxies in front of this one. With any, `X-Forwarded-Proto` counts.
-    pub(crate) trusted_hops: u32,
-    pub(super) trusts_xfcc: bool,
 }
 
-impl TrustedHeaders<'_> {
+impl<'a> TrustedHeaders<'a> {
     /// The route that matches a request with these headers.
     pub(crate) fn find_route<'l>(
         &self,
@@ -50,29 +40,25 @@ impl TrustedHeaders<'_> {
         method: &Method,
         target: &Target<'_>,
     ) -> Option<RouteMatch<'l>> {
-        listener.router.route(&RequestView {
-            host: self.dialled_host.unwrap_or(target.host),
-            path: &target.path.normalized,
-            query: target.query.strip_prefix('?').unwrap_or_default(),
-            method: method.as_str(),
-            headers: self,
-        })
+        listener.router.route_with_filters(
+            &listener.filters,
+            &RequestView {
+                host: self.dialled_host.unwrap_or(target.host),
+                path: &target.path.normalized,
+                query: target.query.strip_prefix('?').unwrap_or_default(),
+                method: method.as_str(),
+                headers: self,
+            },
+        )
     }
 
-    /// The same view of a request that filters have edited.
-    pub(crate) fn after_edits<'b>(
-        &self,
-        host: &'b str,
-        head: &'b CowHead<'_>,
-    ) -> TrustedHeaders<'b> {
-        TrustedHeaders {
-            headers: &head.headers,
+    /// The view of a request that filters have edited.
+    pub(crate) fn after_edits(host: &'a str, headers: &'a HeaderMap) -> Self {
+        Self {
+            headers,
             host,
             // It matters only for routing, which precedes the filters.
             dialled_host: None,
-            scheme: self.scheme,
-            trusted_hops: self.trusted_hops,
-            trusts_xfcc: head.trusts_xfcc(),
         }
     }
 
@@ -80,30 +66,20 @@ impl TrustedHeaders<'_> {
     pub(crate) fn first_scheme(&self) -> &'static str {
         first_scheme(&self.value(X_FORWARDED_PROTO).unwrap_or_default())
     }
-
-    /// Whether a header is untrusted, and therefore treated as absent.
-    pub(crate) fn hides(&self, name: &str) -> bool {
-        !self.trusts_xfcc && name == X_FORWARDED_CLIENT_CERT
-    }
 }
 
 impl Headers for TrustedHeaders<'_> {
     fn value(&self, name: &str) -> Option<Cow<'_, str>> {
-        let received = || joined_values(self.headers, name).filter(|_| !self.hides(name));
         match name {
             "host" => Some(self.host.into()),
-            X_FORWARDED_PROTO => {
-                let forwarded = (self.trusted_hops > 0).then(received).flatten();
-                Some(forwarded.unwrap_or_else(|| self.scheme.into()))
-            }
-            _ => received(),
+            _ => joined_values(self.headers, name),
         }
     }
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
         let names = self.headers.keys().map(HeaderName::as_str);
-        let received = names.filter(|name| !SUPPLIED.contains(name) && !self.hides(name));
-        received.chain(SUPPLIED).for_each(visit);
+        let others = names.filter(|name| *name != "host");
+        others.chain(["host"]).for_each(visit);
     }
 }
 

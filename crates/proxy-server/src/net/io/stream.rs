@@ -101,20 +101,20 @@ impl Stream {
 
     /// See [`Writer::has_unsent`].
     pub(crate) fn has_unsent(&self) -> bool {
-        super::unsent::has_unsent(match &self.transport {
+        super::unsent::has_unsent(self.socket())
+    }
+
+    pub(crate) fn socket(&self) -> &TcpStream {
+        match &self.transport {
             Transport::Tcp(tcp) => tcp,
             Transport::Tls(tls) => tls.socket(),
-        })
+        }
     }
 
     /// Ready when data arrives or the connection closes. May also be ready spuriously.
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let socket = match &self.transport {
-            Transport::Tcp(stream) => stream,
-            Transport::Tls(tls) => tls.socket(),
-        };
         // The next read reports any error.
-        socket.poll_read_ready(cx).map(drop)
+        self.socket().poll_read_ready(cx).map(drop)
     }
 
     /// Splits the connection into buffered halves.

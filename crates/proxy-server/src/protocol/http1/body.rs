@@ -8,10 +8,11 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
 use super::head::LineEnds;
+use super::repair::without_leading_zeros;
 use super::trailers::{TRAILER_BYTES_MAX, parse_trailers};
 use crate::protocol::message::{BodyError, Framing, Step};
 
-/// The limit of a chunk size line, including its extensions.
+/// The limit of a request's chunk size line, including its extensions.
 const SIZE_LINE_BYTES_MAX: usize = 4096;
 /// The limit of all chunk extensions in one body, so that tiny chunks cannot carry a flood of them.
 const EXTENSION_BYTES_MAX: usize = 16 * 1024;
@@ -194,14 +195,18 @@ impl BodyDecoder {
     }
 
     fn size_line(&mut self, buffer: &mut BytesMut) -> Result<Option<u64>, BodyError> {
+        let bytes_max = match self.is_lenient {
+            true => EXTENSION_BYTES_MAX,
+            false => SIZE_LINE_BYTES_MAX,
+        };
         let Some(end) = memchr::memchr(b'\n', buffer) else {
-            if buffer.len() > SIZE_LINE_BYTES_MAX {
+            if buffer.len() > bytes_max {
                 return Err(BodyError::Malformed("a chunk size line is too long"));
             }
             return Ok(None);
         };
         let line = match self.is_lenient {
-            true => Some(unpadded(&buffer[..end])),
+            true => Some(without_leading_zeros(buffer[..end].trim_ascii())),
             false => buffer[..end].strip_suffix(b"\r"),
         };
         let line = line.ok_or(BodyError::Malformed("a chunk size line is malformed"))?;
@@ -210,7 +215,7 @@ impl BodyDecoder {
         let blank = extension.iter().take_while(|b| matches!(b, b' ' | b'\t'));
         let blank = blank.count();
         let well_formed = (1..=SIZE_DIGITS_MAX).contains(&digits)
-            && end <= SIZE_LINE_BYTES_MAX
+            && end <= bytes_max
             && (extension.is_empty() || extension.get(blank) == Some(&b';'))
             && !extension.contains(&b'\r');
         if !well_formed {
@@ -226,15 +231,6 @@ impl BodyDecoder {
         buffer.advance(end + 1);
         Ok(Some(size))
     }
-}
-
-/// A size line without the white space around it and without leading zeros.
-fn unpadded(line: &[u8]) -> &[u8] {
-    let mut line = line.trim_ascii();
-    while matches!(line, [b'0', next, ..] if next.is_ascii_hexdigit()) {
-        line = &line[1..];
-    }
-    line
 }
 
 /// Writes the size line of a chunk of `size` bytes; after the data comes [`write_chunk_end`].

@@ -7,6 +7,7 @@
 use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, Method, Version};
 
+use super::repair::without_leading_zeros;
 use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead, parse_length};
 
 impl Framing {
@@ -58,7 +59,9 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
     if is_chunked(headers)? {
         return Ok(Framing::Chunked);
     }
-    let mut lengths = list(headers, &CONTENT_LENGTH).map(parse_length);
+    let mut lengths = list(headers, &CONTENT_LENGTH)
+        .map(without_leading_zeros)
+        .map(parse_length);
     // Some servers repeat the field; identical values are unambiguous (RFC 9112, 6.3).
     match lengths.next() {
         None => Ok(Framing::UntilClose),
@@ -76,7 +79,7 @@ fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadError> {
     for coding in list(headers, &TRANSFER_ENCODING) {
         if coding.eq_ignore_ascii_case(b"chunked") {
             chunked = true;
-        } else if !coding.eq_ignore_ascii_case(b"identity") {
+        } else if !coding.is_empty() && !coding.eq_ignore_ascii_case(b"identity") {
             return Err(HeadError::TransferCoding);
         }
     }

@@ -5,6 +5,7 @@ use std::mem::MaybeUninit;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
+use super::repair;
 use crate::protocol::hop_by_hop::connection_tokens;
 use crate::protocol::message::{FIELDS_MAX, HeadError, RequestHead, ResponseHead, check_target};
 
@@ -78,12 +79,29 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
     Ok(None)
 }
 
-/// Parses the result of [`take_head`] into `head`, reusing its header map.
+/// [`parse_request_within`] the edge's limit of fields.
 pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(), HeadError> {
-    let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    parse_request_within(bytes, FIELDS_MAX, head)
+}
+
+/// Parses the result of [`take_head`] into `head`, reusing its header map.
+pub(crate) fn parse_request_within(
+    bytes: &Bytes,
+    fields_max: usize,
+    head: &mut RequestHead,
+) -> Result<(), HeadError> {
+    let mut inline = [const { MaybeUninit::uninit() }; FIELDS_MAX];
+    let mut allocated;
+    let fields =
+        if fields_max > FIELDS_MAX && memchr::memchr_iter(b'\n', bytes).count() > FIELDS_MAX {
+            allocated = vec![MaybeUninit::uninit(); fields_max];
+            &mut allocated[..]
+        } else {
+            &mut inline[..fields_max.min(FIELDS_MAX)]
+        };
     let mut parsed = httparse::Request::new(&mut []);
     let status = parsed
-        .parse_with_uninit_headers(bytes, &mut fields)
+        .parse_with_uninit_headers(bytes, fields)
         .map_err(|error| head_error(error, "the request line is malformed"))?;
     if status != httparse::Status::Complete(bytes.len()) {
         return Err(HeadError::Malformed("the header section is malformed"));
@@ -120,30 +138,15 @@ pub(crate) fn parse_response(
     config.allow_multiple_spaces_in_response_status_delimiters(true);
     head.is_repaired = false;
     match parse_response_as(&config, bytes, fields_max, head) {
-        Err(HeadError::Malformed(_)) => {
-            // A proxy removes these spaces and may unfold lines (RFC 9112, 5.1 and 5.2).
+        Err(error @ (HeadError::Malformed(_) | HeadError::Version)) => {
+            let repaired = repair::response_head(bytes).ok_or(error)?;
+            // A proxy removes these spaces (RFC 9112, 5.1).
             config.allow_spaces_after_header_name_in_responses(true);
             head.is_repaired = true;
-            parse_response_as(&config, &unfolded(bytes), fields_max, head)
+            parse_response_as(&config, &repaired, fields_max, head)
         }
         parsed => parsed,
     }
-}
-
-/// The head with each continuation line joined to its field by a space.
-fn unfolded(head: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(head.len());
-    for (number, line) in head.split_inclusive(|byte| *byte == b'\n').enumerate() {
-        let indent = line.iter().take_while(|byte| matches!(byte, b' ' | b'\t'));
-        // The line after the status line has no field to continue.
-        let indent = if number > 1 { indent.count() } else { 0 };
-        if indent > 0 {
-            out.truncate(out.trim_ascii_end().len());
-            out.push(b' ');
-        }
-        out.extend_from_slice(&line[indent..]);
-    }
-    out.into()
 }
 
 fn parse_response_as(

@@ -12,6 +12,7 @@ use proxy_config::compiled::HttpOptions;
 use super::body::{BodyDecoder, write_chunk_end, write_chunk_start};
 use super::case::restore_case;
 use super::framing::response_framing;
+use super::half_close::HalfClose;
 use super::head::{HeadLimits, LineEnds, parse_response, take_head};
 use super::response::{write_interim, write_response, write_upgrade_response};
 use super::trailers::write_trailers;
@@ -36,6 +37,8 @@ pub(crate) struct Http1BodyReader<'a> {
     read_size: ReadSize,
     /// Keeps the buffer small while little data arrives: there may be many idle tunnels.
     is_adaptive: bool,
+    /// Without it, the end of the stream cancels the request.
+    half_close: Option<HalfClose>,
 }
 
 impl<'a> Http1BodyReader<'a> {
@@ -48,7 +51,13 @@ impl<'a> Http1BodyReader<'a> {
                 _ => ReadSize::Large,
             },
             is_adaptive: false,
+            half_close: None,
         }
+    }
+
+    /// Lets the request go on if the client closes right after it.
+    pub(crate) fn allow_half_close(&mut self) {
+        self.half_close = Some(HalfClose::default());
     }
 
     fn switch_to_tunnel(&mut self) {
@@ -127,7 +136,12 @@ impl RequestBody for Http1BodyReader<'_> {
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.reader.poll_closed(cx)
+        match &mut self.half_close {
+            Some(half_close) if self.decoder.is_end() => {
+                half_close.poll_abandoned(cx, |cx| self.reader.poll_closed(cx))
+            }
+            _ => self.reader.poll_closed(cx),
+        }
     }
 }
 

@@ -4,11 +4,13 @@ use bytes::{Buf, BytesMut};
 use http::HeaderMap;
 
 use super::head::{HeadLimits, LineEnds, fill_header_map, take_head};
+use super::repair;
 use crate::protocol::message::BodyError;
 use crate::protocol::trailers::is_allowed_trailer;
 
 pub(crate) const TRAILER_BYTES_MAX: usize = 16 * 1024;
 const TRAILER_FIELDS_MAX: usize = 32;
+const RESPONSE_TRAILER_FIELDS_MAX: usize = 128;
 
 /// Splits the trailers and their empty line off the front of `buffer`. Returns `None` if they are
 /// incomplete, and `Some(None)` if there are none.
@@ -44,8 +46,12 @@ fn parse_fields(
     let Some(bytes) = take_head(buffer, &mut 1, limits).map_err(|_| MALFORMED)? else {
         return Ok(None);
     };
-    let mut fields = [httparse::EMPTY_HEADER; TRAILER_FIELDS_MAX];
-    match httparse::parse_headers(&bytes, &mut fields) {
+    let (bytes, fields_max) = match line_ends {
+        LineEnds::Strict => (bytes, TRAILER_FIELDS_MAX),
+        LineEnds::Lenient => (repair::fields(&bytes).into(), RESPONSE_TRAILER_FIELDS_MAX),
+    };
+    let mut fields = [httparse::EMPTY_HEADER; RESPONSE_TRAILER_FIELDS_MAX];
+    match httparse::parse_headers(&bytes, &mut fields[..fields_max]) {
         Ok(httparse::Status::Complete((len, fields))) if len == bytes.len() => {
             let mut map = HeaderMap::with_capacity(fields.len());
             fill_header_map(&mut map, &bytes, fields).map_err(|_| MALFORMED)?;

@@ -30,7 +30,7 @@ fn affinity(policies: &[(HashOn, bool)], fields: &[(&'static str, &str)], query:
         overwritten: &[],
         query,
         peer: "10.0.0.1",
-        trusted_hops: 0,
+        client: [10, 0, 0, 1].into(),
     };
     Affinity::from_policies(&policies, &input, &mut SmallRng::seed_from_u64(1))
 }
@@ -130,20 +130,13 @@ fn policies_combine_until_a_terminal_one_matches() {
 }
 
 #[test]
-fn source_ip_honours_trusted_hops() {
-    let headers = headers(&[("x-forwarded-for", "1.1.1.1, 2.2.2.2")]);
-    let input = |trusted_hops| HashInput {
-        received: &headers,
-        forwarded: &headers,
-        overwritten: &[],
-        query: "",
-        peer: "9.9.9.9",
-        trusted_hops,
-    };
+fn addresses_are_hashed_as_text_and_without_the_last_proxy() {
     let of = |address: &str| Some(address_key(address.parse().unwrap()));
-    assert_eq!(input(0).source_ip(), of("9.9.9.9"));
-    assert_eq!(input(1).source_ip(), of("2.2.2.2"));
-    assert_eq!(input(2).source_ip(), of("1.1.1.1"));
+    assert_eq!(key(&[(HashOn::SourceIp, false)], &[], ""), of("10.0.0.1"));
+    let by_list = [(HashOn::Header(X_FORWARDED_FOR.into()), false)];
+    for list in ["1.1.1.1", "1.1.1.1, 10.0.0.1"] {
+        assert_eq!(key(&by_list, &[(X_FORWARDED_FOR, list)], ""), of("1.1.1.1"));
+    }
     assert_eq!(of("::ffff:9.9.9.9"), of("9.9.9.9"));
     assert_eq!(of("9.9.9.9"), Some(hash(b"9.9.9.9", 0)));
     assert_ne!(of("2001:db8:1234:5678:9abc:def0:1234:5678"), of("9.9.9.9"));

@@ -8,6 +8,7 @@ use crate::cluster::{
     acquire_stream, connect,
 };
 use crate::http::forward::request::UpstreamRequest;
+use crate::http::forward::retry_state::RetryState;
 use crate::net::timer::Timer;
 use crate::protocol::message::Upgrade;
 
@@ -20,12 +21,13 @@ pub(super) enum Opened {
     Tcp(Connection),
 }
 
-/// `needs_new_connection` rules out the pooled ones.
+/// An oversized request shares no HTTP/2 connection.
 pub(super) async fn open(
     request: &UpstreamRequest<'_>,
     timer: &mut Timer,
     endpoint: usize,
-    needs_new_connection: bool,
+    retries: &RetryState<'_>,
+    is_oversized: bool,
 ) -> Result<Opened, ConnectError> {
     let (context, upstream) = (request.context, request.upstream);
     let deadline = ConnectDeadline(&|| context.deadlines.before_attempt().map(|it| it.at));
@@ -44,6 +46,7 @@ pub(super) async fn open(
         host: sni.as_deref(),
         owner: owner.as_ref(),
         http1_only,
+        is_exclusive: is_oversized || (retries.is_suspect && identity.is_none()),
         identity,
     };
     let upgrade = request.upgrade.as_ref().map(|handshake| handshake.upgrade);
@@ -53,7 +56,7 @@ pub(super) async fn open(
         return connection.map(Opened::Tcp);
     }
     // A Service's connections are monitored, and the idle ones belong to other callers too.
-    let reuse = |http1_only| match needs_new_connection && identity.is_none() {
+    let reuse = |http1_only| match retries.needs_new_connection && identity.is_none() {
         true => Reuse::Never(scope(http1_only)),
         false => Reuse::Allowed(scope(http1_only)),
     };

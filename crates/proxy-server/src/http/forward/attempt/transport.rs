@@ -2,7 +2,10 @@
 
 use std::pin::pin;
 
+use proxy_config::compiled::ServiceProtocol;
+
 use super::http2_request::send_head;
+use super::silence::WatchedReader;
 use crate::cluster::{Connection, StreamSlot};
 use crate::http::forward::exchange::Exchange;
 use crate::http::forward::outcome::ExchangeEnd;
@@ -12,7 +15,7 @@ use crate::http::forward::upload::Upload;
 use crate::http::request::deadlines::within;
 use crate::protocol::http1::io::{Http1BodyWriter, Http1ResponseReader};
 use crate::protocol::http1::restore_case;
-use crate::protocol::io::{RequestBody, ResponseWriter};
+use crate::protocol::io::{RequestBody, ResponseError, ResponseWriter};
 use crate::protocol::message::{Framing, Upgrade};
 use crate::stats::flags::ResponseFlag;
 
@@ -104,12 +107,14 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
         request,
         exchange.endpoint,
         trace,
+        exchange.retries.is_suspect,
         &mut body_bytes,
     );
-    let (mut reader, mut writer) = match sent {
+    let (reader, mut writer) = match sent {
         Ok(stream) => stream,
         Err(error) => return (ExchangeEnd::NoResponse(error), delivery),
     };
+    let mut reader = WatchedReader::new(reader, &slot, exchange);
     // From here on, the head may have been written whenever the connection fails.
     delivery.is_unsent = false;
     if is_upgrade {
@@ -120,6 +125,15 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
         exchange.run(&mut reader, uploading).await
     };
     exchange.finish();
+    if let ExchangeEnd::NoResponse(error) = end {
+        exchange.retries.is_suspect |= match &request.upstream.cluster.service {
+            None => slot.has_connection_failed(),
+            // A node resets the stream when its connection to the instance fails.
+            Some(service) => {
+                service.protocol == ServiceProtocol::Http2 && error == ResponseError::StreamReset
+            }
+        };
+    }
     if matches!(end, ExchangeEnd::Upgraded) {
         end = Box::pin(tunnel(exchange, &mut upload.body, &mut reader, &mut writer)).await;
     }

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use http::uri::{Authority, PathAndQuery};
-use http::{HeaderMap, Method, Request, header};
-use proxy_client::Error;
+use http::{HeaderMap, HeaderValue, Method, Request, header};
+use proxy_client::{Error, USER_AGENT};
 use proxy_config::compiled::ResourceName;
 use proxy_http2::RequestLine;
 
+use crate::cluster::Upstream;
 use crate::protocol::fields::FieldSink;
 use crate::protocol::hop_by_hop::{is_hop_by_hop, wants_trailers};
 use crate::protocol::message::Framing;
@@ -34,6 +35,8 @@ impl CallRequest {
             None => Authority::try_from(&*cluster.name),
         };
         let host = host.ok().filter(|host| !host.as_str().contains('@'));
+        let user_agent = head.headers.entry(header::USER_AGENT);
+        user_agent.or_insert(const { HeaderValue::from_static(USER_AGENT) });
         let target = head.uri.into_parts().path_and_query;
         let target = target.filter(|target| target.as_str().starts_with('/'));
         Ok(Self {
@@ -47,6 +50,11 @@ impl CallRequest {
 
     pub(super) fn host(&self) -> &str {
         self.host.as_str()
+    }
+
+    pub(super) fn is_oversized(&self, upstream: &Upstream, endpoint: usize) -> bool {
+        let line = [self.method.as_str(), self.host(), self.target.as_str()];
+        upstream.is_oversized(endpoint, &self.headers, line.map(str::len).iter().sum())
     }
 
     pub(super) fn framing(&self) -> Framing {
@@ -127,7 +135,10 @@ mod tests {
         request.write_http1(&mut http1);
         assert_eq!(
             String::from_utf8(http1).unwrap(),
-            "POST /a?b HTTP/1.1\r\nhost: auth\r\nx-a: 1\r\ncontent-length: 3\r\n\r\n"
+            format!(
+                "POST /a?b HTTP/1.1\r\nhost: auth\r\nx-a: 1\r\nuser-agent: {USER_AGENT}\r\n\
+                 content-length: 3\r\n\r\n"
+            )
         );
         let line = request.http2_line(true);
         assert_eq!(
@@ -137,7 +148,7 @@ mod tests {
         let mut fields = HeaderMap::new();
         request.write_http2(&mut fields);
         let names: Vec<_> = fields.keys().map(|name| name.as_str()).collect();
-        assert_eq!(names, ["x-a", "content-length", "te"]);
+        assert_eq!(names, ["x-a", "user-agent", "content-length", "te"]);
     }
 
     #[test]

@@ -31,9 +31,6 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         original_target: None,
         framing,
         peer_ip: "1.2.3.4",
-        scheme: "http",
-        trusts_proto: false,
-        trusts_xfcc: false,
         xfcc_element: None,
         caller: None,
         request_id: "id",
@@ -56,7 +53,7 @@ fn request_keeps_its_fields_and_gets_the_proxy_fields() {
     assert_eq!(
         written,
         "GET /p?q HTTP/1.1\r\nhost: h:8\r\na: 1\r\na: 2\r\nx-forwarded-for: 1.2.3.4\r\n\
-         x-forwarded-proto: http\r\nx-request-id: id\r\n\r\n"
+         x-request-id: id\r\n\r\n"
     );
 }
 
@@ -82,22 +79,20 @@ fn hop_by_hop_fields_are_removed() {
     assert_eq!(
         written,
         "POST /p?q HTTP/1.1\r\nhost: h:8\r\nstays: 1\r\nx-forwarded-for: 1.2.3.4\r\n\
-         x-forwarded-proto: http\r\nx-request-id: id\r\ntransfer-encoding: chunked\r\n\r\n"
+         x-request-id: id\r\ntransfer-encoding: chunked\r\n\r\n"
     );
 }
 
 #[test]
-fn forwarded_fields_are_appended_and_cannot_be_forged() {
+fn the_peer_is_appended_to_one_forwarded_for_field() {
     let fields = [
         ("x-forwarded-for", "9.9.9.9"),
         ("x-forwarded-for", "8.8.8.8"),
-        ("x-forwarded-proto", "https"),
         ("te", "trailers"),
     ];
     let written = request(Method::POST, &fields, Framing::Empty);
     for expected in [
         "x-forwarded-for: 9.9.9.9, 8.8.8.8, 1.2.3.4\r\n",
-        "x-forwarded-proto: http\r\n",
         "te: trailers\r\nconnection: te\r\n",
         "content-length: 0\r\n",
     ] {

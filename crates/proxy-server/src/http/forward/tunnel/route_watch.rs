@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::http::request::context::RequestContext;
 use crate::http::request::deadlines::{Deadline, Timeout};
+use crate::net::timer::earlier;
 use crate::protocol::message::Upgrade;
 
 /// Follows config changes for one tunnel.
@@ -56,9 +57,10 @@ impl<'a> RouteWatch<'a> {
             {
                 if self.is_routed(&listener) {
                     self.drain_deadline.set(None);
-                } else if self.drain_deadline.get().is_none() {
+                } else {
                     let timeout = worker.routing().config.defaults.drain_timeout;
-                    self.drain_deadline.set(Instant::now().checked_add(timeout));
+                    let end = Instant::now().checked_add(timeout);
+                    self.drain_deadline.update(|current| earlier(current, end));
                 }
                 checked = Some(listener);
             }

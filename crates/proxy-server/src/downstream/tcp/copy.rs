@@ -1,0 +1,59 @@
+//! One direction of a relayed TCP connection.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::net::byte_stream::{ByteSink, ByteSource};
+use crate::net::timer::Progress;
+
+/// The limits of [`discard`], after which a sender learns that its peer is gone.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
+const DISCARD_BYTES_MAX: usize = 1 << 20;
+
+/// Drops what arrives. Returns whether it ended cleanly within the limits.
+pub(super) async fn discard(from: &mut impl ByteSource) -> bool {
+    let discarding = async {
+        let mut total = 0;
+        while total < DISCARD_BYTES_MAX {
+            match from.peek().await {
+                Ok([]) => return true,
+                Ok(data) => total += data.len(),
+                Err(_) => break,
+            }
+            from.consume();
+        }
+        false
+    };
+    timeout(DISCARD_TIMEOUT, discarding).await == Ok(true)
+}
+
+/// The side on which a [`copy`] failed.
+pub(super) enum CopyError {
+    Read(ErrorKind),
+    Write(ErrorKind),
+}
+
+/// Copies one direction until it ends, then shuts down the writer.
+pub(super) async fn copy(
+    from: &mut impl ByteSource,
+    to: &mut impl ByteSink,
+    progress: &Progress,
+    on_copied: impl Fn(u64),
+) -> Result<(), CopyError> {
+    let read_error = |error: io::Error| CopyError::Read(error.kind());
+    let write_error = |error: io::Error| CopyError::Write(error.kind());
+    loop {
+        let data = from.peek().await.map_err(read_error)?;
+        let count = data.len();
+        if count == 0 {
+            return to.half_close().await.map_err(write_error);
+        }
+        progress.mark();
+        to.write(data).await.map_err(write_error)?;
+        from.consume();
+        progress.mark();
+        on_copied(count as u64);
+    }
+}

@@ -1,0 +1,62 @@
+//! Keeps an escaped slash in a service call from evading the filters of a VirtualHost.
+//!
+//! An Authorization judges both meanings of such a path. Routes and filters see only the escaped
+//! one, although the instance may decode it.
+
+use std::sync::Arc;
+
+use proxy_config::compiled::{EscapedSlashes, Route, UrlRules};
+use proxy_config::filter::FilterKind;
+
+use super::context::IncomingRequest;
+use super::target::Target;
+use crate::protocol::message::HeadError;
+
+impl<'a> IncomingRequest<'a, '_> {
+    /// The target, if the listener accepts it.
+    #[inline]
+    pub(crate) fn target(&self) -> Result<Target<'a>, HeadError> {
+        let clients = &self.listener.clients;
+        let rules = clients.url_rules(&self.routing.config.defaults);
+        let target = Target::parse(self.head, rules, self.connection.is_tls)?;
+        if clients.is_transparent()
+            && target.path.normalized.contains('%')
+            && self.may_evade_filters(&target, rules)
+        {
+            return Err(HeadError::Malformed(
+                "the path has an escaped slash that could evade a route or filter of the Service",
+            ));
+        }
+        Ok(target)
+    }
+
+    fn may_evade_filters(&self, target: &Target<'a>, rules: UrlRules) -> bool {
+        let rules = UrlRules {
+            escaped_slashes: EscapedSlashes::Decode,
+            ..rules
+        };
+        let Ok(decoded) = Target::parse(self.head, rules, self.connection.is_tls) else {
+            return true;
+        };
+        if decoded.path.normalized == target.path.normalized {
+            return false;
+        }
+        let headers = self.trusted_headers(target);
+        let [taken, meant] =
+            [target, &decoded].map(|it| headers.find_route(self.listener, &self.head.method, it));
+        match (taken, meant) {
+            (None, _) => false,
+            (Some(taken), _) if judges_paths(taken) => true,
+            (Some(taken), Some(meant)) => {
+                !Arc::ptr_eq(taken, meant)
+                    && (!meant.filters.is_empty() || meant.action.split().is_none())
+            }
+            (Some(_), None) => true,
+        }
+    }
+}
+
+fn judges_paths(route: &Route) -> bool {
+    let mut filters = route.filters.chain(&[]);
+    filters.any(|it| matches!(it.kind, FilterKind::Authorize(_) | FilterKind::ExtAuthz(_)))
+}

@@ -1,0 +1,65 @@
+//! Rewrites the irregular heads and trailers of old upstreams, for a second attempt at parsing.
+//!
+//! A repair never adds a line, and never changes a character of a field that frames the body.
+
+use bytes::Bytes;
+
+/// A response head with a regular status line and [`fields`]. `None` if it is not HTTP.
+pub(super) fn response_head(head: &[u8]) -> Option<Bytes> {
+    let (line, rest) = head.split_at(memchr::memchr(b'\n', head)? + 1);
+    let mut words = line
+        .split(|byte| *byte == b' ' || byte.is_ascii_control())
+        .filter(|word| !word.is_empty());
+    let mut out = match words.next()?.strip_prefix(b"HTTP/")? {
+        b"1.1" => b"HTTP/1.1 ".to_vec(),
+        [b'0'..=b'9', b'.', b'0'..=b'9'] => b"HTTP/1.0 ".to_vec(),
+        _ => return None,
+    };
+    out.extend_from_slice(without_leading_zeros(words.next()?));
+    for word in words {
+        out.push(b' ');
+        out.extend_from_slice(word);
+    }
+    out.extend_from_slice(b"\r\n");
+    out.extend(fields(rest));
+    // Its sender may have meant a bare CR as the end of the line.
+    (!line.trim_ascii_end().contains(&b'\r')).then(|| out.into())
+}
+
+/// Unfolds lines (RFC 9112, 5.2), and replaces control characters in values by spaces (RFC 9110,
+/// 5.5). A bare CR stays invalid.
+pub(super) fn fields(section: &[u8]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(section.len());
+    let mut is_framing = false;
+    for line in section.split_inclusive(|byte| *byte == b'\n') {
+        let indent = line
+            .iter()
+            .take_while(|byte| matches!(byte, b' ' | b'\t'))
+            .count();
+        let value = if indent > 0 && !out.is_empty() {
+            out.truncate(out.trim_ascii_end().len());
+            out.push(b' ');
+            &line[indent..]
+        } else {
+            let (name, value) = line.split_at(memchr::memchr(b':', line).unwrap_or(line.len()));
+            let is_named = |other: &[u8]| name.trim_ascii().eq_ignore_ascii_case(other);
+            is_framing = is_named(b"content-length") || is_named(b"transfer-encoding");
+            out.extend_from_slice(name);
+            value
+        };
+        out.extend(value.iter().map(|&byte| match byte {
+            b'\t' | b'\r' | b'\n' => byte,
+            _ if byte.is_ascii_control() && !is_framing => b' ',
+            _ => byte,
+        }));
+    }
+    out
+}
+
+/// A decimal or hexadecimal number without its padding.
+pub(super) fn without_leading_zeros(mut number: &[u8]) -> &[u8] {
+    while matches!(number, [b'0', next, ..] if next.is_ascii_hexdigit()) {
+        number = &number[1..];
+    }
+    number
+}
