@@ -2,6 +2,9 @@
 //!
 //! These functions do nothing unless `NOTIFY_SOCKET` is set.
 
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use sd_notify::NotifyState;
@@ -36,7 +39,18 @@ pub async fn feed_watchdog() {
 }
 
 fn send(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(&[state]) {
+    if let Err(error) = try_send(state) {
         tracing::warn!(%error, "failed to notify the service manager");
     }
+}
+
+fn try_send(state: NotifyState<'_>) -> io::Result<()> {
+    let socket = std::env::var("NOTIFY_SOCKET").unwrap_or_default();
+    // The library takes an abstract address for a path.
+    let Some(name) = socket.strip_prefix('@') else {
+        return sd_notify::notify(&[state]);
+    };
+    let address = SocketAddr::from_abstract_name(name)?;
+    UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address)?;
+    Ok(())
 }

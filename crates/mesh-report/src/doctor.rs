@@ -50,6 +50,8 @@ pub struct Facts {
     pub nodes: Vec<NodeFacts>,
     /// Every certificate.
     pub certificates: Vec<CertificateRow>,
+    /// Served domains that have no certificate, as `problem; remedy`.
+    pub uncovered_domains: Vec<String>,
     /// The xDS ports and their clients.
     pub xds: Xds,
 }
@@ -443,6 +445,10 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
         let outcome = failure_if(row.health == Health::Failing);
         check.add(outcome, None, message, remedy);
     }
+    for text in &facts.uncovered_domains {
+        let (problem, remedy) = text.split_once("; ").unwrap_or((text, "add a certificate"));
+        check.add(Outcome::Warning, None, problem.to_owned(), remedy);
+    }
     check.finish(match rows.len() {
         0 => "the mesh uses no certificates".to_owned(),
         count => format!("{count} checked; none needs attention"),
@@ -455,7 +461,8 @@ fn services(facts: &Facts) -> Vec<Finding> {
     for node in &facts.nodes {
         for problem in &node.service_problems {
             let remedy = "see the node's log and docs/services/services.md; the node keeps trying";
-            check.add(Outcome::Warning, Some(node), problem.clone(), remedy);
+            let (problem, remedy) = problem.split_once("; ").unwrap_or((problem, remedy));
+            check.add(Outcome::Warning, Some(node), problem.to_owned(), remedy);
         }
     }
     match check.problems.is_empty() {

@@ -5,6 +5,7 @@
 
 pub mod doctor;
 pub mod event;
+pub mod impact;
 pub mod merge;
 pub mod report;
 mod search;

@@ -2,12 +2,16 @@
 //!
 //! A report may come from an agent, so nothing that processes one may panic on its content.
 
+mod assessment;
 mod calls;
 mod certificate;
+mod change_checks;
 mod checkup;
 mod counters;
 mod endpoints;
 mod failure;
+mod history;
+mod impact;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -17,17 +21,21 @@ mod xds;
 
 use std::collections::BTreeMap;
 
-use model::ConfigRevision;
+use model::{ConfigRevision, NodeName};
 use serde::{Deserialize, Serialize};
 
+pub use assessment::{Assessment, AssessmentResult, Impact, MergedRow, NotJudged, Proposal};
 pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
+pub use change_checks::{ChangeChecks, CheckFinding};
 pub use checkup::{Backup, Checkup, Dial, DialTarget, Disk, Port};
-pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, OVERFLOW, SERVICE_PORT};
+pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, InFlight, OVERFLOW, SERVICE_PORT};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
+pub use history::{Interval, TrafficHistory};
+pub use impact::{Effect, ImpactRow, Move, NodeImpact, Outcome, SAMPLE_WINDOW};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
-pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Traffic};
+pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{StoreVitals, Vitals};
 pub use xds::XdsReport;
 
@@ -43,6 +51,8 @@ pub struct ReportRequest {
     pub recent_secs: Option<u64>,
     /// Selects [`Report::timeline`].
     pub timeline: bool,
+    /// Selects [`Report::history`].
+    pub history: bool,
     /// Selects [`Report::events`].
     pub events: bool,
     /// Selects [`Report::vitals`].
@@ -62,8 +72,15 @@ pub struct ReportRequest {
     pub failures: Option<FailureQuery>,
     /// Selects [`Report::observed`].
     pub observed: bool,
+    /// Selects [`Report::checks`], on these nodes, each with its first revision that has the
+    /// staged change.
+    pub checks: BTreeMap<NodeName, ConfigRevision>,
     /// Selects [`Report::xds`].
     pub xds: bool,
+    /// Selects [`Report::impact`], with the change to assess.
+    pub proposal: Option<Proposal>,
+    /// Selects [`Report::assessments`].
+    pub assessments: bool,
     /// Selects [`Report::checkup`], with the ports to dial.
     pub checkup: Option<Vec<DialTarget>>,
 }
@@ -86,6 +103,9 @@ pub struct Report {
     pub recent: Counters,
     /// The total traffic of the last 15 minutes, oldest first.
     pub timeline: Vec<Point>,
+    /// The traffic of the last minutes by flow, oldest first, which 0.2 does not report.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub history: Vec<Interval>,
     /// The events that the node has observed recently.
     pub events: Vec<Event>,
     /// The state of its process, workers and disk.
@@ -104,9 +124,17 @@ pub struct Report {
     /// What keeps services from working on the node. Selected with the certificates.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub service_problems: Vec<String>,
+    /// The checks of a staged version, which 0.2 does not run.
+    pub checks: Option<ChangeChecks>,
     /// The xDS port, if the node has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub xds: Option<XdsReport>,
+    /// The impact of a proposal, or why the node could not assess it. 0.2 reports neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impact: Option<Result<NodeImpact, String>>,
+    /// The changes that this server has assessed recently.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub assessments: Vec<Assessment>,
     /// The tests for `skein doctor`, which 0.2 does not run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkup: Option<Checkup>,

@@ -3,6 +3,7 @@
 
 mod address;
 mod certificates;
+mod egress;
 mod ids;
 mod reserved;
 mod resource_name;
@@ -10,6 +11,7 @@ mod version;
 
 pub use address::{Host, HostPort, ParseAddressError};
 pub use certificates::{CaSource, ChallengeType};
+pub use egress::{EgressHosts, EgressRule, ParseEgressError};
 pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameError};
 pub use reserved::{
     CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX, RESERVED_PREFIX,

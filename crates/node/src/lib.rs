@@ -58,4 +58,5 @@ pub use trust::identity::restore::{
 pub use trust::secrets::data_keys::{DataKeyError, DataKeyFile};
 pub use trust::secrets::envelope::{EnvelopeError, KeyEnvelope};
 pub use trust::secrets::missing::Undecryptable;
+pub use trust::secrets::names::certificate_names;
 pub use trust::secrets::seal::{secret_warning, validate_secret};

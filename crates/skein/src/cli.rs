@@ -23,6 +23,7 @@ use crate::cmd::cert::CertCommand;
 use crate::cmd::completions::Completions;
 use crate::cmd::config::ConfigCommand;
 use crate::cmd::config::apply::Apply;
+use crate::cmd::docker::Docker;
 use crate::cmd::export::ExportCommand;
 use crate::cmd::hash::HashCommand;
 use crate::cmd::identity::ca::CaCommand;
@@ -158,6 +159,7 @@ pub(crate) enum Command {
     Explain(Remote<Explain>),
     Register(Remote<Register>),
     Run(Run),
+    Docker(Docker),
     #[command(subcommand)]
     Authz(AuthzCommand),
     #[command(subcommand)]
@@ -229,6 +231,7 @@ impl Command {
             Self::Explain(command) => command.run(),
             Self::Register(command) => command.run(),
             Self::Run(command) => command.run(),
+            Self::Docker(command) => command.run(),
             Self::Xds(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Import(command) => command.run(),

@@ -10,6 +10,7 @@ pub(crate) mod backup;
 pub(crate) mod cert;
 pub(crate) mod completions;
 pub(crate) mod config;
+pub(crate) mod docker;
 pub(crate) mod export;
 pub(crate) mod hash;
 pub(crate) mod identity;

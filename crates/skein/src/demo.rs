@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::error::CommandError;
 use crate::output::Output;
-use bad_change::BadChange;
+use bad_change::BadChanges;
 use deployment::Deployment;
 use layout::Layout;
 use ports::Ports;
@@ -137,9 +137,9 @@ async fn run_scenario(
     deployment: &mut Deployment,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
-    let bad_change = BadChange::create(&deployment.layout().dir)?;
+    let bad_changes = BadChanges::create(&deployment.layout().dir)?;
     if smoke {
-        smoke::run(deployment, &bad_change, output).await?;
+        smoke::run(deployment, &bad_changes, output).await?;
         output.note("smoke test passed");
         return Ok(());
     }
@@ -151,7 +151,7 @@ async fn run_scenario(
     wait_until(deployment, started, async |stage| stage.is_synced(3).await).await?;
     let (layout, pids) = (deployment.layout(), deployment.pids());
     let _visitors = visitors::start(layout);
-    let welcome = screen::welcome(layout, &pids, bad_change.file(), started.elapsed());
+    let welcome = screen::welcome(layout, &pids, &bad_changes, started.elapsed());
     output.raw(welcome.as_bytes())?;
     // The user takes over from here. Nodes that they kill are not restarted.
     std::future::pending().await

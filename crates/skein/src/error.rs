@@ -23,12 +23,16 @@ pub(crate) enum ErrorKind {
     NotApplied,
     /// The config was committed, and its roll-out has undone it.
     Reverted,
+    /// A roll-out was not started, because the change would fail traffic that succeeds today.
+    Impact,
     /// The command line is invalid.
     Usage,
     /// The request was rejected and nothing was changed, for example because of an invalid config.
     Refused,
     /// The key, resource, member or file does not exist.
     NotFound,
+    /// `config diff --exit-code` found a difference.
+    Differs,
     /// The reader closed our output; the command exits successfully.
     OutputClosed,
 }
@@ -42,9 +46,11 @@ impl ErrorKind {
             Self::OutcomeUnknown => "outcome_unknown",
             Self::NotApplied => "not_applied",
             Self::Reverted => "reverted",
+            Self::Impact => "impact",
             Self::Usage => "usage",
             Self::Refused => "refused",
             Self::NotFound => "not_found",
+            Self::Differs => "differs",
             Self::OutputClosed => "output_closed",
         }
     }
@@ -65,10 +71,12 @@ impl ErrorKind {
             | Self::Unreachable
             | Self::OutcomeUnknown
             | Self::NotApplied
-            | Self::Reverted => 1,
+            | Self::Reverted
+            | Self::Impact => 1,
             Self::Usage => 2,
             Self::Refused => 3,
             Self::NotFound => 4,
+            Self::Differs => 5,
         }
     }
 }

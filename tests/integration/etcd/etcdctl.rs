@@ -414,7 +414,9 @@ fn valid_config_is_applied_and_referenced_resources_cannot_be_deleted() {
         "{}",
         in_use.stderr
     );
-    let all = etcdctl(&mesh, &["del", "", "--prefix"]).ok();
+    let wide = etcdctl(&mesh, &["del", "", "--prefix"]).exits(1);
+    assert!(wide.stderr.contains("proxy's config"), "{}", wide.stderr);
+    let all = etcdctl(&mesh, &["del", "/skein/config/", "--prefix"]).ok();
     assert_eq!(all.stdout, "3\n");
     for node in &mesh.nodes {
         until("the listener is gone", || {

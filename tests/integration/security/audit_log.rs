@@ -103,7 +103,7 @@ fn each_change_has_one_line_with_its_author_and_without_secrets() {
     ok("Lease/LeaseRevoke", json!({ "lease": "000000000000000a" }));
     ok("Auth/UserAdd", json!({ "user": "app" }));
     let cluster = |verb: &str| json!({ "resources": [{ verb: "Cluster/default/b" }] });
-    ok("Changes/Apply", cluster("apply"));
+    ok("Proposals/Submit", cluster("apply"));
     ok("Changes/Rollback", cluster("delete"));
     ok("KV/DeleteRange", json!({ "range_end": "o", "deleted": 2 }));
     ok("Maintenance/Snapshot", json!({}));

@@ -77,7 +77,7 @@ fn check_views(mesh: &SecureMesh, monitor: &Login) {
             .unwrap(),
         ]
     };
-    let denied = words("graph services errors config history version diff explain");
+    let denied = words("graph services errors config history version diff impact explain");
     for view in ViewName::ALL.map(ViewName::as_str) {
         for response in fetch(view) {
             let is_denied = denied.contains(&view);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::calls::CallTraffic;
-use super::traffic::{Traffic, is_default};
+use super::traffic::{Latency, Traffic, is_default};
 
 /// The virtual host and route of the flow that counts the traffic beyond a node's limit of flows.
 /// No name starts with `_`.
@@ -29,6 +29,12 @@ pub struct Counters {
     /// The calls that the node's service instances received. They are in the flows as well.
     #[serde(skip_serializing_if = "is_default")]
     pub calls: Vec<CallTraffic>,
+    /// The requests that were in flight at the end of the span.
+    #[serde(skip_serializing_if = "is_default")]
+    pub in_flight: Vec<InFlight>,
+    /// False for a 0.2 node, whose outcomes and requests in flight are unknown rather than zero.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_outcomes: bool,
 }
 
 /// A way through the proxy, named as in the labels of metrics.
@@ -64,6 +70,20 @@ pub struct Flow {
     pub series: u64,
     /// What was counted.
     pub traffic: Traffic,
+}
+
+/// The ages of a flow's unfinished requests, of those that are older than half a second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InFlight {
+    /// The flow. A request that waits for a filter has no cluster yet.
+    pub key: FlowKey,
+    /// Requests without a response head, and TCP connections without an upstream connection.
+    #[serde(skip_serializing_if = "is_default")]
+    pub waiting: Latency,
+    /// Requests whose response body has not ended, except tunnels.
+    #[serde(skip_serializing_if = "is_default")]
+    pub streaming: Latency,
 }
 
 /// The attempts at one endpoint.
@@ -116,17 +136,20 @@ impl Counters {
             flows: flows.collect(),
             endpoints: endpoints.collect(),
             calls: calls.collect(),
+            in_flight: self.in_flight.clone(),
+            has_outcomes: self.has_outcomes,
         }
     }
 
-    /// Adds up the traffic of several nodes, sorted by key. The span is the longest of theirs, and
-    /// the series are 0.
+    /// Adds up the traffic of several nodes, sorted by key. The span is the longest of theirs, the
+    /// series are 0, and requests in flight are left out.
     pub fn sum<'a>(all: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut sum = Self::default();
         let mut flows: BTreeMap<&FlowKey, Traffic> = BTreeMap::new();
         let mut endpoints = BTreeMap::new();
         let mut calls = BTreeMap::new();
-        for counters in all {
+        for (index, counters) in all.into_iter().enumerate() {
+            sum.has_outcomes = counters.has_outcomes && (index == 0 || sum.has_outcomes);
             sum.span_ms = sum.span_ms.max(counters.span_ms);
             sum.total.add(&counters.total);
             for flow in &counters.flows {

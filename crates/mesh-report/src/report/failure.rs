@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::counters::FlowKey;
 use crate::search::Search;
 
-/// A request or connection that counted as an error or a client error. It holds no query string,
-/// credentials or body.
+/// A failed request, connection or handshake. It holds no query string, credentials or body.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {

@@ -119,3 +119,20 @@ fn a_report_of_a_newer_version_can_be_read() {
     let report: Report = serde_json::from_str(text).unwrap();
     assert_eq!(report.endpoints["a/b"][0].health, Health::Unknown);
 }
+
+#[test]
+fn the_outcomes_of_an_older_version_are_unknown_also_in_a_sum() {
+    let read = |text| serde_json::from_str::<Counters>(text).unwrap();
+    let old = read(r#"{"total": {"requests": 3}}"#);
+    let new = read(r#"{"has_outcomes": true}"#);
+    assert!(new.since(&new).has_outcomes && Counters::sum([&new, &new]).has_outcomes);
+    assert!(!old.has_outcomes && !Counters::sum([&old, &new]).has_outcomes);
+}
+
+#[test]
+fn handshakes_alone_are_no_flow_in_the_recent_traffic() {
+    let mut now = reading(1000, &[1, 1]);
+    now.flows[0].traffic.requests = 0;
+    now.flows[0].traffic.outcomes.handshakes = 1;
+    assert_eq!(Recorder::default().recent(&now, WINDOW_MAX).flows.len(), 1);
+}

@@ -72,7 +72,10 @@ impl Recorder {
             }
             is_needed
         });
-        let sum = Counters::sum(earlier.chain([&current]));
+        let mut sum = Counters::sum(earlier.chain([&current]));
+        // Views would take a listener's successful handshakes for traffic without a route.
+        sum.flows
+            .retain(|flow| flow.traffic.requests > 0 || flow.traffic.errors > 0);
         Counters { span_ms, ..sum }
     }
 

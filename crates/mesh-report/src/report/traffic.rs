@@ -1,8 +1,12 @@
 //! Counts of requests by outcome, with their latency histogram.
 
+mod outcomes;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::outcomes::Outcomes;
 
 /// The upper bounds of the latency buckets: Envoy's, without its largest ones.
 pub const LATENCY_BOUNDS_MICROS: [u64; 13] = [
@@ -27,6 +31,9 @@ pub struct Traffic {
     /// The durations of the HTTP requests, except tunnels.
     #[serde(skip_serializing_if = "is_default")]
     pub latency: Latency,
+    /// The same traffic in more detail, which 0.2 does not report.
+    #[serde(skip_serializing_if = "is_default")]
+    pub outcomes: Outcomes,
 }
 
 /// A count for each of [`LATENCY_BOUNDS_MICROS`], and one for everything slower.
@@ -73,6 +80,7 @@ impl Traffic {
             errors: operation(self.errors, other.errors),
             client_errors: operation(self.client_errors, other.client_errors),
             latency: Latency(std::array::from_fn(bucket)),
+            outcomes: self.outcomes.combine(&other.outcomes, &operation),
         }
     }
 }

@@ -7,6 +7,7 @@
 //! | `version` | `version` |
 //! | `diff` | `from`, `to` (default: the newest) |
 //! | `rollouts` | none |
+//! | `impact` | `version` |
 
 use serde::{Deserialize, Serialize};
 
@@ -206,6 +207,8 @@ pub struct StageView {
     pub baseline: Option<StageFigures>,
     /// Where `baseline` is from: `unchanged_nodes`, `before` (the change) or `none`.
     pub compared_with: String,
+    /// How it was judged, once it has passed; otherwise empty.
+    pub evidence: String,
     /// Something that did not fail the stage, but that an operator should know; may be empty.
     pub note: String,
 }
@@ -218,7 +221,7 @@ pub struct StageFigures {
     pub requests: u64,
     /// 5xx responses, gRPC errors and failed connections.
     pub errors: u64,
-    /// 4xx responses.
+    /// 4xx responses and other client errors.
     pub client_errors: u64,
     /// An upper bound of the 90th percentile of the latency.
     pub latency_ms: Option<f64>,

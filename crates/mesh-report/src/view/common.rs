@@ -36,6 +36,8 @@ pub enum ViewName {
     Diff,
     /// The active roll-out and the finished ones.
     Rollouts,
+    /// The predicted impact of recent dry runs and changes.
+    Impact,
     /// How a request would be routed.
     Explain,
     /// The calls between services, and their policy.
@@ -46,7 +48,7 @@ pub enum ViewName {
 
 impl ViewName {
     /// Every view.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Overview,
         Self::Graph,
         Self::Endpoints,
@@ -61,6 +63,7 @@ impl ViewName {
         Self::Version,
         Self::Diff,
         Self::Rollouts,
+        Self::Impact,
         Self::Explain,
         Self::Services,
         Self::Xds,
@@ -83,6 +86,7 @@ impl ViewName {
             Self::Version => "version",
             Self::Diff => "diff",
             Self::Rollouts => "rollouts",
+            Self::Impact => "impact",
             Self::Explain => "explain",
             Self::Services => "services",
             Self::Xds => "xds",

@@ -33,6 +33,8 @@ pub struct ServiceInstances {
     pub address: Option<Ipv4Addr>,
     /// The ports of that address.
     pub ports: Vec<u16>,
+    /// Those that have a name, as `NAME=NUMBER/PROTOCOL`.
+    pub named_ports: Vec<String>,
     /// Its registered instances, by node and address.
     pub instances: Vec<InstanceRow>,
 }
@@ -43,10 +45,16 @@ pub struct ServiceInstances {
 pub struct InstanceRow {
     /// The last part of its key in the store.
     pub id: String,
+    /// Its name under `instances.skein`.
+    pub name: String,
     /// The node that runs it.
     pub node: String,
     /// Where it listens on that node.
     pub address: String,
+    /// Whether it runs in a network namespace of its own.
+    pub isolated: bool,
+    /// The ports that it offers, as `NUMBER` or `NAME=NUMBER`; empty if `address` has the only one.
+    pub ports: Vec<String>,
     /// That node's zone.
     pub zone: String,
     /// Its relative share of traffic.

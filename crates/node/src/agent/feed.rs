@@ -235,7 +235,7 @@ impl feed_server::Feed for Feed {
 }
 
 /// The name and labels come from the record, and thus from the agent's token.
-fn target(agent: &IdentityRecord) -> TargetNode {
+pub(crate) fn target(agent: &IdentityRecord) -> TargetNode {
     TargetNode {
         node: agent.name.clone(),
         labels: agent.labels.clone(),

@@ -14,7 +14,7 @@ use crate::mesh::reports::ReportPart;
 impl ReportPart for EventLog {
     fn fill(&self, request: &ReportRequest, report: &mut Report) {
         if request.events {
-            report.events = self.recent();
+            report.events.extend(self.recent());
         }
     }
 }

@@ -104,7 +104,7 @@ impl<'a> Agent<'a> {
         tracing::info!(signal, "stopping");
         node.phase.send_replace(Phase::Stopping);
         let drain = shutdown::drain(&node.data_plane.proxy, options.drain_time);
-        tokio::join!(node.gossip.leave(), drain);
+        shutdown::leave_during(node, drain).await;
         node.tasks.expect_exits();
         node.tasks.stop();
         persist::compact(node.config_writer.clone()).await;

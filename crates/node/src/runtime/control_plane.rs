@@ -53,14 +53,14 @@ pub(super) async fn run(
         node.phase.send_replace(Phase::Stopping);
     }
     let was_leader = is_final && shutdown::transfer_leadership(node).await;
-    // Peers learn that this node is leaving while it drains.
-    tokio::join!(node.gossip.leave(), async {
+    let stopping = async {
         if is_final {
             shutdown::drain(&node.data_plane.proxy, node.info.options.drain_time).await;
         }
         node.tasks.expect_exits();
         shutdown::close_ports(node, &stop, servers, was_leader).await;
-    });
+    };
+    shutdown::leave_during(node, stopping).await;
     node.tasks.stop();
     persist::compact(node.config_writer.clone()).await;
     if let Some(store) = node.store() {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mesh_gossip::KeyRing;
 use mesh_health::Reports;
 use mesh_identity::CredentialsDir;
+use proxy_config::compiled::TargetNode;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
 use proxy_filters::shares::ShareExchange;
@@ -19,13 +20,14 @@ use crate::acme::local::LocalCertificates;
 use crate::base::options::NodeOptions;
 use crate::base::state::active_config::ActiveConfig;
 use crate::base::state::event_log::EventLog;
+use crate::config::edition;
 use crate::config::persist;
 use crate::config::plugins::cache::ModuleCache;
 use crate::config::safety::supervisor::ConfigSupervisor;
 use crate::config::safety::watchdog;
 use crate::mesh::discovery::dns;
 use crate::mesh::discovery::registrations::Registrations;
-use crate::mesh::reports::{LocalReports, TrafficLog};
+use crate::mesh::reports::{LocalReports, Replayer, TrafficLog};
 use crate::runtime::error::RunError;
 use crate::runtime::file_limit;
 use crate::services::certificates::CertificateKeeper;
@@ -90,7 +92,8 @@ impl DataPlane {
         let config = Arc::clone(&active.compiled.config);
         let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
         if active.has_config() {
-            active.set_listeners(proxy.apply(config).await);
+            edition::activate(config.edition());
+            active.set_listeners(proxy.resume(config).await);
             active.log_failed_listeners();
             let (revision, listeners) = (active.revision(), active.listeners.len());
             tracing::info!(%revision, listeners, "serving the last-known-good config");
@@ -104,7 +107,7 @@ impl DataPlane {
         };
         Ok(Self {
             services: Arc::new(ServiceHost::start(options, sources)?),
-            traffic: TrafficLog::new(proxy.metrics()),
+            traffic: TrafficLog::new(proxy.metrics(), active.subscribe()),
             proxy,
             shares,
             gossip_keys,
@@ -119,8 +122,14 @@ impl DataPlane {
         })
     }
 
-    pub(super) fn local_reports(&self, verdicts: watch::Receiver<Arc<Reports>>) -> LocalReports {
-        LocalReports::new(self.traffic.clone(), self.active.subscribe(), verdicts)
+    pub(super) fn local_reports(
+        &self,
+        verdicts: watch::Receiver<Arc<Reports>>,
+        target: TargetNode,
+    ) -> LocalReports {
+        let active = self.active.subscribe();
+        let replayer = Replayer::new(Arc::clone(&self.proxy), active.clone(), target);
+        LocalReports::new(self.traffic.clone(), active, verdicts, replayer)
     }
 
     pub(super) fn has_config(&self) -> bool {

@@ -11,6 +11,7 @@ use crate::observe::checkup::{AddressBook, CheckupPart};
 use crate::observe::events::{certificates, config, endpoints};
 use crate::observe::status::events::STARTED;
 use crate::observe::vitals::{self, VitalsPart};
+use crate::rollouts::checks::ChecksPart;
 use crate::runtime::node::Node;
 
 /// Starts the tasks that record events, and adds the report parts.
@@ -47,6 +48,13 @@ pub(super) fn start(
         is_clean_start: data_plane.supervisor.is_clean_start(),
         old_fsyncs,
     }));
+    reports.add_part(Arc::new(ChecksPart::new(
+        options,
+        data_plane.proxy.clone(),
+        Arc::new(data_plane.data_keys.clone()),
+        data_plane.dns.clone(),
+        data_plane.active.subscribe(),
+    )));
     let addresses = AddressBook {
         store: node.store_handle(),
         peers: node.gossip.peers(),

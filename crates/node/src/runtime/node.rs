@@ -145,7 +145,7 @@ impl Node {
         let verdicts = watch::Sender::default();
         let reporters = Reporters::new(
             Arc::clone(&info),
-            data_plane.local_reports(verdicts.subscribe()),
+            data_plane.local_reports(verdicts.subscribe(), info.options.target()),
             StoreHandle::new(&store),
             gossip.peers(),
             certificates.dialer(),
@@ -181,7 +181,7 @@ impl Node {
 
     pub(super) fn admission(&self) -> Arc<ConfigAdmission> {
         let (cache, keys) = (self.config_cache.clone(), self.data_plane.data_keys.clone());
-        Arc::new(ConfigAdmission::new(cache, keys))
+        Arc::new(ConfigAdmission::new(cache, keys).with_peers(self.gossip.peers()))
     }
 
     pub(super) fn adoption(&self, server: &StoreServer) -> Adoption {
@@ -208,7 +208,8 @@ impl Node {
     fn startup(&self, sockets: Sockets, verdicts: watch::Sender<Arc<Reports>>) -> Startup {
         let data_plane = &self.data_plane;
         let outputs = TaskOutputs {
-            checker: HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone())),
+            checker: HealthChecker::with_keys(Arc::new(data_plane.data_keys.clone()))
+                .with_dialer(data_plane.proxy.local_dialer()),
             verdicts,
             health: watch::Sender::default(),
             membership: watch::Sender::default(),
@@ -227,6 +228,7 @@ impl Node {
             challenge_revision: data_plane.certificates.challenge_revision(),
             cluster_errors: data_plane.proxy.cluster_errors(),
             filter_errors: data_plane.proxy.filter_errors(),
+            services: data_plane.services.problems.clone(),
             membership: outputs.membership.subscribe(),
             load: outputs.load.subscribe(),
             task_failures: self.tasks.watch_failures(),

@@ -75,9 +75,21 @@ pub(super) async fn transfer_leadership(node: &Node) -> bool {
     true
 }
 
-/// Closes the listeners and gives requests in flight `drain_time` to finish.
+/// Announces this node's departure while `stopping` runs, so that new calls go to other nodes. If
+/// that would leave some calls without an instance, it is announced afterwards.
+pub(super) async fn leave_during(node: &Node, stopping: impl Future<Output = ()>) {
+    if node.data_plane.services.hosts_whole_subset() {
+        stopping.await;
+        node.gossip.leave().await;
+    } else {
+        tokio::join!(node.gossip.leave(), stopping);
+    }
+}
+
+/// Gives requests in flight `drain_time` to finish.
 pub(super) async fn drain(proxy: &ProxyServer, drain_time: Duration) {
-    let drained = tokio::time::timeout(drain_time + WORKER_EXIT_TIMEOUT, proxy.drain(drain_time));
+    let limit = drain_time + ProxyServer::DRAIN_OVERTIME + WORKER_EXIT_TIMEOUT;
+    let drained = tokio::time::timeout(limit, proxy.drain(drain_time));
     if drained.await.is_err() {
         tracing::warn!("a proxy worker did not exit in time");
     }

@@ -9,11 +9,14 @@ pub(super) const NAMESPACED: &[(&str, &[&str])] = &[
     ("skein authz check", &[]),
     ("skein authz suggest", &[]),
     ("skein config delete", &[]),
-    ("skein config diff", &["files"]),
+    ("skein config diff", &[]),
     ("skein config edit", &[]),
     ("skein config export", &[]),
     ("skein config get", &[]),
+    ("skein config history", &[]),
     ("skein config list", &[]),
+    ("skein config rollback", &[]),
+    ("skein config show", &[]),
     ("skein config validate", &[]),
     ("skein endpoints", &["cluster"]),
     ("skein errors", &["cluster", "virtual_host"]),
@@ -26,9 +29,6 @@ pub(super) const NAMESPACED: &[(&str, &[&str])] = &[
     ("skein secret create", &[]),
     ("skein services", &["service"]),
 ];
-
-/// This command fails instead of warning, because it would change the other namespaces too.
-const REJECTED_BY: &str = "skein config rollback";
 
 fn qualified_arguments(path: &str) -> Option<&'static [&'static str]> {
     let entry = NAMESPACED.iter().find(|entry| entry.0 == path);
@@ -55,7 +55,7 @@ pub(super) fn warning(mut matches: &ArgMatches) -> Option<String> {
         matches = inner;
     }
     let is_given = |name: &str| matches.ids().any(|id| id == name);
-    if !is_given("namespace") || path == REJECTED_BY {
+    if !is_given("namespace") {
         return None;
     }
     let condition = match qualified_arguments(&path) {

@@ -349,12 +349,13 @@ fn the_namespace_flag_is_offered_exactly_where_it_has_an_effect() {
 #[test]
 fn an_ignored_namespace_causes_a_warning() {
     let warning = |line| parse_line(&format!("{line} --namespace a")).unwrap().1;
-    for line in ["put k v", "env", "services", "errors", "config diff 1"] {
+    for line in ["put k v", "env", "services", "errors"] {
         assert!(warning(line).is_some(), "{line}");
     }
     for line in [
         "config del cluster a",
         "services a",
+        "config diff 1",
         "config diff -f a",
         "config rollback",
     ] {

@@ -8,6 +8,7 @@ mod detection;
 mod flags;
 mod init;
 mod join;
+mod outbound;
 mod owner;
 mod preflight;
 mod provision;
@@ -29,6 +30,7 @@ use telemetry::LogFormat;
 pub(crate) use self::flags::Node;
 pub(crate) use self::init::Init;
 pub(crate) use self::join::Join;
+use self::outbound::Outbound;
 pub(crate) use self::owner::act_as_owner;
 pub(crate) use self::provision::Provision;
 use crate::allocator;
@@ -110,6 +112,7 @@ fn run(
         if let Some(notice) = settings.notice {
             tracing::warn!("{notice}");
         }
+        settings.outbound.install();
         node::run(settings.options).map_err(|error| CommandError::failed(error.to_string()))
     });
     if !telemetry::flush_log() {
@@ -127,6 +130,7 @@ fn run(
 struct Settings {
     options: NodeOptions,
     log_format: LogFormat,
+    outbound: Outbound,
     /// `--check`.
     is_check: bool,
     /// What the log should say about the node's address.
@@ -137,6 +141,7 @@ impl Settings {
     fn new(
         options: NodeOptions,
         log_format: LogFormat,
+        outbound: Outbound,
         is_check: bool,
     ) -> Result<Self, CommandError> {
         let checked = options.validate();
@@ -144,6 +149,7 @@ impl Settings {
         Ok(Self {
             options,
             log_format,
+            outbound,
             is_check,
             notice: None,
         })
@@ -261,7 +267,7 @@ impl Node {
         has_builtin_ca: bool,
     ) -> Result<Settings, CommandError> {
         let (data_dir, timings) = (self.data_dir(), self.timings()?);
-        let log_format = self.log_format()?;
+        let (log_format, outbound) = (self.log_format()?, Outbound::of(&self)?);
         let limits = self.limits(default_limits(&timings))?;
         let (snapshots, fleet) = (self.schedule()?, self.fleet(has_builtin_ca)?);
         let services = self.service_addresses()?;
@@ -317,7 +323,7 @@ impl Node {
             xds_tls,
             name: default.name,
         };
-        Settings::new(options, log_format, self.check)
+        Settings::new(options, log_format, outbound, self.check)
     }
 
     /// In place of a wildcard, the port advertises the host by which other nodes reach this one.

@@ -1,16 +1,16 @@
 //! The screen shown when the demo is ready. Every command on it can be pasted into a shell.
 
 use std::fmt::Write;
-use std::path::Path;
 use std::time::Duration;
 
+use super::bad_change::BadChanges;
 use super::layout::Layout;
 
 /// The welcome screen.
 pub(crate) fn welcome(
     layout: &Layout,
     pids: &[Option<u32>],
-    bad_change: &Path,
+    bad_changes: &BadChanges,
     elapsed: Duration,
 ) -> String {
     let skein = std::env::current_exe()
@@ -49,7 +49,7 @@ pub(crate) fn welcome(
     line(format_args!("  skein status"));
     line(format_args!("  skein top"));
     line(format_args!("  skein explain http://{web}/"));
-    line(format_args!("\n{}", rollout_hint(bad_change)));
+    line(format_args!("\n{}", rollout_hint(bad_changes)));
     line(format_args!("\n{}", rate_limit_hint(layout)));
     line(format_args!(
         "\n  # shift most traffic to green on all three nodes, without a restart"
@@ -84,10 +84,13 @@ fn rate_limit_hint(layout: &Layout) -> String {
     )
 }
 
-fn rollout_hint(bad_change: &Path) -> String {
+fn rollout_hint(bad_changes: &BadChanges) -> String {
     format!(
-        "  # send all traffic to a dead cluster: the change stops at one node, and reverts\n  \
+        "  # see which of the recent requests a mistyped route would fail\n  \
+         skein apply -f {} --dry-run\n\n  \
+         # send all traffic to a dead cluster: the change stops at one node, and reverts\n  \
          skein apply -f {} --rollout -m 'Move the shop to checkout'\n  skein config history",
-        bad_change.display()
+        bad_changes.typo.display(),
+        bad_changes.dead_cluster.display()
     )
 }

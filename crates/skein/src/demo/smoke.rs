@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use mesh_report::view::Rollouts;
 
-use super::bad_change::BadChange;
+use super::bad_change::BadChanges;
 use super::deployment::Deployment;
 use super::steps::{STEP_TIMEOUT, Steps};
 use super::traffic::{Traffic, body_of, status_of};
@@ -25,7 +25,7 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(150);
 /// Starts the deployment and runs the scenario.
 pub(crate) async fn run(
     deployment: &mut Deployment,
-    bad_change: &BadChange,
+    bad_changes: &BadChanges,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
     let mut steps = Steps::new(output);
@@ -57,7 +57,8 @@ pub(crate) async fn run(
     lose_upstream(deployment, &traffic, &mut steps).await?;
     lose_leader(deployment, &traffic, &writes, &mut steps).await?;
     check_totals(deployment, &traffic, writes, &mut steps).await?;
-    revert_bad_change(deployment, bad_change, &traffic, &mut steps).await
+    refuse_typo(deployment, bad_changes, &mut steps).await?;
+    revert_bad_change(deployment, bad_changes, &traffic, &mut steps).await
 }
 
 /// Sends requests to the nodes in turn until each rejects them, and checks that the nodes counted
@@ -258,15 +259,36 @@ async fn check_totals(
         .await
 }
 
+/// Checks that routes which miss the recent requests are refused before they are committed.
+async fn refuse_typo(
+    deployment: &Deployment,
+    bad_changes: &BadChanges,
+    steps: &mut Steps<'_, '_>,
+) -> Result<(), CommandError> {
+    let command = tokio::time::timeout(STEP_TIMEOUT, deployment.roll_out(&bad_changes.typo)).await;
+    let command = command.map_err(|_| CommandError::failed("the roll-out did not end"))??;
+    let [out, err] = [&command.stdout, &command.stderr].map(|it| String::from_utf8_lossy(it));
+    let row = out.lines().find(|line| line.contains("404 (was "));
+    let Some(row) = row.filter(|_| err.contains("--accept-impact")) else {
+        return Err(CommandError::failed(format!(
+            "a mistyped route was not refused: {out}{err}"
+        )));
+    };
+    steps.done("a mistyped route is refused for its impact, and harms no node");
+    steps.note(row.trim());
+    Ok(())
+}
+
 /// Rolls out a route to a dead cluster. Checks that it harms one node, that it is reverted, and that
 /// the dashboard has the reason.
 async fn revert_bad_change(
     deployment: &Deployment,
-    bad_change: &BadChange,
+    bad_changes: &BadChanges,
     traffic: &Traffic,
     steps: &mut Steps<'_, '_>,
 ) -> Result<(), CommandError> {
-    let command = tokio::time::timeout(STEP_TIMEOUT, deployment.roll_out(bad_change.file())).await;
+    let command =
+        tokio::time::timeout(STEP_TIMEOUT, deployment.roll_out(&bad_changes.dead_cluster)).await;
     let command = command.map_err(|_| CommandError::failed("the roll-out did not end"))??;
     let harmed = (0..3).filter(|node| traffic.tally(*node).failed > 0);
     let harmed = harmed.count();

@@ -450,7 +450,7 @@ fn an_invalid_command_line_exits_with_2() {
         "get",
         "get a --rev 0",
         "apply",
-        "get a -o yaml",
+        "get a -o xml",
         "status --timeout 5",
     ] {
         let result = finish(&mut skein(&line.split(' ').collect::<Vec<_>>()));

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, ChildStdout, ExitStatus, Stdio};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -38,6 +38,8 @@ impl FakeNode {
 
     fn spawn(&self, flags: &[&str], command: &[&str], stdin: Stdio) -> Run {
         let mut process = skein(&[&["run", "api"], flags, &["--"], command].concat())
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
             .env("SKEIN_SERVICE_SOCKET", self.dir.path().join("socket"))
             .stdin(stdin)
             .stdout(Stdio::piped())
@@ -61,7 +63,9 @@ impl FakeNode {
         let timeout = Some(Duration::from_secs(30));
         stream.set_read_timeout(timeout).unwrap();
         let mut session = Session(BufReader::new(stream));
-        assert!(matches!(session.receive(), RunMessage::Open(open) if open.service == "api"));
+        assert!(
+            matches!(session.receive(), RunMessage::Open(open) | RunMessage::OpenExtended(open) if open.service == "api")
+        );
         session.send(response);
         session
     }
@@ -87,7 +91,14 @@ impl Session {
     fn holds(&mut self, inode: u64) -> bool {
         let inode = inode.try_into().unwrap();
         self.send(&NodeMessage::FindSocket { id: 1, inode });
-        self.receive() == RunMessage::SocketFound { id: 1, found: true }
+        matches!(
+            self.receive(),
+            RunMessage::SocketFound {
+                id: 1,
+                found: true,
+                ..
+            }
+        )
     }
 }
 
@@ -223,4 +234,55 @@ fn it_finds_the_sockets_of_orphans_also_after_a_restart_of_the_node() {
     assert!(session.holds(held_inode) && !session.holds(own_inode));
     drop(session);
     assert!(node.accept().holds(held_inode));
+}
+
+#[test]
+fn it_waits_for_a_node_and_passes_on_warnings_and_systemds_variables() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("socket");
+    let script = r#"LISTEN_PID=$$ WATCHDOG_PID=$$ exec "$0" run api --no-proxy-env -- \
+        sh -c 'read line; test "$LISTEN_PID $WATCHDOG_PID $http_proxy" = "$$ $$ inherited"' 2>&1"#;
+    let mut process = Command::new("sh")
+        .args(["-c", script, env!("CARGO_BIN_EXE_skein")])
+        .env("SKEIN_SERVICE_SOCKET", &socket)
+        .env("http_proxy", "inherited")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let output = BufReader::new(process.stdout.take().unwrap()).lines();
+    let mut run = Run { process, output };
+    assert!(run.line().unwrap().contains("waiting for the node"));
+    let listener = UnixListener::bind(socket).unwrap();
+    let mut session = FakeNode { dir, listener }.accept();
+    let message = "a warning".to_owned();
+    session.send(&NodeMessage::Warning { message });
+    while run.line().unwrap() != "skein: warning: a warning" {}
+    assert!(run.process.wait().unwrap().success());
+}
+
+#[test]
+fn the_probe_commands_verdict_reaches_every_session() {
+    let node = FakeNode::new();
+    let broken = node.dir.path().join("broken");
+    let probe = format!("--probe-command=test ! -e '{}'", broken.display());
+    let flags = ["--port=1", "--probe-interval=20ms", &probe];
+    let (_run, mut session) = node.start(&flags, REPORT_SIGNALS);
+    assert_eq!(session.receive(), RunMessage::Health { problem: None });
+    std::fs::write(broken, "").unwrap();
+    let problem = Some("the probe command failed (exit status: 1)".to_owned());
+    let unhealthy = RunMessage::Health { problem };
+    assert_eq!(session.receive(), unhealthy);
+    drop(session);
+    assert_eq!(node.accept().receive(), unhealthy);
+}
+
+#[test]
+fn a_node_that_ignores_new_requests_is_reported_as_too_old() {
+    let FakeNode { dir, listener } = FakeNode::new();
+    std::thread::spawn(move || listener.incoming().for_each(drop));
+    let mut command = skein(&["run", "api", "-ojson", "--port=a=1", "--", "echo"]);
+    let result = finish(command.env("SKEIN_SERVICE_SOCKET", dir.path().join("socket")));
+    assert_eq!((result.code, result.text()), (1, ""));
+    assert!(result.error().to_string().contains("upgrade it to 0.3"));
 }

@@ -71,7 +71,7 @@ impl Subscription {
             mesh_id: self.mesh_id,
             revision: view.catalog.revision,
             config_revision: view.catalog.config_revision.0,
-            staged_version: staged.map_or(0, |it| it.version().0),
+            staged_version: staged.map_or(0, |it| it.rollout.staged_revision()),
         };
         let has_changes = match self.pages.is_large(&view.entries) {
             true => block_in_place(|| self.pages.prepare(&view.entries)),

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use mesh_gossip::Warning;
 use proxy_config::DnsName;
-use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget};
+use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, EndpointLookup};
 use proxy_dns::{DnsDiscovery, NameStatus, RefreshTimings, Resolver, SavedName};
 use proxy_server::{ProxyServer, timestamp};
 use tokio::sync::watch;
@@ -158,14 +158,14 @@ fn describe_failure(status: &NameStatus) -> Option<String> {
 }
 
 /// Describes a cluster's source of endpoints for `explain`, including any DNS failure.
-pub(crate) fn describe_origin(discovery: &DnsDiscovery, origin: &DiscoveryTarget) -> String {
-    let status = match origin {
+pub(crate) fn describe_lookup(discovery: &DnsDiscovery, lookup: &EndpointLookup) -> String {
+    let status = match &lookup.origin {
         DiscoveryTarget::Name(name) => discovery.status(name),
         DiscoveryTarget::Service(_) | DiscoveryTarget::LocalInstances(_) => None,
     };
     match status.as_ref().and_then(describe_failure) {
-        Some(failure) => format!("{origin}: {failure}"),
-        None => origin.to_string(),
+        Some(failure) => format!("{lookup}: {failure}"),
+        None => lookup.to_string(),
     }
 }
 

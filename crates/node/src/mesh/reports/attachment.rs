@@ -25,8 +25,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The wait after a stream ends. It doubles while streams keep failing.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
-/// The calls of one server that are served at once, so that a checkup delays no other report.
-const CALLS_MAX: usize = 4;
+/// The calls of one server that are served at once, so that checkups and replays delay no report.
+const CALLS_MAX: usize = 16;
 
 /// Keeps a stream open to each server in the agent's trust document. Never returns.
 pub(crate) async fn attach_to_servers(identity: LocalIdentity, local: LocalReports) {

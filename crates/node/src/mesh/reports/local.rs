@@ -7,6 +7,8 @@ use mesh_health::Reports;
 use mesh_report::report::{Report, ReportRequest};
 use tokio::sync::watch;
 
+use super::assessment_log::AssessmentLog;
+use super::replayer::Replayer;
 use super::traffic_log::TrafficLog;
 use super::wire::{self, FetchError};
 use crate::base::blocking;
@@ -25,6 +27,8 @@ pub(crate) struct LocalReports {
     active: watch::Receiver<Arc<ActiveConfig>>,
     /// The results of this node's own health checks.
     verdicts: watch::Receiver<Arc<Reports>>,
+    replayer: Replayer,
+    pub(crate) assessments: AssessmentLog,
     parts: Arc<Mutex<Vec<Arc<dyn ReportPart>>>>,
 }
 
@@ -33,11 +37,14 @@ impl LocalReports {
         traffic: TrafficLog,
         active: watch::Receiver<Arc<ActiveConfig>>,
         verdicts: watch::Receiver<Arc<Reports>>,
+        replayer: Replayer,
     ) -> Self {
         Self {
             traffic,
             active,
             verdicts,
+            replayer,
+            assessments: AssessmentLog::default(),
             parts: Arc::default(),
         }
     }
@@ -48,14 +55,23 @@ impl LocalReports {
 
     /// Builds the report on the blocking pool, because the work grows with the config.
     pub(super) async fn report(&self, request: &ReportRequest) -> Report {
-        let (local, request) = (self.clone(), request.clone());
-        blocking::run(move || local.build(&request)).await
+        let (local, mut request) = (self.clone(), request.clone());
+        let impact = match request.proposal.take() {
+            Some(proposal) => Some(self.replayer.clone().replay(proposal).await),
+            None => None,
+        };
+        Report {
+            impact: impact.map(|it| it.map_err(|error| error.to_string())),
+            ..blocking::run(move || local.build(&request)).await
+        }
     }
 
     /// Responds to another node's request, with both in their wire form.
     pub(super) async fn respond(&self, request: Bytes) -> Result<Bytes, FetchError> {
-        let local = self.clone();
-        blocking::run(move || wire::encode(&local.build(&serde_json::from_slice(&request)?))).await
+        let request = blocking::run(move || serde_json::from_slice::<ReportRequest>(&request));
+        let request = request.await?;
+        let report = self.report(&request).await;
+        blocking::run(move || wire::encode(&report)).await
     }
 
     fn build(&self, request: &ReportRequest) -> Report {
@@ -78,6 +94,9 @@ impl LocalReports {
         }
         if request.observed {
             report.observed = proxy.observed_calls();
+        }
+        if request.assessments {
+            report.assessments = self.assessments.at(report.time_ms).clone();
         }
         let parts = self.parts().clone();
         for part in parts {

@@ -1,8 +1,10 @@
 //! Fetches the reports of the mesh's nodes.
 
+pub(super) mod impact;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use control_api::report::reporting_server::ReportingServer;
@@ -14,7 +16,7 @@ use mesh_report::report::{DialTarget, Report, ReportRequest};
 use model::NodeName;
 use tls::Dialer;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::agents::{AttachedAgents, ReportingService};
 use super::local::LocalReports;
@@ -157,6 +159,14 @@ impl Reporters {
 
     /// Asks the servers that have an xDS port about it. Without any, this costs no call.
     pub(crate) async fn xds(&self) -> Fetched {
+        let request = ReportRequest {
+            xds: true,
+            ..ReportRequest::default()
+        };
+        self.named(&self.xds_servers(), &request).await
+    }
+
+    fn xds_servers(&self) -> Vec<NodeName> {
         let peers = self.peers.borrow().clone();
         let peers = peers.iter().filter(|peer| !peer.foreign);
         let others = peers
@@ -165,11 +175,7 @@ impl Reporters {
         let mut names = Vec::from_iter(others.map(|identity| identity.name.clone()));
         let options = &self.info.options;
         names.extend(options.xds.as_ref().map(|_| options.name.clone()));
-        let request = ReportRequest {
-            xds: true,
-            ..ReportRequest::default()
-        };
-        self.named(&names, &request).await
+        names
     }
 
     /// The nodes of the mesh. One that gossip knows to be gone is not called, so that it does not
@@ -240,8 +246,9 @@ impl Reporters {
             let (parts, permits) = (parts.clone(), &permits);
             calls.push(async move {
                 let _permit = permits.acquire().await;
+                let deadline = Instant::now() + RESPONSE_TIMEOUT;
                 let result = match source {
-                    Ok(source) => self.call(&name, source, request, parts).await,
+                    Ok(source) => self.call(&name, source, request, parts, deadline).await,
                     Err(error) => Err(error),
                 };
                 (name, result)
@@ -267,6 +274,7 @@ impl Reporters {
         source: Source,
         request: &ReportRequest,
         parts: Bytes,
+        deadline: Instant,
     ) -> Result<(Report, RoundTrip), FetchError> {
         let (sent_ms, started) = (unix_ms(), Instant::now());
         let round_trip = || RoundTrip {
@@ -277,9 +285,9 @@ impl Reporters {
             Source::Local => return Ok((self.local.report(request).await, round_trip())),
             Source::PeerPort(address) => {
                 let call = self.servers.get(self.info.mesh_id(), name, address, parts);
-                timeout(RESPONSE_TIMEOUT, call).await
+                timeout_at(deadline, call).await
             }
-            Source::Agent => timeout(RESPONSE_TIMEOUT, self.agents.get(name, parts)).await,
+            Source::Agent => timeout_at(deadline, self.agents.get(name, parts)).await,
         };
         let json = json.map_err(|_| FetchError::Timeout)??;
         let round_trip = round_trip();

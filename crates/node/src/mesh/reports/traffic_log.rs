@@ -3,10 +3,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use mesh_report::report::{POINT_INTERVAL, Recorder, Report, ReportRequest};
+use mesh_report::report::{POINT_INTERVAL, Recorder, Report, ReportRequest, TrafficHistory};
+use model::ConfigRevision;
 use proxy_server::ProxyMetrics;
+use tokio::sync::watch;
 
 use crate::base::blocking;
+use crate::base::state::active_config::ActiveConfig;
 
 /// The traffic of this process. Like the proxy, it outlives restarts of the control plane. Clones
 /// share it.
@@ -15,16 +18,27 @@ pub(crate) struct TrafficLog {
     pub(super) proxy: ProxyMetrics,
     incarnation: u64,
     started: Instant,
-    recorder: Arc<Mutex<Recorder>>,
+    active: watch::Receiver<Arc<ActiveConfig>>,
+    readings: Arc<Mutex<Readings>>,
+}
+
+struct Readings {
+    recorder: Recorder,
+    history: TrafficHistory,
 }
 
 impl TrafficLog {
-    pub(crate) fn new(proxy: ProxyMetrics) -> Self {
+    pub(crate) fn new(proxy: ProxyMetrics, active: watch::Receiver<Arc<ActiveConfig>>) -> Self {
+        let readings = Readings {
+            recorder: Recorder::default(),
+            history: TrafficHistory::new(active.borrow().revision()),
+        };
         Self {
             proxy,
             incarnation: rand::random(),
             started: Instant::now(),
-            recorder: Arc::default(),
+            active,
+            readings: Arc::new(Mutex::new(readings)),
         }
     }
 
@@ -37,8 +51,10 @@ impl TrafficLog {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
             let log = self.clone();
             blocking::run(move || {
-                let mut recorder = log.recorder();
-                recorder.record(unix_ms(), log.proxy.counters());
+                let mut readings = log.readings();
+                let counters = log.proxy.counters();
+                readings.history.record(&counters, log.revision());
+                readings.recorder.record(unix_ms(), counters);
             })
             .await;
         }
@@ -53,14 +69,17 @@ impl TrafficLog {
             ..Report::default()
         };
         if request.timeline {
-            report.timeline = self.recorder().timeline();
+            report.timeline = self.readings().recorder.timeline();
         }
-        if request.counters || request.recent_secs.is_some() {
+        if request.counters || request.history || request.recent_secs.is_some() {
             // Read under the lock: a reading older than the recorder's would look like a restart.
-            let recorder = self.recorder();
+            let Readings { recorder, history } = &*self.readings();
             let counters = self.proxy.counters();
             if let Some(seconds) = request.recent_secs {
                 report.recent = recorder.recent(&counters, Duration::from_secs(seconds));
+            }
+            if request.history {
+                report.history = history.intervals(&counters, self.revision());
             }
             if request.counters {
                 report.counters = counters;
@@ -69,8 +88,12 @@ impl TrafficLog {
         report
     }
 
-    fn recorder(&self) -> MutexGuard<'_, Recorder> {
-        self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
+    fn revision(&self) -> ConfigRevision {
+        self.active.borrow().revision()
+    }
+
+    fn readings(&self) -> MutexGuard<'_, Readings> {
+        self.readings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -23,10 +23,13 @@ use crate::mesh::membership::MembershipStatus;
 use crate::observe::status::board::{Inputs, StatusBoard};
 use crate::observe::status::load::Load;
 use crate::observe::status::{metadata, voters};
+use crate::services::problems::Problems;
 use crate::trust::identity::local::LocalIdentity;
 
 /// The most invalid registrations that are gossiped. The metrics have the full count.
 const REGISTRATION_WARNINGS_MAX: usize = 3;
+/// The same for containers. `skein doctor` lists more.
+const CONTAINER_WARNINGS_MAX: usize = 3;
 
 /// Everything that the status is derived from.
 pub(crate) struct StatusSources {
@@ -37,6 +40,7 @@ pub(crate) struct StatusSources {
     pub(crate) identity: Option<LocalIdentity>,
     pub(crate) registrations: Arc<Registrations>,
     pub(crate) dns: Arc<DnsDiscovery>,
+    pub(crate) services: Problems,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) challenge_revision: watch::Receiver<i64>,
     pub(crate) cluster_errors: watch::Receiver<Vec<ClusterError>>,
@@ -207,10 +211,20 @@ impl StatusHandle {
         refused.chain(clusters).chain(filters).collect()
     }
 
-    /// Invalid registrations, and names that fail to resolve.
+    /// Invalid registrations and containers, and names that fail to resolve.
     fn warnings(&self) -> Vec<Warning> {
         let invalid = self.sources.registrations.errors(REGISTRATION_WARNINGS_MAX);
         let invalid = invalid.iter().map(metadata::warning);
-        invalid.chain(dns::warnings(&self.sources.dns)).collect()
+        let containers = self.sources.services.of_containers().into_iter();
+        let containers = containers
+            .take(CONTAINER_WARNINGS_MAX)
+            .map(|fault| Warning {
+                about: "containers".to_owned(),
+                fault,
+            });
+        invalid
+            .chain(containers)
+            .chain(dns::warnings(&self.sources.dns))
+            .collect()
     }
 }

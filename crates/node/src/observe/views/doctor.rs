@@ -17,6 +17,7 @@ use crate::observe::views::cache::Cached;
 use crate::observe::views::certificates;
 use crate::observe::views::context::{Context, ViewSources};
 use crate::observe::views::parameters::Parameters;
+use crate::trust::secrets::names::certificate_names;
 
 /// The fastest of this many requests counts. The first may have to open a connection.
 const ROUNDS: usize = 3;
@@ -175,6 +176,7 @@ pub(super) fn build(
         quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
         nodes,
         certificates: certificates::rows(&context, certificates),
+        uncovered_domains: uncovered_domains(&context),
         xds,
     };
     let stopping = parameters.text("can_stop");
@@ -200,6 +202,15 @@ pub(super) fn build(
         findings,
         can_stop: stopping.map(|_| outcome != Outcome::Failure),
     }
+}
+
+fn uncovered_domains(context: &Context) -> Vec<String> {
+    let Some(image) = &context.image else {
+        return Vec::new();
+    };
+    let config = context.config.at_least(image).checked.clone();
+    let warnings = config.uncovered_domains(certificate_names);
+    warnings.iter().map(ToString::to_string).collect()
 }
 
 /// The facts that the status has.

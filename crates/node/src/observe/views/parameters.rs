@@ -111,7 +111,7 @@ fn accepted(view: ViewName) -> &'static [&'static str] {
         ViewName::Config => &["version", "kind", "search", "resource", "limit"],
         ViewName::Services => &["search", "focus", "show", "limit", "observed"],
         ViewName::History => &["before", "limit"],
-        ViewName::Version => &["version"],
+        ViewName::Version | ViewName::Impact => &["version"],
         ViewName::Diff => &["from", "to"],
         ViewName::Explain => &["url", "method", "host", "header"],
     }

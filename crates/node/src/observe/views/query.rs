@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mesh_report::impact::Impacts;
 use mesh_report::merge;
 use mesh_report::report::ReportRequest;
 use mesh_report::view::{Origin, ViewError, ViewName, Xds};
@@ -157,6 +158,7 @@ impl Query {
             ViewName::Version => self.build(history::version).await,
             ViewName::Diff => self.build(history::diff).await,
             ViewName::Rollouts => self.build(|context, _| Ok(rollouts::build(context))).await,
+            ViewName::Impact => Box::pin(self.impact()).await,
             ViewName::Explain => {
                 (self.build(move |context, it| explain::build(context, &shared.explainer, it)))
                     .await
@@ -172,6 +174,15 @@ impl Query {
         let (measured, xds) = tokio::join!(Box::pin(measure), Box::pin(self.xds(usize::MAX)));
         let measured = measured?;
         (self.build(move |_, it| Ok(doctor::build(&shared.sources, &measured, xds, it)))).await
+    }
+
+    /// Not cached, because only the servers are asked, and a dry run should appear at once.
+    async fn impact(self) -> Result<Bytes, ViewError> {
+        let version = self.parameters.number("version")?;
+        let (mut changes, fetched) = self.shared.sources.reporters.assessments().await;
+        changes.retain(|it| version.is_none() || it.version == version);
+        let origin = self.context.origin_of(&fetched);
+        self.build(|_, _| Ok(Impacts { origin, changes })).await
     }
 
     /// Builds a view and serializes it.

@@ -11,7 +11,8 @@ use proxy_config::authorization::{
     Call, CallRequest, Reason, routed_services, unauthorized_routes,
 };
 use proxy_config::compiled::{
-    Caller, CompiledConfig, ResourceName, ServiceProtocol, TargetNode, UrlRules,
+    Caller, ClientSettings, CompiledConfig, PortRef, ResourceName, ServicePort, ServiceProtocol,
+    TargetNode,
 };
 use proxy_config::{Compiled, ConfigSet, Kind, Method, RequestPath, compile};
 use serde::Serialize;
@@ -45,6 +46,9 @@ pub(crate) struct Check {
     method: Option<Method>,
     /// Request path [default: /]
     path: Option<String>,
+    /// Port of the service, by name or number [default: its default port]
+    #[arg(long)]
+    port: Option<PortRef>,
     /// Use these files or directories as the complete config, instead of the mesh's; repeatable
     #[arg(short = 'f', long = "file", value_name = "FILE|DIR|-")]
     files: Vec<PathBuf>,
@@ -147,7 +151,14 @@ impl Check {
                 "`edge` only makes calls; name a Service",
             ));
         };
-        let request = self.request(config, &service)?;
+        let port = config
+            .services
+            .get(&service)
+            .and_then(|it| it.find_port(self.port.as_ref()));
+        let port = port.ok_or_else(|| {
+            CommandError::not_found(format!("{service} has no such port; see `skein services`"))
+        })?;
+        let request = self.request(config, &service, port)?;
         let caller_address = match &caller {
             Caller::Service(name) => address(config, name, self.caller_address, "caller")?,
             Caller::Edge => ANY_ADDRESS,
@@ -155,6 +166,7 @@ impl Check {
         let decision = config.policy.decide(&Call {
             caller: &caller,
             service: &service,
+            port: port.as_called(),
             caller_address,
             local_address: address(config, &service, self.service_address, "service")?,
             request: (request.as_ref()).map(|(method, path)| CallRequest { method, path }),
@@ -181,9 +193,9 @@ impl Check {
         &self,
         config: &CompiledConfig,
         service: &ResourceName,
+        port: &ServicePort,
     ) -> Result<Option<(String, String)>, CommandError> {
-        let protocol = config.services.get(service).map(|it| it.protocol);
-        if protocol == Some(ServiceProtocol::Tcp) {
+        if port.protocol == ServiceProtocol::Tcp {
             return match self.method {
                 None => Ok(None),
                 Some(_) => Err(CommandError::usage(format!(
@@ -192,10 +204,7 @@ impl Check {
             };
         }
         let target = self.path.as_deref().unwrap_or("/");
-        let rules = UrlRules {
-            escaped_slashes: config.defaults.escaped_slashes,
-            lenient: config.defaults.lenient_urls,
-        };
+        let rules = ClientSettings::for_service_calls(config.edition()).url_rules(&config.defaults);
         let path = RequestPath::new(target.split_once('?').map_or(target, |it| it.0), rules);
         let path = path.map_err(|error| {
             CommandError::usage(format!("a node would reject the path with a 400: {error}"))
@@ -347,6 +356,7 @@ mod tests {
         for (line, kind, part) in [
             ("wbe api", ErrorKind::NotFound, "no Service `wbe`"),
             ("web edge", ErrorKind::Usage, "only makes calls"),
+            ("web api --port admin", ErrorKind::NotFound, "no such port"),
             ("web ledger GET /", ErrorKind::Usage, "tcp service"),
             ("web api GET v1", ErrorKind::Usage, "400"),
             ("ops/monitor api", ErrorKind::Usage, "--caller-address"),

@@ -64,7 +64,7 @@ pub(crate) struct Recover {
     #[arg(
         short,
         long,
-        value_name = "text|json",
+        value_name = "text|json|yaml",
         hide_possible_values = true,
         default_value = "text"
     )]
@@ -146,7 +146,7 @@ impl Recover {
             return Ok(true);
         }
         output.show(report)?;
-        if output.format() == Format::Json || !io::stdin().is_terminal() {
+        if output.format() != Format::Text || !io::stdin().is_terminal() {
             return Ok(false);
         }
         output.note("Create a new mesh from this node? This cannot be undone. Type yes:");

@@ -73,15 +73,27 @@ fn service_table(services: &[ServiceInstances]) -> Table {
             service.host.clone(),
             service.protocol.clone(),
             service.address.map(|it| it.to_string()).unwrap_or_default(),
-            Vec::from_iter(service.ports.iter().map(u16::to_string)).join(","),
+            ports(service),
             format!("{}/{}", healthy.count(), service.instances.len()),
         ]);
     }
     table
 }
 
+/// The view lists the plain numbers first.
+fn ports(service: &ServiceInstances) -> String {
+    let plain = service
+        .ports
+        .len()
+        .saturating_sub(service.named_ports.len());
+    let plain = service.ports[..plain].iter().map(u16::to_string);
+    Vec::from_iter(plain.chain(service.named_ports.iter().cloned())).join(",")
+}
+
 fn instance_table(services: &[ServiceInstances]) -> Table {
-    let mut table = Table::new(&["NODE", "ADDRESS", "ZONE", "STATE", "WEIGHT", "LABELS"]);
+    let mut table = Table::new(&[
+        "NODE", "ADDRESS", "ZONE", "STATE", "WEIGHT", "LABELS", "NAME", "PORTS",
+    ]);
     for instance in services.iter().flat_map(|service| &service.instances) {
         let state = match instance.state {
             InstanceHealth::Healthy => "HEALTHY",
@@ -98,6 +110,8 @@ fn instance_table(services: &[ServiceInstances]) -> Table {
             state.to_owned(),
             instance.weight.to_string(),
             Vec::from_iter(labels).join(","),
+            instance.name.clone(),
+            instance.ports.join(","),
         ]);
     }
     table

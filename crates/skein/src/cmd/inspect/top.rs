@@ -66,7 +66,7 @@ impl MeshCommand for TopCommand {
             .with("search", self.search)
             .with("limit", Some(self.limit));
         let report = TopReport(query.send(session).await?);
-        if self.once || !output.is_terminal() || output.format() == Format::Json {
+        if self.once || !output.is_terminal() || output.format() != Format::Text {
             output.show(&report)?;
             note_missing_nodes(&report.0.origin, output);
             return Ok(());

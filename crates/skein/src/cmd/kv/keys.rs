@@ -4,12 +4,15 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 
+use control_api::change::HistoryRequest;
+use model::CONFIG_PREFIX;
 use serde::Serialize;
 use store_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
 };
 use store_client::prefix_end;
 
+use crate::client::history;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::escape;
@@ -178,13 +181,46 @@ impl MeshCommand for Del {
             range_end: range_end.into(),
             ..Default::default()
         };
+        let covers_config =
+            self.prefix && CONFIG_PREFIX.as_bytes().starts_with(self.key.as_bytes());
+        let warning = match covers_config {
+            true => config_warning(session, output).await,
+            false => None,
+        };
         let response = session.store().delete_range(request).await?;
         if response.deleted == 0 && !self.prefix {
             let key = escape::line(self.key.as_bytes());
             return Err(CommandError::not_found(format!("no key `{key}`")));
         }
-        output.show(&DelReport::new(&response))
+        if let Some(warning) = &warning {
+            output.note(&format!("warning: {warning}"));
+        }
+        output.show(&DelReport {
+            warning,
+            ..DelReport::new(&response)
+        })
     }
+}
+
+/// The warning for a delete that is about to remove the whole config; `None` if there is none.
+async fn config_warning(session: &Session, output: &mut Output<'_>) -> Option<String> {
+    let request = RangeRequest {
+        key: CONFIG_PREFIX.into(),
+        range_end: prefix_end(CONFIG_PREFIX.as_bytes()),
+        count_only: true,
+        ..Default::default()
+    };
+    if session.store().range(request).await.ok()?.count == 0 {
+        return None;
+    }
+    let remedy = match history::versions(session, HistoryRequest { limit: 1 }, output).await {
+        Ok(history) => format!("run `skein config rollback {}`", history.config_revision),
+        Err(_) => "apply its files".to_owned(),
+    };
+    Some(format!(
+        "this deleted the proxy's whole config, below {CONFIG_PREFIX}; to restore it, add any \
+         plugins again and {remedy}"
+    ))
 }
 
 /// The result of `put`.
@@ -212,6 +248,8 @@ impl Report for PutReport {
 struct DelReport {
     revision: i64,
     deleted: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl DelReport {
@@ -219,6 +257,7 @@ impl DelReport {
         Self {
             revision: response.header.as_ref().map_or(0, |header| header.revision),
             deleted: response.deleted,
+            warning: None,
         }
     }
 }

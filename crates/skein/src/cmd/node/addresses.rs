@@ -67,7 +67,7 @@ impl<'de> Visitor<'de> for ListVisitor {
 pub(super) fn list<'de, D, T>(input: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
-    T: FromStr<Err = ParseAddressError>,
+    T: FromStr<Err: fmt::Display>,
 {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected an address, or a list of them")]

@@ -24,6 +24,7 @@ const STORE_LIMITS: &str = "Store limits";
 const TLS: &str = "TLS (PEM files, reloaded when they change)";
 
 const XDS: &str = "xDS, for Envoy and proxyless gRPC";
+const OUTBOUND: &str = "The node's own calls to https URLs";
 const SNAPSHOTS: &str = "Scheduled snapshots";
 
 /// Run a node: store, gossip and proxy in one process
@@ -336,6 +337,16 @@ pub(crate) struct Node {
     #[arg(long, value_name = "FILE", help_heading = XDS)]
     pub(super) xds_trusted_ca_file: Option<PathBuf>,
 
+    /// Forward proxy for ACME, key sets, collectors and ext_authz; `env` reads HTTPS_PROXY
+    /// [default: env from edition v0.3 on, otherwise off]
+    #[arg(long, value_name = "URL|env|off", help_heading = OUTBOUND)]
+    pub(super) https_proxy: Option<String>,
+
+    /// Domains, IP addresses and CIDR ranges to call without the proxy [default: NO_PROXY]
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', help_heading = OUTBOUND)]
+    #[serde(deserialize_with = "list")]
+    pub(super) no_proxy: Vec<String>,
+
     /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub(super) log_format: Option<String>,
@@ -419,6 +430,8 @@ impl Node {
             xds_cert_file: self.xds_cert_file.or(file.xds_cert_file),
             xds_key_file: self.xds_key_file.or(file.xds_key_file),
             xds_trusted_ca_file: self.xds_trusted_ca_file.or(file.xds_trusted_ca_file),
+            https_proxy: self.https_proxy.or(file.https_proxy),
+            no_proxy: list_or(self.no_proxy, file.no_proxy),
             log_format: self.log_format.or(file.log_format),
         }
     }

@@ -78,7 +78,7 @@ impl MeshCommand for Create {
             }],
             ..self.change.request()
         };
-        let mut report = submit::send(session, &request).await?;
+        let mut report = submit::send(session, &self.change.submission(request), output).await?;
         let warning = secret_warning(&secret, age::unix_seconds(SystemTime::now()));
         let warning = warning.map(|warning| DiagnosticLine::from_text(warning.to_string()));
         report.warnings.extend(warning);

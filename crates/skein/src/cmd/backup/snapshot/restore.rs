@@ -74,7 +74,7 @@ pub(crate) struct Restore {
     #[arg(
         short,
         long,
-        value_name = "text|json",
+        value_name = "text|json|yaml",
         hide_possible_values = true,
         default_value = "text"
     )]
