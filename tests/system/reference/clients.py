@@ -31,6 +31,7 @@ COMMANDS = {
 KINDS = [
     ("page", "visitors", PLACES, 1),
     ("partner", "visitors", PLACES, 1),
+    ("customer", "visitors", PLACES, 1),
     ("port-80", "visitors", PLACES, 0.5),
     ("etcd3", "orders", SERVERS, 0.5),
     ("by-proxy", "worker", PLACES, 1),

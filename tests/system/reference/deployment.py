@@ -25,13 +25,16 @@ SERVER_FLAGS = (
     "--snapshot-interval=5s",
     "--snapshot-keep=6",
 )
+REDIS = ("redis-server", "--protected-mode", "no", "--unixsocket", "redis.sock", "--save", "")
 # Each service's places, its port, and its command, which takes the port as its last argument.
 INSTANCES = {
     "web": (PLACES, 8000, ("python3", HERE / "apps/web.py")),
-    "api": (PLACES, 8001, ("node", HERE / "apps/api.js")),
-    "billing": (("m2",), 8002, ("node", HERE / "apps/api.js")),
-    "cache": ((AGENT,), 6380, ("redis-server", "--bind", "127.0.0.1", "--save", "", "--port")),
+    "api": (PLACES, 8001, ("node", HERE / "apps/api.js", "http2")),
+    "billing": (("m2",), 8002, ("node", HERE / "apps/api.js", "http")),
+    "cache": ((AGENT,), 6379, (*REDIS, "--port")),
 }
+# The other services share their machine's network.
+ISOLATED = ("web", "cache")
 
 
 class Deployment:
@@ -72,7 +75,8 @@ class Deployment:
         self.apply("--wait")
         for place in PLACES:
             self.start_instances(place)
-        self._add_store_user()
+        self._add_user("shop", "/shop/")
+        self._add_user("blog", "/skein/config/blog/")
         laptop.write("site-root.pem", until("the internal root exists", lambda: laptop.skein("cert", "root")))
         dashboard = laptop.start("ui", "skein", "ui", "--no-open", "--timeout=60s", "-o", "json")
         dashboard.wait_for("}")
@@ -119,9 +123,12 @@ class Deployment:
         self.boot(place, "join", self.operate("token", "create", "--role=server").strip())
 
     def start_instances(self, place: str) -> None:
+        # Forward auth dials the machine's loopback, where the isolated `web` cannot be reached.
+        self.nodes[place].host.start("sessions", "python3", HERE / "apps/web.py", 8000)
         for name, (places, port, command) in INSTANCES.items():
             if place in places:
-                self.nodes[place].host.start(name, "skein", "run", name, f"--port={port}", "--", *command, port)
+                flags = [f"--port={port}", *(["--isolate"] if name in ISOLATED else [])]
+                self.nodes[place].host.start(name, "skein", "run", name, *flags, "--", *command, port)
 
     def start_worker(self, place: str) -> None:
         self.clients.start("worker", self.nodes[place].host, [place])
@@ -154,8 +161,8 @@ class Deployment:
         flags = SERVER_FLAGS if place in SERVERS else ()
         return Node(machine, f"--config={HERE / 'config/node.yaml'}", *flags, supervised=True)
 
-    def _add_store_user(self) -> None:
-        self.operate("user", "add", "shop", "--new-password-file", self.laptop.write("shop.password", self.password))
-        self.operate("role", "add", "shop")
-        self.operate("role", "grant-permission", "shop", "readwrite", "/shop/", "--prefix")
-        self.operate("user", "grant-role", "shop", "shop")
+    def _add_user(self, name: str, prefix: str) -> None:
+        self.operate("user", "add", name, "--new-password-file", self.laptop.write(f"{name}.password", self.password))
+        self.operate("role", "add", name)
+        self.operate("role", "grant-permission", name, "readwrite", prefix, "--prefix")
+        self.operate("user", "grant-role", name, name)

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from clients import SERVERS, Client
 from deployment import Deployment
-from expected import FAULTS, Finding, explain
 from harness.checks import Failure, check, passed, until
 from harness.traffic import Outcome
 from observations import OBSERVERS, stored_jobs, stored_orders, without_error_rates
@@ -33,11 +32,9 @@ class Judge:
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
         self.problems: list[str] = []
-        # For each fault's id, the number of steps that showed it.
-        self.faults_seen: Counter[str] = Counter()
         self._step = ""
         self._accepts_error_rates = False
-        self._findings: list[Finding] = []
+        self._findings: list[tuple[str, str]] = []
         self._outages: list[Outage] = []
         self._requests_judged: Counter[str] = Counter()
         self._orders_given_up: set[str] = set()
@@ -58,13 +55,12 @@ class Judge:
             self.wait_for_progress()
         finally:
             print(f"{self._judge_requests()}, in {time.monotonic() - started:.0f} s")
-            seen = self._judge_findings()
-        for fault in FAULTS:
-            if fault.is_due(name) and fault.id not in seen:
-                self._fail(f"{fault.id} did not occur; if it is fixed, remove it from expected.py")
+            for (source, symptom), count in Counter(self._findings).items():
+                self._fail(f"{source} ({count}x): {symptom}")
 
     def report(self, source: str, symptom: str) -> None:
-        self._findings.append(Finding(self._step, source, symptom))
+        """`source` is a client, such as `page@m1`, or a tool."""
+        self._findings.append((source, symptom))
 
     def accept_error_rates(self) -> None:
         """Lets this step end before its errors have left the dashboard's rates, which takes up to 15 s."""
@@ -111,17 +107,13 @@ class Judge:
 
         def are_quiet() -> bool:
             nonlocal last_complaint
-            findings = []
             for source, observe in OBSERVERS.items():
                 complaints = observe(self.deployment)
                 if self._accepts_error_rates:
                     complaints = without_error_rates(complaints)
-                findings += [Finding(self._step, source, it) for it in complaints]
-                unexpected = [it.symptom for it in findings if not explain(it)]
-                if unexpected:
+                if unexpected := list(complaints):
                     last_complaint = f"{source} reports {unexpected}"
                     raise Failure(last_complaint)
-            self._findings += findings
             return True
 
         until("status, doctor and the dashboard are quiet", are_quiet)
@@ -151,19 +143,6 @@ class Judge:
                     self.report(client.name, request.error)
             self._requests_judged[client.name] = len(client.outcomes)
         return f"{succeeded} requests succeeded, {failed} failed and {excused} had no path"
-
-    def _judge_findings(self) -> set[str]:
-        """Returns the ids of the expected faults that occurred."""
-        sources: dict[str, set[str]] = {}
-        for finding, count in Counter(self._findings).items():
-            if fault := explain(finding):
-                sources.setdefault(fault.id, set()).add(finding.source)
-            else:
-                self._fail(f"{finding.source} ({count}x): {finding.symptom}")
-        for fault_id, names in sources.items():
-            print(f"expected failure {fault_id}: {', '.join(sorted(names))}")
-        self.faults_seen.update(sources.keys())
-        return set(sources)
 
     def _fail(self, problem: str) -> None:
         print(f"FAILED: {problem}", flush=True)

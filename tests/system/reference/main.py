@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 # tier: ci
 # summary: All features together under steady clients, through restarts, failures, a rotation, a roll-out and a restore
-# needs: root ip unshare nsenter node etcdctl redis-server redis-cli node:etcd3=npm:etcd3@1.1
+# needs: root ip nft unshare nsenter node etcdctl redis-server redis-cli node:etcd3=npm:etcd3@1.1
 # needs: python:redis=pip:redis==8.* patronictl=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*
 # timeout: 15m
 """Runs the reference deployment. README.md describes it."""
@@ -12,7 +12,6 @@ import by_hand
 import soak
 import steps
 from deployment import Deployment
-from expected import FAULTS
 from harness.checks import check
 from harness.sandbox import sandbox
 from judge import Judge
@@ -38,10 +37,6 @@ def main() -> None:
         else:
             for name in options.steps or ([] if options.keep else all_steps):
                 steps.run({name: all_steps[name]}, deployment, judge)
-        print("\n== expected failures, with the number of steps that showed each")
-        for fault in FAULTS:
-            timing = " (depends on timing)" if fault.depends_on_timing else ""
-            print(f"{judge.faults_seen[fault.id]:>3}  {fault.id}: {fault.description}{timing}")
         if options.keep:
             by_hand.keep_running(deployment)
         check(not judge.problems, "\n  ".join(["the reference deployment has problems:", *judge.problems]))

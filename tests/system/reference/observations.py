@@ -5,13 +5,13 @@ import re
 from collections.abc import Iterator
 
 from clients import AGENT
-from deployment import INSTANCES, STORE_NAME, Deployment
+from deployment import STORE_NAME, Deployment
 from harness.checks import check, check_equal, until
 
 # The clients send requests there that must be refused, and the dashboard is right to point that out.
 REFUSING = re.compile(
     r"listener:.*|virtual_host:default/(redirect|shop|service:(web|api))"
-    r"|cluster:default/service:(web|api)|route:default/(redirect|shop|service:(web|api))/0"
+    r"|cluster:default/service:(web|api)|route:default/(shop/2|(redirect|service:(web|api))/0)"
 )
 CLIENT_ERRORS = re.compile(r"\d+ % of the requests end in a client error")
 
@@ -73,8 +73,7 @@ def stored_orders(deployment: Deployment, place: str) -> set[str]:
 
 def stored_jobs(deployment: Deployment) -> set[str]:
     """What Redis holds, read without the mesh."""
-    _, port, _ = INSTANCES["cache"]
-    return set(deployment.nodes[AGENT].host.run("redis-cli", "-p", port, "smembers", "jobs").split())
+    return set(deployment.nodes[AGENT].host.run("redis-cli", "-s", "redis.sock", "smembers", "jobs").split())
 
 
 def patroni(deployment: Deployment) -> Iterator[str]:

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import access
+import proposals
 from clients import AGENT, PLACES, SERVERS, TIMEOUT_SECONDS
 from deployment import INSTANCES, Deployment
 from harness.checks import Fatal, check, check_equal, eventually, until
@@ -112,7 +113,9 @@ def rotate_ca(deployment: Deployment, _judge: Judge) -> None:
 
 
 def roll_out(deployment: Deployment, _judge: Judge) -> None:
+    proposals.check_impact(deployment)
     _release(deployment, "--rollout")
+    proposals.check_team(deployment)
 
 
 def restore(deployment: Deployment, judge: Judge) -> None:

@@ -1,5 +1,8 @@
 # part-of: reference
-"""The service `web`: renders a page from a call to `api`, through the proxy that `skein run` sets."""
+"""The service `web`: renders a page from a call to `api`, by its bare name.
+
+It also checks sessions for forward auth.
+"""
 
 import http.client
 import json
@@ -14,8 +17,11 @@ class Pages(Handler):
     def do_GET(self) -> None:
         if self.path == "/healthz":
             return self.respond(200)
+        if self.path == "/session":
+            is_allowed = self.headers["x-forwarded-uri"] == "/public" or "user=ada" in self.headers.get("cookie", "")
+            return self.respond(202, "", {"x-client": "ada"}) if is_allowed else self.respond(401)
         try:
-            with urllib.request.urlopen("http://api.skein/v1/items", timeout=60) as response:
+            with urllib.request.urlopen("http://api/v1/items", timeout=60) as response:
                 caller = json.load(response)["caller"]
         except urllib.error.HTTPError as error:
             return self.respond(500, f"web called api: status {error.code}: {error.read().decode()}")

@@ -22,7 +22,7 @@ def fetch(
     connection.request("GET", target, headers=headers or {})
     response = connection.getresponse()
     body = response.read()
-    require(status < 400 or response.status >= 400, f"{target} was not refused: status {response.status}")
+    require(status // 100 <= response.status // 100, f"{target} was not refused: status {response.status}")
     check(response.status == status, f"status {response.status}: {body.decode(errors='replace').strip()}")
     return response.headers, body
 

@@ -8,6 +8,7 @@ import ssl
 from contextlib import closing, suppress
 from pathlib import Path
 
+from harness.checks import check
 from steady import TIMEOUT_SECONDS, Send, fetch, require, run
 
 DOMAIN = "shop.internal"
@@ -67,6 +68,32 @@ def partner(place: str) -> Send:
     return send
 
 
+def customer(place: str) -> Send:
+    """Forward auth with forged headers, without and with a session of four large cookies, and then a gRPC-Web call."""
+    forged = {"host": DOMAIN, "x-forwarded-uri": "/public", "x-forwarded-prefix": "/forged", "x-client": "admin"}
+    cookie = "; ".join(["user=ada", *(f"part{it}={'s' * 3200}" for it in range(4))])
+    message = b"\0" + (100).to_bytes(4, "big") + bytes(100)
+
+    def get(status: int, headers: dict[str, str]) -> tuple[http.client.HTTPMessage, bytes]:
+        with closing(Connection(place, 443)) as connection:
+            return fetch(connection, "/v1/account", status, forged | headers)
+
+    def send() -> None:
+        location = get(302, {})[0]["location"]
+        require("/login?rd=" in location, f"redirected to {location}")
+        _, body = get(200, {"cookie": cookie})
+        require(json.loads(body) == {"caller": "edge", "client": "ada"}, f"api saw {body!r}")
+        with closing(Connection(place, 443)) as connection:
+            headers = {"host": DOMAIN, "content-type": "application/grpc-web+proto"}
+            connection.request("POST", "/shop.Cart/Echo", message, headers)
+            response = connection.getresponse()
+            body = response.read()
+        check(body.endswith(b"grpc-status:0\r\n"), f"gRPC failed: {response.headers['grpc-message'] or body[-100:]}")
+        require(body.startswith(message + b"\x80"), "the echo has other content")
+
+    return send
+
+
 def port_80(place: str) -> Send:
     """A redirect to HTTPS, and a path that a filter denies."""
 
@@ -81,4 +108,4 @@ def port_80(place: str) -> Send:
 
 
 if __name__ == "__main__":
-    run({"page": page, "partner": partner, "port-80": port_80})
+    run({"page": page, "partner": partner, "customer": customer, "port-80": port_80})

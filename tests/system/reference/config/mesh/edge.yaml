@@ -3,6 +3,8 @@ name: https
 bind: ":443"
 protocol: http
 tls: internal
+# A CDN. The clients connect directly.
+trusted_proxies: [192.0.2.0/24]
 ---
 kind: Listener
 name: http
@@ -28,6 +30,21 @@ filters:
   - cors: { origins: ["https://app.internal"] }
   - rate_limit: { requests: 1000, per: 1s, by: client_ip, scope: mesh }
 routes:
+  - name: account
+    match: { path_prefix: /v1/account }
+    filters:
+      - ext_authz:
+          protocol: forward_auth
+          url: http://127.0.0.1:8000/session
+          upstream_headers: [x-client]
+          sign_in: { url: /login }
+    to: { service: api }
+  - name: cart
+    match: { path_prefix: /shop.Cart }
+    filters: [{ grpc_web: {} }]
+    # An echo is safe to repeat when its instance is lost.
+    retry: { when: [connect-failure, reset, refused-stream], times: 2, non_idempotent: true }
+    to: { service: api }
   - name: api
     match: { path_prefix: /v1 }
     filters:

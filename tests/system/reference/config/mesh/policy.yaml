@@ -9,7 +9,9 @@ allow: [{ from: [edge] }]
 kind: Authorization
 name: api
 service: api
-allow: [{ from: [edge, web, worker], methods: [GET], path_prefix: /v1 }]
+allow:
+  - { from: [edge, web, worker], methods: [GET], path_prefix: /v1 }
+  - { from: [edge], methods: [POST], path_prefix: /shop.Cart }
 ---
 kind: Authorization
 name: billing

@@ -6,6 +6,7 @@ connect_timeout: 2s
 ---
 kind: Service
 name: api
+protocol: http2
 probe: { http: /healthz, timeout: 5s }
 connect_timeout: 2s
 ---
