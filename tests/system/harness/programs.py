@@ -22,9 +22,11 @@ SOURCES = {
     "faketime": "apt:faketime",
     "ip": "apt:iproute2",
     "jaeger-all-in-one": "conda:jaeger",
+    "javac": "apt:default-jdk-headless",
     # Its service does not start, because the package has no config file.
     "keepalived": "apt:keepalived",
     "kube-apiserver": "conda:kubernetes-server",
+    "nft": "apt:nftables",
     "node": "apt:nodejs",
     "nsenter": "apt:util-linux",
     "openssl": "apt:openssl",

@@ -1,5 +1,6 @@
 """A Debian virtual machine with systemd. It is emulated, so it needs no KVM."""
 
+import platform
 import shlex
 import shutil
 import subprocess
@@ -7,13 +8,25 @@ import zlib
 from pathlib import Path
 from typing import Any
 
-from harness.checks import Fatal, until
+from harness.checks import Fatal, skip, until
 from harness.hosts import Host
 from harness.machines import Bridge
-from harness.paths import TARGET
+from harness.paths import ROOT, SKEIN, TARGET
 
 SUITE = "bookworm"
 PACKAGES = "systemd,systemd-sysv,udev,dbus,linux-image-cloud-amd64,openssh-server,sudo"
+SKEIN_DEPENDS = ("nftables", "iproute2")
+# policy-rc.d keeps the packages from starting their daemons on this machine.
+ADD_PACKAGES = """
+cp --archive {base}/. "$root"
+cp /etc/hosts /etc/resolv.conf "$root/etc"
+printf '#!/bin/sh\\nexit 101\\n' | install /dev/stdin "$root/usr/sbin/policy-rc.d"
+mount -t proc -o ro proc "$root/proc"
+chroot "$root" apt-get update
+DEBIAN_FRONTEND=noninteractive chroot "$root" apt-get install --yes --no-install-recommends \\
+  -o Dpkg::Options::=--force-unsafe-io {packages}
+rm "$root/usr/sbin/policy-rc.d"
+"""
 CACHE = TARGET / "systemd-guest"
 # With fixed addresses, QEMU translates a program once instead of for each process.
 KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off norandmaps cryptomgr.notests"
@@ -21,18 +34,32 @@ KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigatio
 GUEST_SECONDS = 600
 
 
-def bootstrap() -> Path:
-    """Returns the guest's root directory, which it downloads the first time."""
-    root = CACHE / f"{SUITE}-{zlib.crc32(PACKAGES.encode()):08x}"
+def bootstrap(*packages: str) -> Path:
+    """Returns the root directory of a guest that also has `packages`, which it downloads the first time."""
+    if platform.machine() != "x86_64":
+        skip("the guest runs only x86-64 binaries")
+    base = cached(PACKAGES, f'debootstrap --variant=minbase --include={PACKAGES} {SUITE} "$root"')
+    added = " ".join((*SKEIN_DEPENDS, *packages))
+    return cached(f"{PACKAGES} {added}", ADD_PACKAGES.format(base=shlex.quote(str(base)), packages=added))
+
+
+def cached(key: str, script: str) -> Path:
+    """Returns a directory that `script` has filled as $root."""
+    root = CACHE / f"{SUITE}-{zlib.crc32(key.encode()):08x}"
     if not root.exists():
-        partial = CACHE / "partial"
+        partial = root.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
         partial.mkdir(parents=True)
-        # In its own mount namespace, an interrupted debootstrap leaves no /proc mounted.
-        debootstrap = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", SUITE, partial]
-        subprocess.run(["unshare", "--mount", *debootstrap], check=True)
+        # In its own mount namespace, an interrupted script leaves no /proc mounted.
+        subprocess.run(["unshare", "--mount", "env", f"root={partial}", "sh", "-ec", script], check=True)
         partial.rename(root)
     return root
+
+
+def build_packages(box: Host) -> list[Path]:
+    """The Debian package, the tarball and the image."""
+    paths = box.run(ROOT / "packaging/build", SKEIN, env={"CARGO_TARGET_DIR": str(box.home)}, seconds=GUEST_SECONDS)
+    return [Path(it) for it in paths.splitlines()]
 
 
 class Guest(Host):
@@ -48,7 +75,7 @@ class Guest(Host):
         box.ip(f"link set tap0 master {Bridge.DEVICE} up")
         self.qemu = box.start(
             "qemu",
-            *"qemu-system-x86_64 -accel tcg -cpu Westmere -m 1024 -nodefaults -display none".split(),
+            *"qemu-system-x86_64 -accel tcg -cpu Westmere -m 2048 -nodefaults -display none".split(),
             *("-serial", "file:console.log", "-device", "virtio-rng-pci"),
             *("-kernel", root / "vmlinuz", "-initrd", root / "initrd.img"),
             *("-append", KERNEL_ARGUMENTS),
@@ -101,7 +128,8 @@ class Guest(Host):
             "etc/hostname": f"{self.name}\n",
             "etc/hosts": f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n",
             "etc/systemd/network/eth0.network": network,
-            "etc/resolv.conf": "",
+            # Without a server here, container engines fall back to public ones.
+            "etc/resolv.conf": f"nameserver {gateway}\n",
             "etc/apt/sources.list": "",
             # The default of 5 s can expire under emulation.
             "etc/environment": "SKEIN_TIMEOUT=120s\n",
@@ -113,6 +141,6 @@ class Guest(Host):
             (copy / name).write_text(text)
         self.box.run("chroot", copy, "systemctl", "enable", "systemd-networkd")
         self.box.run("chroot", copy, "systemctl", "mask", "timers.target", "getty.target", "e2scrub_reap")
-        self.box.run("mke2fs", "-q", "-t", "ext4", "-d", copy, "disk.img", "3G", seconds=GUEST_SECONDS)
+        self.box.run("mke2fs", "-q", "-t", "ext4", "-d", copy, "disk.img", "6G", seconds=GUEST_SECONDS)
         self.box.cleanup.callback((self.box.home / "disk.img").unlink)
         shutil.rmtree(copy)

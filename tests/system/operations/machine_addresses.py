@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-# tier: ci
+# tier: long
 # summary: Nodes detect their addresses: after a move, beside a NAT interface, and with IPv6
 # needs: root ip unshare nsenter
 """No node gets `--advertise`. After each change, every node must be listed at its address and serve a new config."""

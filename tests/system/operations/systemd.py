@@ -9,20 +9,19 @@
 The guest needs a core to itself: with much less, an emulated debug build misses its TLS handshake timeout.
 """
 
-import platform
 import re
 import ssl
 from functools import partial
-from pathlib import Path
 
-from guest import GUEST_SECONDS, Guest, bootstrap
+from guest import GUEST_SECONDS, Guest, bootstrap, build_packages
 from harness import checks
 from harness.addresses import is_refused
-from harness.checks import check_equal, confirm, passed, skip
+from harness.checks import check_equal, confirm, passed
 from harness.client import request
 from harness.machines import Bridge
-from harness.paths import ROOT, SKEIN
-from harness.sandbox import Sandbox, sandbox
+from harness.manual import code_blocks
+from harness.paths import ROOT
+from harness.sandbox import sandbox
 from harness.traffic import Traffic
 from harness.upstreams import Handler, Upstream
 
@@ -38,6 +37,14 @@ CONFIG = """
 {kind: Cluster, name: shop, endpoints: ["UPSTREAM"]}
 ---
 {kind: VirtualHost, name: shop, domains: [shop.internal], filters: [{wasm: {plugin: showcase}}], routes: [{to: shop}]}
+"""
+SERVICES = "{kind: Service, name: api, user: api}\n---\n{kind: Service, name: web}\n"
+# A machine that already has a DNS server of its own.
+SITE_RESOLVER = """
+systemd-run dnsmasq -k --no-resolv --bind-interfaces --listen-address=127.0.0.2 --local=/#/ --address=/test/192.0.2.1
+printf '[Resolve]\\nDNS=127.0.0.2\\nCache=no\\n' >/etc/systemd/resolved.conf
+ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
+systemctl restart systemd-resolved
 """
 SNAPSHOTS = "snapshot-dir: /var/backups/skein\nsnapshot-interval: 20s\n"
 WATCHDOG_SECONDS = 45
@@ -89,11 +96,6 @@ class Unit:
         return self.serves("https") and self["MainPID"] != previous
 
 
-def build_package(box: Sandbox) -> Path:
-    paths = box.run(ROOT / "packaging/build", SKEIN, env={"CARGO_TARGET_DIR": str(box.home)}, seconds=GUEST_SECONDS)
-    return Path(paths.splitlines()[0])
-
-
 def check_installation(unit: Unit) -> None:
     section = (ROOT / "docs/start/install.md").read_text().split("## Debian package")[1]
     install, *start, status = re.findall(r"(?s)```sh\n(.*?)```", section)[0].splitlines()
@@ -128,6 +130,31 @@ def check_hardening(unit: Unit, upstream: Upstream) -> None:
     eventually("ports 80 and 443 serve through a plugin", unit.works)
     eventually("the access log is written", lambda: SITE in guest.run("cat", "/var/log/skein/access.log"))
     confirm(guest.run("stat", "--format=%a", "/var/log/skein/access.log").strip() == "640", "its group may read it")
+
+
+def start_documented_unit(guest: Guest, name: str, page: str, replacements: dict[str, str]) -> None:
+    [text] = [it for it in code_blocks(page, replacements) if "[Unit]" in it]
+    guest.shell(f"cat >/etc/systemd/system/{name}.service; systemctl enable --now {name}", stdin=text)
+
+
+def calls_api(guest: Guest) -> bool:
+    return guest.shell("skein run web --isolate -- busybox wget -qO- http://api/hostname").strip() == guest.name
+
+
+def check_services(unit: Unit) -> None:
+    guest = unit.guest
+    unit.skein("apply", "-f", "-", "--wait=5m", stdin=SERVICES)
+    guest.shell(f"useradd --system api{SITE_RESOLVER}")
+    server = {"/usr/local/bin/api-server": "busybox httpd -f -p 8000 -h /etc"}
+    start_documented_unit(guest, "api", "services/isolation.md", server)
+    eventually("the guide's unit runs an isolated service", lambda: calls_api(guest))
+
+    start_documented_unit(guest, "skein-resolved", "services/names.md", {})
+    look_up = partial(guest.shell, "getent hosts api.skein; getent hosts intranet.test")
+    eventually("systemd-resolved resolves services beside the machine's own DNS server", look_up)
+    for restarted in ("skein", "systemd-resolved"):
+        guest.run("systemctl", "restart", restarted)
+        eventually(f"also after a restart of {restarted}", look_up)
 
 
 def check_restart(unit: Unit) -> None:
@@ -175,6 +202,7 @@ def check_life_cycle(unit: Unit) -> None:
     guest = unit.guest
     guest.reboot()
     eventually("the node works after a reboot", unit.works)
+    eventually("so do the service and its name", lambda: calls_api(guest) and guest.run("getent", "hosts", "api.skein"))
 
     pid = unit["MainPID"]
     guest.shell("apt-get install --yes --reinstall ./target/packages/skein_*.deb")
@@ -189,17 +217,16 @@ def check_life_cycle(unit: Unit) -> None:
 
 
 def main() -> None:
-    if platform.machine() != "x86_64":
-        skip("the guest runs only x86-64 binaries")
-    root = bootstrap()
+    root = bootstrap("systemd-resolved", "dnsmasq-base", "busybox-static")
     with sandbox(isolated=True) as box:
-        package, bridge = build_package(box), Bridge(box)
+        package, bridge = build_packages(box)[0], Bridge(box)
         unit = Unit(Guest(bridge, root))
         try:
             unit.guest.upload(package, f"target/packages/{package.name}")
             check_installation(unit)
             log_in(unit)
             check_hardening(unit, Upstream("shop", bridge.gateway, handler=Greeted))
+            check_services(unit)
             check_restart(unit)
             check_failures(unit)
             check_invalid_settings(unit)
