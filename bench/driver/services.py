@@ -6,10 +6,11 @@ import math
 import os
 import pathlib
 import re
+import resource
 import socket
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from . import proxies
@@ -25,6 +26,9 @@ PATH = "/v1/items"
 # Requests per second, well below what two Envoys manage on two cores.
 FIXED_RATE = 1_000
 SERVICES = 50
+SHARED = "shared network"
+# What an instance's nginx does with a request.
+CONTENT = f'return 200 "{proxies.ANSWER}";'
 
 Rounds = dict[str, list[dict[str, float]]]
 
@@ -86,7 +90,7 @@ def measure_calls(run: Run) -> Section:
     """One call through both nodes, with mutual TLS and a policy."""
     folder, upstream = run.folder("services"), free_port()
     with run.stage() as stage:
-        routes = {OURS: _start_services(run, stage, folder, upstream)}
+        routes = {OURS: start_services(run, stage, folder, upstream)}
         if run.tools.has("Envoy"):
             web, api = Sidecar("web"), Sidecar("api")
             web.call(api, upstream, PATH_PREFIX)
@@ -107,6 +111,26 @@ def measure_calls(run: Run) -> Section:
         _figure(f"p99 {rate}", "ms", paced, "p99_ms"),
         _with_goal(_figure(f"added p99 {rate}", "ms", added, "p99"), added, "p99", 0.5),
     ])
+
+
+def measure_isolation(run: Run) -> Section:
+    """The same call through the same nodes, with both services isolated, and with neither."""
+    folder, routes = run.folder("isolation"), {}
+    callees = {SHARED: "api", OURS: "isolated-api"}
+    resources = [_service("web"), *(it for name in callees.values() for it in (_service(name), _policy("web", name)))]
+    with run.stage() as stage:
+        server, agent = _mesh(run, stage, folder, resources)
+        for mode, name in callees.items():
+            flags, endpoint = (["--isolate"], name) if mode == OURS else ([], server.proxy)
+            port = free_port()
+            instance = _start_instance(run, stage, folder, port, agent.wrapper(name, "--port", str(port), *flags))
+            processes = [server.process, agent.process, instance]
+            routes[mode] = Route(endpoint, name, server.wrapper("web", *flags), processes)
+            _check(mode, routes[mode])
+        loads = {"kept open": [], "one per call": ["-HConnection: close"]}
+        found = {name: _rounds(run, name, routes, partial(_closed_loop, run, flags=it)) for name, it in loads.items()}
+    figures = [_figure(f"CPU per call, connections {name}", "µs", it, "cpu_with_client") for name, it in found.items()]
+    return Section("isolated services", [SHARED], [it.reach(f"≤ 1.1 × {SHARED}", 1.1, of=SHARED) for it in figures])
 
 
 def measure_memory(run: Run) -> Section:
@@ -138,16 +162,16 @@ def measure_memory(run: Run) -> Section:
 def train(run: Run, seconds: int) -> None:
     """Makes service calls for `bench/pgo`."""
     with run.stage() as stage:
-        route = _start_services(run, stage, run.folder("services"), free_port())
+        route = start_services(run, stage, run.folder("services"), free_port())
         _check(OURS, route)
         for _ in range(seconds):
             _closed_loop(run, route)
 
 
-def _start_services(run: Run, stage: Stage, folder: pathlib.Path, upstream: int) -> Route:
+def start_services(run: Run, stage: Stage, folder: pathlib.Path, upstream: int, content: str = CONTENT) -> Route:
     """Starts `api` on an agent, and returns the route to it from `web` on a server."""
     server, agent = _mesh(run, stage, folder, [_service("web"), _service("api"), _policy("web", "api")])
-    _start_instance(run, stage, folder, upstream, agent.wrapper("api", "--port", str(upstream)))
+    _start_instance(run, stage, folder, upstream, agent.wrapper("api", "--port", str(upstream)), content)
     return Route(server.proxy, "api", server.wrapper("web"), [server.process, agent.process])
 
 
@@ -181,15 +205,17 @@ def _mesh(run: Run, stage: Stage, folder: pathlib.Path, resources: list[Json]) -
     return server, agent
 
 
-def _start_instance(run: Run, stage: Stage, folder: pathlib.Path, port: int, wrapper: list[str]) -> Process:
+def _start_instance(run: Run, stage: Stage, folder: pathlib.Path, port: int, wrapper: list[str],
+                    content: str = CONTENT) -> Process:
     """Starts nginx under `skein run`, and returns the latter."""
     own = folder / f"instance-{port}"
     own.mkdir()
     config = own / "nginx.conf"
-    config.write_text(proxies.UPSTREAM.format(folder=own, port=port, content=f'return 200 "{proxies.ANSWER}";'))
+    config.write_text(proxies.UPSTREAM.format(folder=own, port=port, content=content))
     command = [*wrapper, run.tools.need("nginx"), "-p", own, "-c", config, "-g", "master_process off;"]
     process: Process = stage.start("skein run", command, own / "log")
-    wait_for("an instance listens", lambda: process.check() or proxies.answers(f"http://127.0.0.1:{port}/"))
+    if "--isolate" not in wrapper:
+        wait_for("an instance listens", lambda: process.check() or proxies.answers(f"http://127.0.0.1:{port}/"))
     return process
 
 
@@ -232,14 +258,20 @@ def _rounds(run: Run, what: str, routes: dict[str, Route], load: Callable[[Route
     return {name: each[1:] for name, each in found.items()}
 
 
-def _closed_loop(run: Run, route: Route) -> dict[str, float]:
-    before = cpu_seconds(route.processes)
-    output = route.run(run.tools.need("wrk"), "-t1", "-c64", "-d1s", *route.request(PATH))
-    used = cpu_seconds(route.processes) - before
+def _closed_loop(run: Run, route: Route, flags: Sequence[str] = ()) -> dict[str, float]:
+    before, client_before = cpu_seconds(route.processes), _cpu_of_finished_children()
+    output = route.run(run.tools.need("wrk"), "-t1", "-c64", "-d1s", *flags, *route.request(PATH))
+    used, client = cpu_seconds(route.processes) - before, _cpu_of_finished_children() - client_before
     requests, rate = re.search(r"([1-9]\d*) requests in", output), re.search(r"Requests/sec:\s+([\d.]+)", output)
     if not requests or not rate or "Non-2xx" in output or "Socket errors" in output:
         raise BenchError(f"wrk reported errors for {route.endpoint}:\n{output}")
-    return {"cpu": used / int(requests[1]) * 1e6, "per_second": float(rate[1])}
+    millions = int(requests[1]) / 1e6
+    return {"cpu": used / millions, "cpu_with_client": (used + client) / millions, "per_second": float(rate[1])}
+
+
+def _cpu_of_finished_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
 
 
 def _fixed_rate(run: Run, route: Route) -> dict[str, float]:
