@@ -181,7 +181,8 @@ def run(box: Sandbox) -> None:
     mesh.wait_until_synced()
 
     start_api(m2)
-    server = ("redis-server", "--bind", "127.0.0.1", "--port", "6380", "--save", "")
+    # In protected mode Redis serves only localhost, which a remote caller is not.
+    server = ("redis-server", "--bind", "127.0.0.1", "--port", "6380", "--protected-mode", "no", "--save", "")
     m9.start("cache", "skein", "run", "cache", "--port", "6380", "--", *server)
     check_identities(m1)
     check_redis(m1)
