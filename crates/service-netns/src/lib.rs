@@ -11,6 +11,7 @@ mod dns;
 mod egress;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod labels;
 mod namespace;
 mod packet;
 mod relay;

@@ -6,7 +6,6 @@
 mod container;
 mod engine;
 mod health;
-mod labels;
 mod problems;
 mod process;
 mod watcher;

@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use service_local::protocol::{NodeMessage, RunMessage, Workload};
+use service_netns::labels::{self, Settings};
 use service_netns::{Attachment, Namespace, Network};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -16,7 +17,6 @@ use tracing::Instrument;
 
 use super::engine::{Container, Engine, EngineError};
 use super::health::{Condition, Signals};
-use super::labels::{self, Settings};
 use super::problems::{Problem, Problems};
 use super::process::{Process, has_handler};
 use crate::cmd::run::session::{Event, Identity, Node, Session, SessionError};

@@ -15,9 +15,9 @@ use bollard::models::{
 use bollard::query_parameters::{EventsOptions, InspectImageOptions};
 use futures_util::{Stream, StreamExt};
 use nix::sys::signal::Signal;
+use service_netns::labels::{self, Labels};
 
 use super::health::{Condition, StopPolicy};
-use super::labels::{self, Labels};
 
 const REQUEST_TIMEOUT_SECONDS: u64 = 60;
 /// As in both engines.

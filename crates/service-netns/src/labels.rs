@@ -1,6 +1,6 @@
 //! The labels of a container, and what they ask for.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::num::{NonZeroU16, NonZeroU32};
 
 use proxy_config::compiled::is_dns_label;
@@ -13,26 +13,30 @@ const KNOWN: &str = "skein.service, skein.namespace, skein.port, skein.port.NAME
                      skein.label.KEY, skein.weight, skein.name or skein.open-ports";
 
 /// Those labels of a container or an image that are meant for Skein.
-pub(super) type Labels = BTreeMap<String, String>;
+pub type Labels = BTreeMap<String, String>;
 
 /// What valid labels ask for.
 #[derive(Debug)]
-pub(super) struct Settings {
+pub struct Settings {
     /// Without its workload.
-    pub(super) open: Open,
-    pub(super) offered_ports: Vec<u16>,
-    pub(super) open_ports: OpenPorts,
+    pub open: Open,
+    /// The ports that take calls through the node.
+    pub offered_ports: Vec<u16>,
+    /// The ports that bypass the node.
+    pub open_ports: OpenPorts,
 }
 
 /// The ports that stay reachable from the engine's network.
 #[derive(Debug, Default)]
-pub(super) struct OpenPorts {
-    pub(super) tcp: Vec<u16>,
-    pub(super) udp: Vec<u16>,
+pub struct OpenPorts {
+    /// Those without a suffix, or with `/tcp`.
+    pub tcp: Vec<u16>,
+    /// Those with `/udp`.
+    pub udp: Vec<u16>,
 }
 
 /// Includes near misses such as `SKEIN_SERVICE`, so that they are reported.
-pub(super) fn select(all: Option<HashMap<String, String>>) -> Labels {
+pub fn select(all: Option<impl IntoIterator<Item = (String, String)>>) -> Labels {
     let is_ours = |key: &str| {
         let key = key.trim().to_ascii_lowercase();
         key.starts_with("skein.") || key.replace(['_', '-', '/'], ".") == "skein.service"
@@ -42,21 +46,21 @@ pub(super) fn select(all: Option<HashMap<String, String>>) -> Labels {
 }
 
 /// Drops the image's labels that the container has set to nothing: no engine can remove one.
-pub(super) fn without_cleared(container: &Labels, image: &Labels) -> Labels {
+pub fn without_cleared(container: &Labels, image: &Labels) -> Labels {
     let mut labels = container.clone();
     labels.retain(|key, value| !(value.is_empty() && image.contains_key(key)));
     labels
 }
 
 /// The keys that may come from the image. Engines do not record where a label was set.
-pub(super) fn inherited<'a>(container: &'a Labels, image: &Labels) -> Vec<&'a str> {
+pub fn inherited<'a>(container: &'a Labels, image: &Labels) -> Vec<&'a str> {
     let equal = container.iter().filter(|it| image.get(it.0) == Some(it.1));
     equal.map(|(key, _)| key.as_str()).collect()
 }
 
 impl Settings {
     /// The error names the label and the remedy.
-    pub(super) fn parse(labels: &Labels, container_name: &str) -> Result<Self, String> {
+    pub fn parse(labels: &Labels, container_name: &str) -> Result<Self, String> {
         let bytes = labels.iter().map(|(key, value)| key.len() + value.len());
         if bytes.sum::<usize>() > MAX_LABEL_BYTES {
             return Err(format!(
@@ -206,7 +210,7 @@ mod tests {
     fn labels(text: &str) -> Labels {
         let pairs = text.split(';').filter_map(|it| it.split_once('='));
         let pairs = pairs.map(|(key, value)| (format!("skein{key}"), value.to_owned()));
-        select(Some(pairs.collect()))
+        select(Some(pairs))
     }
 
     fn parse(text: &str) -> Result<Settings, String> {
