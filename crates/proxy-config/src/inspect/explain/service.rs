@@ -44,7 +44,10 @@ impl ExplainedService {
             ports: port.numbers.to_vec(),
             probe: match service.probe_mode {
                 ProbeMode::Passive => "passive; an instance is healthy while it listens".to_owned(),
-                ProbeMode::Default | ProbeMode::Active => service.probe.to_string(),
+                ProbeMode::Default => {
+                    format!("{}; passive for an isolated instance", service.probe)
+                }
+                ProbeMode::Active => service.probe.to_string(),
             },
         }
     }
