@@ -5,9 +5,8 @@
 
 use model::Version;
 use proxy_client::HttpsProxy;
+use proxy_config::ConfigSet;
 use proxy_config::compiled::Edition;
-use proxy_config::resource::Spec;
-use proxy_config::{ConfigSet, Kind};
 use store_mvcc::Image;
 
 use crate::base::state::records::{self, Change};
@@ -24,13 +23,7 @@ pub(crate) fn first(image: &Image) -> Edition {
 
 /// The edition that applies with `config`.
 pub(super) fn of(image: &Image, config: &ConfigSet) -> Edition {
-    let chosen = config
-        .of_kind(Kind::Defaults)
-        .find_map(|it| match &it.spec {
-            Spec::Defaults(defaults) => defaults.edition,
-            _ => None,
-        });
-    chosen.unwrap_or_else(|| first(image))
+    config.edition().unwrap_or_else(|| first(image))
 }
 
 /// Adds the record to those of the version that follows `image`, if that is the first.

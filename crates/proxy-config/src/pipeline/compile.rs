@@ -145,7 +145,7 @@ impl Validated {
     }
 
     /// An error for each edge route that a Service does not permit, among those that the change from
-    /// `older` affects. Only admission checks this, because linking does not know the edition.
+    /// `older` affects. Linking cannot check this, because it does not know the edition.
     pub fn foreign_edge_routes_since(&self, older: &Self, edition: Edition) -> Vec<Diagnostic> {
         if !self.resources().has_services() {
             return Vec::new();

@@ -10,9 +10,10 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::diagnostic::Diagnostic;
-use crate::kind::Kind;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::{Kind, Spec};
 use crate::pipeline::parse::parse_value;
+use crate::policy::edition::Edition;
 use crate::value::name::ResourceName;
 
 /// One change of a key.
@@ -188,6 +189,14 @@ impl ConfigSet {
     /// Whether there is a valid Service.
     pub fn has_services(&self) -> bool {
         self.of_kind(Kind::Service).next().is_some()
+    }
+
+    /// The edition that the Defaults name.
+    pub fn edition(&self) -> Option<Edition> {
+        self.of_kind(Kind::Defaults).find_map(|it| match &it.spec {
+            Spec::Defaults(defaults) => defaults.edition,
+            _ => None,
+        })
     }
 
     /// The number of keys.

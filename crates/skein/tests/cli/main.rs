@@ -600,6 +600,14 @@ fn validation_needs_no_mesh() {
         result.err
     );
 
+    let (_dir, foreign) = with_file(
+        "{kind: Service, name: api, edge_namespaces: []}\n---\n{kind: VirtualHost, name: h, \
+         namespace: other, domains: [a.test], routes: [{to: {service: default/api}}]}",
+    );
+    let result = validate(&foreign);
+    assert_eq!(result.code, 3);
+    assert!(result.err.contains("no edge routes"), "{}", result.err);
+
     let host = "kind: VirtualHost\nname: shop\ndomains: [a.test]\nroutes: [{ to: nowhere }]\n";
     let (_dir, bad) = with_file(host);
     let result = validate(&bad);

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use node::{certificate_names, validate_secret};
-use proxy_config::{ConfigSet, Diagnostic, Environment, validate_config};
+use proxy_config::{ConfigSet, Diagnostic, Environment, Validated, validate_config};
 use serde::Serialize;
 
 use crate::cmd::config::documents::Inputs;
@@ -61,10 +61,14 @@ impl Validate {
         let set: ConfigSet = loaded.resources.iter().cloned().collect();
         let validated = validate_config(&set)
             .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))?;
+        // The mesh's first edition is unknown, so this assumes the one that rejects the least.
+        let edition = set.edition().unwrap_or_default();
+        let foreign = validated.foreign_edge_routes_since(&Validated::default(), edition);
         let invalid = loaded.resources.iter();
         let invalid = invalid.filter_map(|resource| validate_secret(resource).err());
         let invalid: Vec<_> = invalid
             .map(|it| DiagnosticLine::from_text(it.to_string()))
+            .chain(unlocated(foreign))
             .collect();
         if !invalid.is_empty() {
             return Err(loaded.locate(CommandError::invalid_lines(invalid)));
