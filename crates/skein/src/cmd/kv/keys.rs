@@ -1,40 +1,27 @@
 //! `skein put`, `get` and `del`. Keys and values are arbitrary bytes.
 
+mod put;
+pub(super) mod request;
+
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 
 use control_api::change::HistoryRequest;
 use model::CONFIG_PREFIX;
 use serde::Serialize;
 use store_api::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse,
 };
 use store_client::prefix_end;
 
+pub(crate) use self::put::Put;
 use crate::client::history;
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::escape;
 use crate::output::key_value::KeyValueReport;
 use crate::output::{Format, Output, Report};
-
-/// Maximum value size that `put KEY -` reads. The store enforces its own, lower limit.
-const STDIN_BYTES_MAX: u64 = 16 << 20;
-
-/// Write a key
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  skein put greeting hello
-  skein put app/logo - < logo.png      # read the value from standard input")]
-pub(crate) struct Put {
-    /// Key to write
-    key: OsString,
-    /// Value to write, or `-` to read it from standard input
-    #[arg(allow_hyphen_values = true)]
-    value: OsString,
-}
 
 /// Read a key, or all keys with a prefix
 #[derive(Debug, clap::Args)]
@@ -43,6 +30,7 @@ Examples:
   skein get greeting
   skein get app/ --prefix --keys-only
   skein get greeting --rev 12          # the value at revision 12
+  skein get greeting --print-revision  # for `put --if-revision`
 
 For one key, the value is printed; for a prefix, one KEY<tab>VALUE line per key. Unprintable bytes
 are escaped as \\xNN, except with --print-value-only.")]
@@ -64,6 +52,9 @@ pub(crate) struct Get {
     /// Print only the values, unescaped, each followed by a newline
     #[arg(long, conflicts_with = "keys_only")]
     print_value_only: bool,
+    /// Print only the revision of the key's last change, which `put --if-revision` compares
+    #[arg(long, conflicts_with_all = ["prefix", "keys_only", "print_value_only"])]
+    print_revision: bool,
     /// Serializable read from the contacted node: works without a quorum, but may be stale
     #[arg(long)]
     local: bool,
@@ -97,41 +88,6 @@ pub(crate) fn range(key: &OsStr, prefix: bool) -> (Vec<u8>, Vec<u8>) {
     }
 }
 
-impl MeshCommand for Put {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let value = match self.value.as_bytes() {
-            b"-" => value_from(io::stdin().lock())?,
-            value => value.to_vec(),
-        };
-        let key = self.key.as_bytes().to_vec();
-        let request = PutRequest {
-            key: key.into(),
-            value: value.into(),
-            ..Default::default()
-        };
-        output.show(&PutReport::new(&session.store().put(request).await?))
-    }
-}
-
-fn value_from(input: impl Read) -> Result<Vec<u8>, CommandError> {
-    let mut value = Vec::new();
-    input
-        .take(STDIN_BYTES_MAX + 1)
-        .read_to_end(&mut value)
-        .map_err(|error| {
-            CommandError::failed(format!(
-                "failed to read the value from standard input: {error}"
-            ))
-        })?;
-    if value.len() as u64 > STDIN_BYTES_MAX {
-        let max = STDIN_BYTES_MAX >> 20;
-        return Err(CommandError::failed(format!(
-            "the value on standard input is larger than {max} MiB"
-        )));
-    }
-    Ok(value)
-}
-
 impl MeshCommand for Get {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         if self.print_value_only && output.format() == Format::Json {
@@ -160,6 +116,11 @@ impl MeshCommand for Get {
                 .iter()
                 .flat_map(|kv| kv.value.iter().chain(b"\n"));
             return output.raw(&values.copied().collect::<Vec<_>>());
+        }
+        if let (true, Format::Text, [kv]) =
+            (self.print_revision, output.format(), &response.kvs[..])
+        {
+            return output.raw(format!("{}\n", kv.mod_revision).as_bytes());
         }
         let report = GetReport::new(&response, &self);
         if let (Shape::Value, [entry]) = (report.shape, &report.rows[..])
@@ -221,26 +182,6 @@ async fn config_warning(session: &Session, output: &mut Output<'_>) -> Option<St
         "this deleted the proxy's whole config, below {CONFIG_PREFIX}; to restore it, add any \
          plugins again and {remedy}"
     ))
-}
-
-/// The result of `put`.
-#[derive(Debug, Serialize)]
-struct PutReport {
-    revision: i64,
-}
-
-impl PutReport {
-    fn new(response: &PutResponse) -> Self {
-        Self {
-            revision: response.header.as_ref().map_or(0, |header| header.revision),
-        }
-    }
-}
-
-impl Report for PutReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "revision {}", self.revision)
-    }
 }
 
 /// The result of `del`.
@@ -372,6 +313,7 @@ mod tests {
             limit: None,
             keys_only,
             print_value_only: false,
+            print_revision: false,
             local: false,
         }
     }
@@ -409,15 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn put_and_del_report_the_revision() {
-        let put = PutReport::new(&PutResponse {
-            header: header(),
-            ..Default::default()
-        });
-        assert_eq!(
-            rendered(&put),
-            ("revision 7\n".into(), json!({"revision": 7}))
-        );
+    fn del_reports_the_revision() {
         let response = |deleted| DeleteRangeResponse {
             header: header(),
             deleted,
@@ -435,11 +369,5 @@ mod tests {
             rendered(&DelReport::new(&response(0))).0,
             "0 keys deleted, revision 7\n"
         );
-    }
-
-    #[test]
-    fn reads_a_value_from_standard_input_unchanged() {
-        assert_eq!(value_from(&b"\xffa\n"[..]), Ok(b"\xffa\n".to_vec()));
-        assert!(value_from(io::repeat(0).take(STDIN_BYTES_MAX + 1)).is_err());
     }
 }
