@@ -63,15 +63,18 @@ const SAME_LAYER: &[(&str, &str)] = &[
     ("store-api", "rpc"),
     ("control-api", "rpc"),
     ("store-server", "store-raft"),
+    ("store-client", "mesh-identity"),
     ("proxy-balance", "proxy-config"),
     ("proxy-balance", "mesh-health"),
 ];
 
-/// The allowed dependencies between families: the proxy reads the health view, and fills in reports.
+/// The allowed dependencies between families: the proxy reads the health view and fills in reports,
+/// and the store's client renews a login.
 const ACROSS_FAMILIES: &[(&str, &str)] = &[
     ("proxy-balance", "mesh-health"),
     ("proxy-server", "mesh-health"),
     ("proxy-server", "mesh-report"),
+    ("store-client", "mesh-identity"),
 ];
 
 /// Third-party engines, and the only crate that may depend on each.

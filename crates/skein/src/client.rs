@@ -1,7 +1,6 @@
 //! Connecting to a mesh: the connection options, credentials, the session and the command runner.
 
 pub(crate) mod changes;
-pub(crate) mod contexts;
 pub(crate) mod enrollment;
 pub(crate) mod history;
 pub(crate) mod identity;

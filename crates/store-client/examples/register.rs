@@ -1,7 +1,7 @@
 //! Registers an endpoint with a service until Ctrl-C, as a server would register itself.
 //!
 //! ```sh
-//! eval "$(skein env)"
+//! skein login TOKEN
 //! cargo run -p store-client --example register -- web 127.0.0.1:8000
 //! ```
 
@@ -22,7 +22,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let address: SocketAddr = address.parse()?;
     let key = format!("/skein/endpoints/default/{service}/{address}");
-    let client = Client::from_env()?;
+    let client = match std::env::var_os("ETCDCTL_ENDPOINTS") {
+        Some(_) => Client::from_env()?,
+        None => Client::from_login().await?,
+    };
     let mut interrupt = signal(SignalKind::interrupt())?;
 
     loop {

@@ -1,55 +1,63 @@
-//! Prints the keys below a prefix, and then every change to them.
+//! Keeps a copy of the keys below a prefix, and prints it after each change.
 //!
 //! ```sh
-//! eval "$(skein env)"
-//! cargo run -p store-client --example watch -- /skein/endpoints/
+//! skein login TOKEN
+//! cargo run -p store-client --example watch -- /shop/config/
 //! ```
+//!
+//! docs/store/from-code.md shows this program.
 
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::time::Duration;
 
 use store_client::etcdserverpb::{RangeRequest, WatchCreateRequest};
-use store_client::mvccpb::KeyValue;
-use store_client::{Bytes, Client, WatchError, prefix_end};
+use store_client::mvccpb::event::EventType;
+use store_client::{Bytes, Client, prefix_end};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let prefix = Bytes::from(std::env::args().nth(1).ok_or("usage: watch PREFIX")?);
-    let client = Client::from_env()?;
-
-    let request = RangeRequest {
-        key: prefix.clone(),
-        range_end: prefix_end(&prefix),
-        ..Default::default()
+    let client = match std::env::var_os("ETCDCTL_ENDPOINTS") {
+        Some(_) => Client::from_env()?,
+        None => Client::from_login().await?,
     };
-    let current = client.range(request).await?;
-    for kv in &current.kvs {
-        print("EXISTS", kv);
-    }
-
-    // Starting at the next revision misses no change that was made after the read.
-    let mut watcher = client.watch(WatchCreateRequest {
-        range_end: prefix_end(&prefix),
-        key: prefix,
-        start_revision: current.header.ok_or("the response has no header")?.revision + 1,
-        ..Default::default()
-    });
     loop {
-        match watcher.next().await {
-            Ok(batch) => {
-                for event in batch.events {
-                    print(event.r#type().as_str_name(), &event.kv.unwrap_or_default());
-                }
-            }
-            // The watcher keeps its position, and the next call tries all endpoints again.
-            Err(WatchError::Unavailable(error)) => eprintln!("{error}"),
-            Err(error) => return Err(error.into()),
+        if let Err(error) = follow(&client, &prefix).await {
+            eprintln!("{error}");
         }
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
-fn print(action: &str, kv: &KeyValue) {
-    let key = String::from_utf8_lossy(&kv.key);
-    println!("{action} {key} {}", String::from_utf8_lossy(&kv.value));
+async fn follow(client: &Client, prefix: &Bytes) -> Result<(), Box<dyn Error>> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let request = RangeRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        ..Default::default()
+    };
+    let read = client.range(request).await?;
+    let revision = read.header.ok_or("the response has no header")?.revision;
+    let pairs = read.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value)));
+    let mut config = BTreeMap::from_iter(pairs);
+
+    let mut watcher = client.watch(WatchCreateRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        start_revision: revision + 1,
+        ..Default::default()
+    });
+    loop {
+        println!("{config:?}");
+        for event in watcher.next().await?.events {
+            let (action, kv) = (event.r#type(), event.kv.unwrap_or_default());
+            match action {
+                EventType::Put => config.insert(text(&kv.key), text(&kv.value)),
+                EventType::Delete => config.remove(&text(&kv.key)),
+            };
+        }
+    }
 }

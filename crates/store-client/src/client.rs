@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tls::Dialer;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -63,6 +64,8 @@ pub struct Client {
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
     authenticator: Authenticator,
+    /// The renewal of a login, which is aborted when the last clone is dropped.
+    _task: Option<Arc<JoinSet<()>>>,
 }
 
 impl Client {
@@ -87,7 +90,18 @@ impl Client {
             last_failover: Arc::default(),
             authenticator: Authenticator::new(options.credentials.clone()),
             options,
+            _task: None,
         })
+    }
+
+    /// Runs `task` for as long as the client or a clone of it exists.
+    pub(crate) fn with_task(self, task: impl Future<Output = ()> + Send + 'static) -> Self {
+        let mut set = JoinSet::new();
+        set.spawn(task);
+        Self {
+            _task: Some(Arc::new(set)),
+            ..self
+        }
     }
 
     /// Runs a read-only call on one endpoint after another until one responds. Each attempt but the
@@ -259,5 +273,25 @@ impl Client {
 
     pub(crate) fn options(&self) -> &ClientOptions {
         &self.options
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_task_ends_with_the_last_watcher() {
+        let (mut running, mut ended) = oneshot::channel::<()>();
+        let client = Client::new(["127.0.0.1:1"], ClientOptions::default()).unwrap();
+        let client = client.with_task(async move { running.closed().await });
+        let watcher = client.watch(Default::default());
+        drop(client);
+        tokio::task::yield_now().await;
+        assert_eq!(ended.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+        drop(watcher);
+        ended.await.unwrap_err();
     }
 }

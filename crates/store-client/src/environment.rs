@@ -37,7 +37,7 @@ impl Client {
     /// | `ETCDCTL_USER`, `ETCDCTL_PASSWORD` | a user and its password, or `NAME:PASSWORD` in the first |
     ///
     /// The files are read once, so the client cannot reconnect after its certificate has expired.
-    /// Must be called inside a tokio runtime.
+    /// For a login, use [`Client::from_login`]. Must be called inside a tokio runtime.
     ///
     /// # Errors
     /// [`EnvError`] names the variable or the endpoint.

@@ -28,8 +28,9 @@
 //! # }
 //! ```
 //!
-//! [`Client::from_env`] takes these settings from the variables of `skein env` instead. The types
-//! in this crate's signatures are re-exported, so a program needs only it and tokio.
+//! [`Client::from_env`] takes these settings from etcdctl's variables instead, and
+//! [`Client::from_login`] from a `skein login`. The types in this crate's signatures are
+//! re-exported, so a program needs only it and tokio.
 
 mod auth;
 mod channel;
@@ -39,8 +40,11 @@ mod endpoint;
 mod endpoint_set;
 mod environment;
 mod error;
+#[doc(hidden)]
+pub mod identity;
 mod kv;
 mod lease;
+mod login;
 mod probe;
 mod selection;
 mod snapshot;
@@ -57,5 +61,6 @@ pub use credentials::Credentials;
 pub use environment::EnvError;
 pub use error::{ClientError, Tried};
 pub use kv::prefix_end;
+pub use login::{LoginError, LoginOptions};
 pub use snapshot::SnapshotStream;
 pub use watch::{WatchBatch, WatchError, Watcher};

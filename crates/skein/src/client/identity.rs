@@ -1,17 +1,14 @@
 //! The identity that a command uses in a mesh with the built-in CA: a login, or a node's own.
 
-use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
-use mesh_identity::client::{self, Renewal};
-use mesh_identity::{Credentials, CredentialsDir, unix_now};
-use model::{Host, HostPort};
-use tls::{Dialer, MeshCredentials};
+use mesh_identity::CredentialsDir;
+use store_client::identity::{
+    self, ContextName, Contexts, IdentityError, context_from_environment,
+};
 
-use crate::client::contexts::{ContextName, Contexts};
 use crate::client::options::{Options, variable};
 use crate::error::CommandError;
 
@@ -19,22 +16,9 @@ use crate::error::CommandError;
 pub(crate) const DEFAULT_DATA_DIR: &str = "./skein-data";
 /// The data directory of the packaged service.
 const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
-/// The longest time between two refreshes during a command such as `watch`.
-const REFRESH_SECONDS_MAX: u64 = 30;
 
-/// Credentials from a directory, which stay current while the command runs.
-pub(crate) struct Identity {
-    dir: CredentialsDir,
-    /// The login's context; `None` for a node, which alone writes to its directory.
-    context: Option<ContextName>,
-    credentials: Arc<Mutex<Credentials>>,
-    tls: Arc<MeshCredentials>,
-    /// `--endpoints`, which replace the addresses in the credentials.
-    endpoints: Vec<String>,
-    /// The server that renewed the certificate last.
-    responsive: Mutex<Option<HostPort>>,
-    timeout: Duration,
-}
+/// The credentials that a command's options select.
+pub(crate) struct Identity(identity::Identity);
 
 impl Identity {
     /// Loads the identity that the flags, the environment or the current context select, if any.
@@ -107,192 +91,37 @@ impl Identity {
         context: Option<ContextName>,
         options: &Options,
     ) -> Result<Self, CommandError> {
-        let credentials = dir.load()?.ok_or_else(|| {
-            CommandError::not_found(format!("{} has no credentials", dir.path().display()))
-        })?;
-        Ok(Self {
-            tls: credentials.to_tls().map_err(failed)?,
-            credentials: Arc::new(Mutex::new(credentials)),
-            dir,
-            context,
-            endpoints: options.endpoints.clone(),
-            responsive: Mutex::default(),
-            timeout: options.timeout,
-        })
+        let endpoints = options.endpoints.clone();
+        let loaded = identity::Identity::load(dir, context, endpoints, options.timeout)?;
+        Ok(Self(loaded))
     }
+}
 
-    /// The directory with its files.
-    pub(crate) fn dir(&self) -> &CredentialsDir {
-        &self.dir
+impl Deref for Identity {
+    type Target = identity::Identity;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
     }
+}
 
-    /// The credentials as they are now.
-    pub(crate) fn credentials(&self) -> Credentials {
-        lock(&self.credentials).clone()
-    }
-
-    /// The endpoints to use, starting with the node's own or the one that has just responded.
-    pub(crate) fn endpoints(&self) -> Vec<String> {
-        if !self.endpoints.is_empty() {
-            return self.endpoints.clone();
-        }
-        let Credentials { profile, trust, .. } = self.credentials();
-        let own = || {
-            let listed = trust.server(profile.id)?.addresses.client.clone()?;
-            // A server that has moved needs a quorum to list its new address.
-            let host = profile
-                .advertise
-                .as_ref()
-                .filter(|_| profile.is_advertise_detected == Some(true));
-            let host = host
-                .and_then(|host| host.parse::<Host>().ok())
-                .filter(|_| !listed.host().is_loopback());
-            Some(host.map_or_else(|| listed.clone(), |host| host.with_port(listed.port())))
-        };
-        let first = lock(&self.responsive).clone().or_else(own);
-        let listed = Vec::from_iter(trust.client_addresses().cloned());
-        let others = match self.context {
-            Some(_) => [profile.servers, listed],
-            None => [listed, profile.servers],
-        };
-        let mut seen = BTreeSet::new();
-        let all = first.into_iter().chain(others.concat());
-        all.filter(|it| seen.insert(it.clone()))
-            .map(|it| it.to_string())
-            .collect()
-    }
-
-    /// A dialer that follows each [`refresh`](Self::refresh).
-    pub(crate) fn dialer(&self) -> Dialer {
-        let credentials = Arc::clone(&self.credentials);
-        let check = move |peer: &tls::PeerCertificate| {
-            let listing = lock(&credentials).trust.check_server(peer);
-            listing.map(drop).map_err(|error| error.to_string())
-        };
-        Dialer::mesh(Arc::clone(&self.tls), Arc::new(check))
-    }
-
-    /// Brings the credentials up to date. It fails only if they are certain not to work.
-    ///
-    /// A login always asks a server, because it cannot otherwise know that its root was dropped or
-    /// that servers have moved. A running node keeps its own files current.
-    pub(crate) async fn refresh(&self) -> Result<(), CommandError> {
-        let mut credentials = self.credentials();
-        if self.context.is_none() {
-            credentials = self.dir.load()?.unwrap_or(credentials);
-        }
-        let is_valid = credentials.certificate.is_valid_at(unix_now());
-        if self.context.is_some() || !is_valid {
-            let timeout = if is_valid {
-                self.timeout / 2
-            } else {
-                self.timeout
-            };
-            match client::renew_from(self.addresses(), &credentials, timeout).await {
-                Ok(renewal) => self.accept(&mut credentials, renewal)?,
-                Err(client::Error::Unreachable(_)) if is_valid => {}
-                Err(error) => return Err(self.explain(error)),
+impl From<IdentityError> for CommandError {
+    fn from(error: IdentityError) -> Self {
+        let message = error.to_string();
+        match error {
+            IdentityError::Directory(error) => error.into(),
+            IdentityError::Renewal(error) => error.into(),
+            IdentityError::NoContext(_) | IdentityError::NoCredentials(_) => {
+                Self::not_found(message)
+            }
+            IdentityError::BadVariable(_) => Self::usage(message),
+            IdentityError::Foreign(_) => Self::failed(format!(
+                "{message}; check --endpoints, or select other credentials with --context or \
+                 --cacert"
+            )),
+            IdentityError::NoHome | IdentityError::Revoked(_) | IdentityError::Failed(_) => {
+                Self::failed(message)
             }
         }
-        credentials.update_tls(&self.tls).map_err(failed)?;
-        *lock(&self.credentials) = credentials;
-        Ok(())
     }
-
-    /// Gets current credentials from a server. Returns `false` if the identity was removed.
-    pub(crate) async fn renew_unless_removed(&self) -> Result<bool, CommandError> {
-        let mut credentials = self.credentials();
-        match client::renew_from(self.addresses(), &credentials, self.timeout).await {
-            Ok(renewal) => self.accept(&mut credentials, renewal)?,
-            Err(client::Error::Refused(_)) => return Ok(false),
-            Err(error) => return Err(self.explain(error)),
-        }
-        credentials.update_tls(&self.tls).map_err(failed)?;
-        *lock(&self.credentials) = credentials;
-        Ok(true)
-    }
-
-    /// Refreshes the credentials for as long as the command runs, so that it can reconnect.
-    pub(crate) async fn keep_fresh(self: Arc<Self>) {
-        loop {
-            let expires = lock(&self.credentials).certificate.not_after();
-            let pause = (expires.saturating_sub(unix_now()) / 4).clamp(1, REFRESH_SECONDS_MAX);
-            tokio::time::sleep(Duration::from_secs(pause)).await;
-            // The command's next call reports a lasting error.
-            let _ = self.refresh().await;
-        }
-    }
-
-    /// Writes a login's latest credentials, unless `logout` or `login` has replaced it meanwhile.
-    ///
-    /// `--endpoints` may name a copy that was restored from a snapshot. Its trust document is not
-    /// saved, because it would direct all later commands to the copy.
-    pub(crate) fn save(&self, credentials: &Credentials) -> Result<(), CommandError> {
-        let is_same = |saved: Credentials| {
-            saved.profile.id == credentials.profile.id
-                && (self.endpoints.is_empty() || saved.trust.mesh_id == credentials.trust.mesh_id)
-        };
-        if self.context.is_some() && self.dir.load()?.is_some_and(is_same) {
-            self.dir.save(credentials)?;
-        }
-        Ok(())
-    }
-
-    fn accept(&self, credentials: &mut Credentials, renewal: Renewal) -> Result<(), CommandError> {
-        let now = unix_now();
-        if !renewal.certificate.is_valid_at(now) {
-            client::check_clock(now, renewal.server_time)?;
-        }
-        let has_changed = credentials.update_trust(renewal.trust.clone());
-        if has_changed || credentials.needs_renewal(now) {
-            let accepted = credentials.accept_renewal(renewal.certificate, renewal.trust);
-            accepted.map_err(failed)?;
-            // On a read-only file system, the command works with the copy in memory.
-            let _ = self.save(credentials);
-        }
-        *lock(&self.responsive) = Some(renewal.server);
-        Ok(())
-    }
-
-    /// The endpoints that are valid. The session reports the others.
-    fn addresses(&self) -> Vec<HostPort> {
-        let parse = |endpoint: &String| {
-            let address = endpoint.trim().trim_end_matches('/');
-            address.trim_start_matches("https://").parse().ok()
-        };
-        self.endpoints().iter().filter_map(parse).collect()
-    }
-
-    fn explain(&self, error: client::Error) -> CommandError {
-        let source = match &self.context {
-            Some(name) => format!("context `{name}`"),
-            None => self.dir.path().display().to_string(),
-        };
-        CommandError::failed(match error {
-            client::Error::Refused(_) if self.context.is_some() => format!(
-                "the login of {source} was revoked; get a new token and run `skein login TOKEN`"
-            ),
-            client::Error::Refused(message) => format!("{source}: {message}"),
-            client::Error::Foreign(_) => format!(
-                "{source}: {error}; check --endpoints, or select other credentials with --context \
-                 or --cacert"
-            ),
-            other => return other.into(),
-        })
-    }
-}
-
-/// The context that `SKEIN_CONTEXT` names.
-pub(crate) fn context_from_environment() -> Result<Option<ContextName>, CommandError> {
-    let name = variable("SKEIN_CONTEXT").map(|name| name.to_string_lossy().parse());
-    let name = name.transpose();
-    name.map_err(|error| CommandError::usage(format!("SKEIN_CONTEXT: {error}")))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn failed(error: impl std::error::Error) -> CommandError {
-    CommandError::failed(error.to_string())
 }

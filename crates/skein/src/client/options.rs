@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use proxy_config::{UnitError, parse_duration};
 use store_client::Credentials;
+use store_client::identity::ContextName;
 use tls::{Dialer, PemSource, TlsFiles};
 
-use crate::client::contexts::ContextName;
 use crate::error::CommandError;
 use crate::output::Format;
 

@@ -105,7 +105,8 @@ impl Session {
         }
         if is_presented && options.cacert.is_none() {
             let identity = Arc::new(identity);
-            tokio::spawn(Arc::clone(&identity).keep_fresh());
+            let renewed = Arc::clone(&identity);
+            tokio::spawn(async move { renewed.keep_fresh().await });
             return Self::of_identity(identity, options);
         }
         let dir = identity.dir();
@@ -166,7 +167,7 @@ impl Session {
     /// Renews the session's certificate now, if it is from the built-in CA.
     pub(crate) async fn refresh_credentials(&self) -> Result<(), CommandError> {
         match &self.identity {
-            Some(identity) => identity.refresh().await,
+            Some(identity) => Ok(identity.refresh().await?),
             None => Ok(()),
         }
     }

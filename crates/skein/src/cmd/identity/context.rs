@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use mesh_identity::{Credentials, IdentityId, Role, TrustDomain};
 use model::{HostPort, NodeName};
 use serde::Serialize;
+use store_client::identity::{ContextName, Contexts};
 
-use crate::client::contexts::{ContextName, Contexts};
 use crate::client::options::OutputFlag;
 use crate::client::runner::run_local;
 use crate::error::CommandError;

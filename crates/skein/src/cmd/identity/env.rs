@@ -34,7 +34,7 @@ impl Env {
                 "no login is selected; run `skein login TOKEN`, or specify --context or --data-dir",
             )
         })?;
-        block_on(Box::pin(identity.refresh()))?;
+        block_on(Box::pin(async { Ok(identity.refresh().await?) }))?;
         identity.save(&identity.credentials())?;
         let url = |endpoint: String| match endpoint.contains("://") {
             true => endpoint,

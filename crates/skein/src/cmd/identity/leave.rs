@@ -51,7 +51,7 @@ impl Leave {
             let session = Session::of_identity(Arc::clone(&agent), &self.options)?;
             // The removal closes this connection, possibly before the response.
             if let Err(error) = registry::remove(&session, &profile.id.to_string()).await
-                && agent.renew_unless_removed().await != Ok(false)
+                && !matches!(agent.renew_unless_removed().await, Ok(false))
             {
                 return Err(error);
             }

@@ -8,12 +8,12 @@ use mesh_identity::client::{self, Applicant, Enrollment};
 use mesh_identity::{CredentialsDir, Token};
 use model::NodeName;
 use serde::Serialize;
+use store_client::identity::{ContextName, Contexts, context_from_environment};
 
 use super::context::Entry;
 use super::registry;
-use crate::client::contexts::{ContextName, Contexts};
 use crate::client::enrollment::{enroll, unless_resuming};
-use crate::client::identity::{Identity, context_from_environment};
+use crate::client::identity::Identity;
 use crate::client::options::{Options, OutputFlag, duration, variable};
 use crate::client::server_address::ServerAddress;
 use crate::client::session::{Session, block_on};
@@ -165,8 +165,8 @@ impl Logout {
             return Err(CommandError::usage(text));
         }
         let contexts = Contexts::locate()?;
-        let context = self.options.context.clone().or(context_from_environment()?);
-        let context = context.or_else(|| contexts.current()).ok_or_else(|| {
+        let context = self.options.context.clone().or(contexts.selected()?);
+        let context = context.ok_or_else(|| {
             CommandError::not_found("there is no current context; see `skein context list`")
         })?;
         contexts.existing(&context)?;

@@ -10,13 +10,13 @@ use std::str::FromStr;
 
 use mesh_identity::CredentialsDir;
 
-use crate::error::CommandError;
+use super::error::IdentityError;
 
 const NAME_BYTES_MAX: usize = 64;
 
 /// The name of a context, which is safe as a file name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-pub(crate) struct ContextName(String);
+pub struct ContextName(String);
 
 impl Default for ContextName {
     fn default() -> Self {
@@ -47,15 +47,22 @@ impl fmt::Display for ContextName {
     }
 }
 
+/// The context that `SKEIN_CONTEXT` names.
+pub fn context_from_environment() -> Result<Option<ContextName>, IdentityError> {
+    let name = std::env::var_os("SKEIN_CONTEXT").filter(|name| !name.is_empty());
+    let name = name.map(|name| name.to_string_lossy().parse()).transpose();
+    name.map_err(IdentityError::BadVariable)
+}
+
 /// The user's contexts.
 #[derive(Debug)]
-pub(crate) struct Contexts {
+pub struct Contexts {
     root: PathBuf,
 }
 
 impl Contexts {
     /// Finds the config directory, which need not exist.
-    pub(crate) fn locate() -> Result<Self, CommandError> {
+    pub fn locate() -> Result<Self, IdentityError> {
         // The XDG specification says to ignore relative paths.
         let path = |name| {
             std::env::var_os(name)
@@ -63,32 +70,26 @@ impl Contexts {
                 .filter(|it| it.is_absolute())
         };
         let config = path("XDG_CONFIG_HOME").or_else(|| Some(path("HOME")?.join(".config")));
-        let config = config.ok_or_else(|| {
-            CommandError::failed("there is no directory for logins; set HOME or XDG_CONFIG_HOME")
-        })?;
-        let root = config.join("skein");
+        let root = config.ok_or(IdentityError::NoHome)?.join("skein");
         Ok(Self { root })
     }
 
     /// The credentials directory of `name`, which need not exist.
-    pub(crate) fn dir(&self, name: &ContextName) -> CredentialsDir {
+    pub fn dir(&self, name: &ContextName) -> CredentialsDir {
         CredentialsDir::new(self.root.join("contexts").join(&name.0))
     }
 
     /// The credentials directory of an existing context.
-    pub(crate) fn existing(&self, name: &ContextName) -> Result<CredentialsDir, CommandError> {
+    pub fn existing(&self, name: &ContextName) -> Result<CredentialsDir, IdentityError> {
         let dir = self.dir(name);
         if dir.is_set_up() {
             return Ok(dir);
         }
-        Err(CommandError::not_found(format!(
-            "there is no context `{name}`; see `skein context list`, or create it with `skein \
-             login TOKEN --context {name}`"
-        )))
+        Err(IdentityError::NoContext(name.to_string()))
     }
 
     /// The names of all contexts, sorted.
-    pub(crate) fn names(&self) -> Result<Vec<ContextName>, CommandError> {
+    pub fn names(&self) -> Result<Vec<ContextName>, IdentityError> {
         let path = self.root.join("contexts");
         let entries = match fs::read_dir(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -103,14 +104,19 @@ impl Contexts {
     }
 
     /// The context that commands use by default.
-    pub(crate) fn current(&self) -> Option<ContextName> {
+    pub fn current(&self) -> Option<ContextName> {
         let text = fs::read_to_string(self.current_file()).ok()?;
         let name = text.trim().parse().ok()?;
         self.dir(&name).is_set_up().then_some(name)
     }
 
+    /// The context that `SKEIN_CONTEXT` names, or else the current one.
+    pub fn selected(&self) -> Result<Option<ContextName>, IdentityError> {
+        Ok(context_from_environment()?.or_else(|| self.current()))
+    }
+
     /// Makes `name` the current context.
-    pub(crate) fn set_current(&self, name: &ContextName) -> Result<(), CommandError> {
+    pub fn set_current(&self, name: &ContextName) -> Result<(), IdentityError> {
         let path = self.current_file();
         let replace = || {
             let _lock = atomic_file::lock_dir(&self.root)?;
@@ -121,7 +127,7 @@ impl Contexts {
 
     /// Deletes a context with its key. No other context becomes current, because it may belong to
     /// another mesh.
-    pub(crate) fn remove(&self, name: &ContextName) -> Result<(), CommandError> {
+    pub fn remove(&self, name: &ContextName) -> Result<(), IdentityError> {
         if self.current().as_ref() == Some(name) {
             let path = self.current_file();
             fs::remove_file(&path).map_err(|error| file_error("delete", &path, &error))?;
@@ -134,8 +140,8 @@ impl Contexts {
     }
 }
 
-fn file_error(action: &str, path: &Path, error: &io::Error) -> CommandError {
-    CommandError::failed(format!("failed to {action} {}: {error}", path.display()))
+fn file_error(action: &str, path: &Path, error: &io::Error) -> IdentityError {
+    IdentityError::Failed(format!("failed to {action} {}: {error}", path.display()))
 }
 
 #[cfg(test)]
