@@ -3,15 +3,15 @@
 //! One of these processes stays beside every service, so it is kept small: its work is on one
 //! thread, and no service call passes through it.
 
-mod child;
+pub(super) mod child;
 mod environment;
-mod exec;
+pub(super) mod exec;
 mod flags;
 mod isolation;
 mod probe;
 mod progress;
 pub(crate) mod session;
-mod signals;
+pub(super) mod signals;
 mod supervisor;
 mod user;
 
@@ -212,13 +212,13 @@ impl Run {
     }
 }
 
-fn failed_to_start(error: std::io::Error) -> CommandError {
+pub(super) fn failed_to_start(error: std::io::Error) -> CommandError {
     CommandError::failed(format!("failed to start the command: {error}"))
 }
 
 /// Ends this process as the command ended. Shells and systemd treat death by SIGINT or SIGTERM
 /// differently from any exit code.
-fn exit_like(status: ExitStatus) -> ExitCode {
+pub(super) fn exit_like(status: ExitStatus) -> ExitCode {
     if let Some(signal) = status.signal() {
         signals::die_of(signal);
     }

@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::ExitStatus;
@@ -20,10 +20,10 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::oneshot;
 
 use super::exec::Launcher;
-use super::signals::{self, Received};
+use super::signals::{self, Received, Signals};
 
 /// The running command.
-pub(super) struct Child {
+pub(crate) struct Child {
     pid: Pid,
     has_own_group: bool,
     /// It was sent a signal that usually ends a process.
@@ -57,7 +57,7 @@ impl OtherChild {
 }
 
 impl Child {
-    pub(super) fn spawn(
+    pub(crate) fn spawn(
         launcher: &Launcher,
         line: &[OsString],
         has_own_group: bool,
@@ -98,10 +98,17 @@ impl Child {
 
     /// Whether the command ignores `signal`, as a script's background job does with SIGINT.
     pub(super) fn ignores(&self, signal: Signal) -> bool {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-            .is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
+        signals::is_ignored(self.pid, signal)
+    }
+
+    /// Passes every signal on until the command has ended. It is cancel safe.
+    pub(crate) async fn supervise(&mut self, signals: &Signals) -> io::Result<ExitStatus> {
+        loop {
+            tokio::select! {
+                status = self.wait() => return status,
+                received = signals.next() => self.forward(received?),
+            }
+        }
     }
 
     /// Waits until the command has ended, and reaps adopted processes meanwhile. It is cancel safe.

@@ -26,10 +26,11 @@ const NOT_FOUND: u8 = 127;
 /// systemd's sockets and watchdog are only for the process that these variables name.
 pub(super) const PID_VARIABLES: [&str; 2] = ["LISTEN_PID", "WATCHDOG_PID"];
 
-/// Starts the service's processes.
-pub(super) struct Launcher {
-    pub(super) variables: Vec<(&'static str, OsString)>,
-    pub(super) namespace: Option<Namespace>,
+/// Starts a command's processes.
+#[derive(Default)]
+pub(crate) struct Launcher {
+    pub(crate) variables: Vec<(&'static str, OsString)>,
+    pub(crate) namespace: Option<Namespace>,
 }
 
 impl Launcher {

@@ -1,10 +1,10 @@
-//! Receives the signals that `skein run` passes on.
+//! Receives the signals that `skein run` and `skein lock` pass on.
 //!
 //! They are blocked and read from a `signalfd`. Unlike a handler, this shows who sent a signal, and
 //! lets the command inherit the signals that `nohup` or a shell has set to be ignored.
 
-use std::io;
 use std::os::fd::AsFd;
+use std::{fs, io};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -39,15 +39,16 @@ pub(super) struct Received {
 }
 
 /// The source of signals.
-pub(super) struct Signals {
+pub(crate) struct Signals {
     descriptor: SignalFd,
     /// A copy of the descriptor, as the only type with which tokio polls one without `unsafe`.
     readiness: pipe::Receiver,
 }
 
 impl Signals {
-    /// Starts to receive signals. Any other thread must have been started in [`blocked`].
-    pub(super) fn intercept(with_job_control: bool) -> io::Result<Self> {
+    /// Starts to receive signals. Any other thread must have been started in [`blocked`], or after
+    /// [`block`].
+    pub(crate) fn intercept(with_job_control: bool) -> io::Result<Self> {
         let job_control = JOB_CONTROL.into_iter().filter(|_| with_job_control);
         let set: SigSet = FORWARDED.into_iter().chain(job_control).collect();
         set.thread_block()?;
@@ -71,6 +72,17 @@ impl Signals {
         }
     }
 
+    /// Waits for a signal that would have ended this process. It is cancel safe.
+    pub(crate) async fn next_fatal(&self) -> io::Result<Signal> {
+        loop {
+            let signal = self.next().await?.signal;
+            let is_harmless = signal == Signal::SIGWINCH || JOB_CONTROL.contains(&signal);
+            if !is_harmless && !is_ignored(Pid::this(), signal) {
+                return Ok(signal);
+            }
+        }
+    }
+
     fn read(&self) -> io::Result<Received> {
         let info = self.descriptor.read_signal()?;
         let info = info.ok_or(io::ErrorKind::WouldBlock)?;
@@ -79,6 +91,20 @@ impl Signals {
             is_from_terminal: info.ssi_code == nix::libc::SI_KERNEL,
         })
     }
+}
+
+/// Whether the process `pid` ignores `signal`.
+pub(super) fn is_ignored(pid: Pid, signal: Signal) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
+}
+
+/// Keeps signals pending until [`Signals::intercept`], except those of job control.
+pub(crate) fn block() {
+    // This fails only for an invalid argument.
+    let _ = SigSet::from_iter(FORWARDED).thread_block();
 }
 
 /// Runs `start` so that the threads and processes that it starts receive none of these signals.
