@@ -15,5 +15,7 @@ mod prompt;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    cmd::run::dispatch(&arguments).unwrap_or_else(|| cli::run(&arguments))
+    cmd::run::dispatch(&arguments)
+        .or_else(|| cmd::lock::guard::dispatch(&arguments))
+        .unwrap_or_else(|| cli::run(&arguments))
 }
