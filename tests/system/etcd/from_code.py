@@ -1,0 +1,164 @@
+#!/usr/bin/env python3
+# tier: long
+# summary: The Rust, Python and Node programs of docs/store/from-code.md, through kills, expiry and a CA rotation
+# needs: openssl node node:etcd3=npm:etcd3@1.1 python:requests=pip:requests==2.*
+"""Runs the guide's code blocks against a mesh made by `skein init`, while a writer changes the config without pause."""
+
+import contextlib
+import itertools
+import json
+import re
+import signal
+import threading
+from base64 import b64encode
+
+import requests
+from harness.checks import check, check_equal, confirm, eventually, passed, until
+from harness.hosts import Host, Process
+from harness.manual import code_blocks
+from harness.meshes import Mesh, loopback_nodes
+from harness.paths import ROOT, SKEIN
+from harness.sandbox import Sandbox, sandbox
+
+EXAMPLES = SKEIN.parent / "examples"
+PREFIX = "/shop/config/"
+
+
+def encode(text: str) -> str:
+    return b64encode(text.encode()).decode()
+
+
+class Writer(threading.Thread):
+    """Replaces the key N with N + 1 in one transaction. A program that misses an event keeps two of them."""
+
+    def __init__(self, box: Sandbox, mesh: Mesh, endpoints: list[str]) -> None:
+        super().__init__(daemon=True)
+        self.endpoints, self.ca, self.step, self.stopped = endpoints, str(box.home / "ca.pem"), 0, threading.Event()
+        mesh.server().skein("user", "add", "writer", "--new-password-file", box.write("writer.password", "secret"))
+        mesh.server().skein("user", "grant-role", "writer", "root")
+        mesh.server().skein("put", f"{PREFIX}0", "")
+        box.cleanup.callback(self.stopped.set)
+
+    def run(self) -> None:
+        for endpoint in itertools.cycle(self.endpoints):
+            with contextlib.suppress(OSError), requests.Session() as session:
+                self.write(session, endpoint)
+            if self.stopped.wait(0.2):
+                return
+
+    def write(self, session: requests.Session, endpoint: str) -> None:
+        def post(path: str, **body: object) -> dict:
+            response = session.post(f"{endpoint}/v3/{path}", json=body, verify=self.ca, timeout=10)
+            response.raise_for_status()
+            return response.json()
+
+        session.headers["Authorization"] = post("auth/authenticate", name="writer", password="secret")["token"]
+        while not self.stopped.wait(0.01):
+            old, new = ({"key": encode(f"{PREFIX}{self.step + it}")} for it in (0, 1))
+            # The condition makes it safe to repeat a write whose outcome is unknown.
+            exists = {**old, "target": "VERSION", "result": "GREATER", "version": 0}
+            post("kv/txn", compare=[exists], success=[{"request_delete_range": old}, {"request_put": new}])
+            self.step += 1
+
+
+def steps(program: Process) -> list[int]:
+    """The writer's step in each printed copy, which must be a state that the store had."""
+    found = []
+    for line in program.output().split("\n")[:-1]:
+        config = json.loads(line)
+        greeting = config.pop(f"{PREFIX}greeting", None)
+        check(greeting == "hello" and list(config.values()) == [""], f"{program.name} printed {line}")
+        found.append(int(next(iter(config)).removeprefix(PREFIX)))
+    check(found == sorted(found), f"{program.name} went back to an earlier state")
+    return found
+
+
+def all_follow(programs: list[Process], writer: Writer, when: str) -> None:
+    start = writer.step + 1
+
+    def is_watching(program: Process) -> bool:
+        # Reads alone are a second apart, and would not show consecutive steps.
+        return sum(old > start and new == old + 1 for old, new in itertools.pairwise(steps(program))) >= 5
+
+    for program in programs:
+        until(f"{program.name} follows {when}", lambda it=program: is_watching(it))
+    passed(f"all programs follow {when}")
+
+
+def fails_with(host: Host, message: str, **env: str) -> None:
+    done = host.attempt(EXAMPLES / "watch", PREFIX, env=env)
+    confirm(done.returncode == 1 and message in done.stderr, f"from_login reports {message!r}")
+
+
+def registers(box: Sandbox) -> None:
+    program = box.start("register", EXAMPLES / "register", "web", "127.0.0.1:8000")
+    program.wait_for("registered as")
+    get = ("skein", "get", "/skein/endpoints/default/web/127.0.0.1:8000")
+    box.run(*get)
+    check_equal("the exit code", program.stop(signal.SIGINT), 0)
+    confirm(box.attempt(*get).returncode == 4, "the register example adds and removes its endpoint")
+
+
+def main(box: Sandbox) -> None:
+    check((EXAMPLES / "watch").exists(), f"{EXAMPLES}/watch does not exist; run cargo test --workspace --no-run")
+    box.environment["SKEIN_TIMEOUT"] = "60s"
+    mesh = Mesh(loopback_nodes(box, 3)).init("--certificate-ttl=30s")
+    endpoints = [f"https://{address}" for address in mesh.addresses("client")]
+    replacements = {f"https://m{n}:2379": endpoint for n, endpoint in enumerate(endpoints, 1)}
+    access, variables, rust, python, node = code_blocks("store/from-code.md", replacements)
+    example = (ROOT / "crates/store-client/examples/watch.rs").read_text()
+    check_equal("the guide's Rust program", rust, example[example.index("use std") :])
+    check_equal("its imports", set(re.findall(r"^use (\w+)", rust, re.M)), {"std", "store_client"})
+
+    fails_with(box, "no login is selected")
+    # No command uses this login, so only the program can renew it.
+    box.skein("login", mesh.server().token("viewer"), "--context=tool", "--name=tool")
+    first = box.write("first.pem", (box.home / ".config/skein/contexts/tool/cert.pem").read_text())
+    box.skein("login", mesh.server().token("admin"))
+    fails_with(box, "there is no context `other`", SKEIN_CONTEXT="other")
+    fails_with(box, "SKEIN_CONTEXT: expected", SKEIN_CONTEXT="../tool")
+    box.run("sh", "-ec", access)
+    registers(box)
+
+    writer = Writer(box, mesh, endpoints)
+    writer.start()
+    programs = [box.start("login", EXAMPLES / "watch", PREFIX, env={"SKEIN_CONTEXT": "tool"})]
+    commands = {
+        "rust": [EXAMPLES / "watch"],
+        "python": ["python3", box.write("watch.py", python)],
+        "node": ["node", box.write("watch.cjs", node)],
+    }
+    for name, command in commands.items():
+        shell = ["sh", "-ec", f'{variables}exec "$@"', "sh", *command]
+        denied = box.start(f"{name}-denied", *shell, "/shop/")
+        denied.wait_for("permission denied")
+        denied.kill()
+        programs.append(box.start(name, *shell, PREFIX))
+    all_follow(programs, writer, "from their start")
+
+    leader = mesh.leader()
+    for server in sorted(mesh.servers, key=lambda it: it is not leader):
+        server.kill()
+        all_follow(programs, writer, f"without {server.name}")
+        server.start().wait_until_ready()
+
+    expiry = ("openssl", "x509", "-checkend", 0, "-in", first)
+    eventually("the login's first certificate has expired", lambda: "will expire" in box.attempt(*expiry).stdout)
+    box.skein("ca", "rotate", "--now", "--wait")
+    for server in mesh.servers:
+        server.kill()
+    for server in mesh.servers:
+        server.start()
+    mesh.wait_until_ready()
+    all_follow(programs, writer, "after a CA rotation and a restart of all servers")
+
+    box.skein("identity", "revoke", "tool")
+    for server in mesh.servers:
+        # A linearizable read waits until this server has applied the revocation.
+        server.skein("get", f"{PREFIX}greeting")
+    fails_with(box, "was revoked", SKEIN_CONTEXT="tool")
+
+
+if __name__ == "__main__":
+    with sandbox() as box:
+        main(box)
