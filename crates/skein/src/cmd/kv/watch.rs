@@ -1,29 +1,44 @@
 //! `skein watch`: streams changes to keys. `store-client` resumes the watch after a failover.
 
-use std::ffi::OsString;
+mod known_keys;
+
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
 
 use serde::Serialize;
-use store_api::etcdserverpb::WatchCreateRequest;
+use store_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use store_api::mvccpb::Event;
 use store_api::mvccpb::event::EventType;
-use store_client::WatchError;
+use store_client::{Client, WatchError, Watcher};
 
+use self::known_keys::KnownKeys;
 use crate::client::session::{MeshCommand, Session};
+use crate::cmd::hook::Hook;
 use crate::cmd::kv::keys::range;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 use crate::output::key_value::KeyValueReport;
-use crate::output::{Output, Report};
+use crate::output::{Output, Report, escape};
+
+/// The pause between attempts to reach the store during an outage.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watch a key or prefix for changes
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   skein watch app/ --prefix
-  skein watch greeting --rev 12 -o json    # replay from revision 12, one JSON object per line")]
+  skein watch greeting --rev 12 -o json    # replay from revision 12, one JSON object per line
+  skein watch app/flags --initial -- sh -c 'cat > flags.json'
+
+COMMAND runs once for each event, in order, with the value on standard input and the variables
+SKEIN_WATCH_KEY, SKEIN_WATCH_EVENT (put or delete) and SKEIN_WATCH_REVISION. If it fails, the watch
+ends with exit code 1.")]
 pub(crate) struct Watch {
     /// Key to watch, or prefix with --prefix (`''` matches every key)
-    key: OsString,
+    #[arg(required_unless_present = "command")]
+    key: Option<OsString>,
     /// Watch all keys that start with KEY
     #[arg(long)]
     prefix: bool,
@@ -33,33 +48,145 @@ pub(crate) struct Watch {
     /// Exit after COUNT events
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
+    /// Report the current values first, and catch up after a compaction
+    #[arg(long, conflicts_with = "rev")]
+    initial: bool,
+    /// Command to run for each event, instead of printing it
+    #[arg(last = true)]
+    command: Vec<OsString>,
 }
 
 impl MeshCommand for Watch {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let (key, range_end) = range(&self.key, self.prefix);
+        let (key, command) = self.key_and_command()?;
+        let (key, range_end) = range(key, self.prefix);
+        let waits_for_store = self.initial || !command.is_empty();
         // Otherwise the watch would wait for a timeout at each unresponsive endpoint.
         session.store().select_endpoint().await;
-        let mut watcher = session.store().watch(WatchCreateRequest {
-            key: key.into(),
-            range_end: range_end.into(),
-            start_revision: self.rev.unwrap_or(0),
-            ..Default::default()
-        });
+        let mut feed = Feed {
+            store: session.store(),
+            request: WatchCreateRequest {
+                key: key.into(),
+                range_end: range_end.into(),
+                start_revision: self.rev.unwrap_or(0),
+                // Keeps the position of an idle watch ahead of compactions.
+                progress_notify: waits_for_store,
+                ..Default::default()
+            },
+            known: self.initial.then(KnownKeys::default),
+            watcher: None,
+        };
         let mut remaining = self.limit.unwrap_or(u64::MAX);
         while remaining > 0 {
-            for event in watcher.next().await?.events {
+            let events = match feed.next(output).await {
+                Err(error) if waits_for_store && error.kind == ErrorKind::Unreachable => {
+                    output.finish(Err(CommandError::new(
+                        error.kind,
+                        format!("{error}; retrying"),
+                    )));
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                result => result?,
+            };
+            for event in events {
                 if remaining == 0 {
                     break;
                 }
                 if let Some(report) = EventReport::new(&event) {
-                    output.stream(&report)?;
+                    match Hook::new(command) {
+                        Some(hook) => run_hook(hook, &event).await?,
+                        None => output.stream(&report)?,
+                    }
                     remaining -= 1;
                 }
             }
         }
         Ok(())
     }
+}
+
+impl Watch {
+    /// `--` also introduces a key that starts with a hyphen. A command then needs a second `--`.
+    fn key_and_command(&self) -> Result<(&OsString, &[OsString]), CommandError> {
+        match (&self.key, &self.command[..]) {
+            (Some(key), command) => Ok((key, command)),
+            (None, [key]) => Ok((key, &[])),
+            (None, [key, separator, command @ ..]) if separator == "--" => Ok((key, command)),
+            (None, _) => Err(CommandError::usage(
+                "expected one key before the command: `skein watch KEY -- COMMAND`",
+            )),
+        }
+    }
+}
+
+/// The source of events.
+struct Feed<'a> {
+    store: &'a Client,
+    request: WatchCreateRequest,
+    /// Present with `--initial`.
+    known: Option<KnownKeys>,
+    /// `None` at the start, and after a compaction.
+    watcher: Option<Watcher>,
+}
+
+impl Feed<'_> {
+    /// Returns the next events, which may be none. A failed call loses nothing.
+    async fn next(&mut self, output: &mut Output<'_>) -> Result<Vec<Event>, CommandError> {
+        let events = match &mut self.watcher {
+            None => self.start().await?,
+            Some(watcher) => match watcher.next().await {
+                Err(WatchError::Compacted { .. }) if self.known.is_some() => {
+                    output.note("warning: the history was compacted; reading the current values");
+                    self.watcher = None;
+                    Vec::new()
+                }
+                result => result?.events,
+            },
+        };
+        if let Some(known) = &mut self.known {
+            events.iter().for_each(|event| known.record(event));
+        }
+        Ok(events)
+    }
+
+    async fn start(&mut self) -> Result<Vec<Event>, CommandError> {
+        let mut events = Vec::new();
+        if let Some(known) = &self.known {
+            let request = RangeRequest {
+                key: self.request.key.clone(),
+                range_end: self.request.range_end.clone(),
+                ..Default::default()
+            };
+            let response = self.store.range(request).await?;
+            let revision = response.header.map_or(0, |header| header.revision);
+            events = known.events_to(response.kvs, revision);
+            self.request.start_revision = revision + 1;
+        }
+        self.watcher = Some(self.store.watch(self.request.clone()));
+        Ok(events)
+    }
+}
+
+async fn run_hook(hook: Hook, event: &Event) -> Result<(), CommandError> {
+    let Some(kv) = &event.kv else { return Ok(()) };
+    let (escaped, revision) = (escape::line(&kv.key), kv.mod_revision);
+    // A variable cannot hold NUL.
+    let key = match kv.key.contains(&0) {
+        true => escaped.as_bytes(),
+        false => &kv.key[..],
+    };
+    let change = event.r#type().as_str_name().to_ascii_lowercase();
+    let hook = hook
+        .env("SKEIN_WATCH_KEY", OsStr::from_bytes(key))
+        .env("SKEIN_WATCH_EVENT", &change)
+        .env("SKEIN_WATCH_REVISION", revision.to_string());
+    hook.run_with_input(&kv.value).await.map_err(|error| {
+        CommandError::failed(format!(
+            "the {change} of `{escaped}` was not handled: {error}; resume with --rev {revision}, \
+             or start again with --initial"
+        ))
+    })
 }
 
 impl From<WatchError> for CommandError {
