@@ -1,6 +1,8 @@
 //! How the harness connects to the nodes' client and admin ports.
 
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use model::HostPort;
 use serde_json::Value;
 use store_client::ClientOptions;
 use tls::{Dialer, MeshCredentials};
+use tokio::process::Command;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::http;
@@ -59,6 +62,34 @@ impl Access {
         let status = response.status;
         anyhow::ensure!(status == 200, "{path} returned {status}");
         Ok(serde_json::from_slice(&response.body)?)
+    }
+}
+
+/// The command-line client under test, with the admin's login if the mesh has one.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Cli {
+    pub(crate) program: PathBuf,
+    pub(crate) config_home: PathBuf,
+}
+
+impl Cli {
+    /// A command whose process is killed when it is dropped.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command
+            .args(arguments)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command.env("XDG_CONFIG_HOME", &self.config_home);
+        for variable in [
+            "SKEIN_CONTEXT",
+            "SKEIN_DATA_DIR",
+            "SKEIN_ENDPOINTS",
+            "SKEIN_TOKEN",
+        ] {
+            command.env_remove(variable);
+        }
+        command
     }
 }
 

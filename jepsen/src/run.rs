@@ -52,15 +52,11 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
     let clock = Clock::start();
     let ledger = Arc::<Mutex<Ledger>>::default();
     let (heal, healed) = watch::channel(None);
-    let node_info = |node: &Node| NodeInfo {
-        ip: node.ip,
-        starts: Arc::clone(&node.starts),
-        log: node.log.as_path().into(),
-    };
     let context = TestContext {
         clock,
         seed: arguments.seed,
         access: cluster.access.clone(),
+        cli: cluster.cli(),
         nodes: cluster.nodes.iter().map(node_info).collect(),
         spare: cluster.spare.as_ref().map(node_info),
         has_grown: Arc::clone(&cluster.has_grown),
@@ -112,6 +108,14 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
     let passed = verdicts.iter().all(|verdict| verdict.anomaly.is_none());
     report::write(arguments, &cluster.builds, dir, verdicts, &records)?;
     Ok(passed)
+}
+
+fn node_info(node: &Node) -> NodeInfo {
+    NodeInfo {
+        ip: node.ip,
+        starts: Arc::clone(&node.starts),
+        log: node.log.as_path().into(),
+    }
 }
 
 /// Starts the nodes, set up for these faults, and waits until the cluster is healthy.

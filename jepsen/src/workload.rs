@@ -26,7 +26,7 @@ use store_client::{Client, ClientOptions};
 use tokio::sync;
 use tokio::time::sleep;
 
-use crate::access::Access;
+use crate::access::{Access, Cli};
 use crate::client::{Ledger, RecordingClient};
 use crate::clock::Clock;
 use crate::history::{Call, Completion};
@@ -81,6 +81,7 @@ pub(crate) struct TestContext {
     pub(crate) clock: Clock,
     pub(crate) seed: u64,
     pub(crate) access: Access,
+    pub(crate) cli: Cli,
     pub(crate) nodes: Arc<[NodeInfo]>,
     /// The spare node, which is a member at times.
     pub(crate) spare: Option<NodeInfo>,
@@ -277,6 +278,7 @@ impl TestContext {
             clock: Clock::start(),
             seed: 1,
             access: Access::default(),
+            cli: Cli::default(),
             nodes: Arc::new([node]),
             spare: None,
             has_grown: Arc::default(),

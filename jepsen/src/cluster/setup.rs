@@ -3,16 +3,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context;
 use mesh_identity::CredentialsDir;
-use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Cluster, LOG_FILE_BYTES, Node, POLL_INTERVAL};
-use crate::access::Access;
+use crate::access::{Access, Cli};
 
 /// The server token, in the run's directory. It exists once the mesh is founded.
 const TOKEN_FILE: &str = "token";
@@ -183,21 +181,15 @@ impl Cluster {
         self.skein(&[arguments, &[&endpoints]].concat()).await
     }
 
-    async fn skein(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let mut command = Command::new(&self.builds.program.path);
-        command
-            .args(arguments)
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
-        command.env("XDG_CONFIG_HOME", self.dir.join("config"));
-        for variable in [
-            "SKEIN_CONTEXT",
-            "SKEIN_DATA_DIR",
-            "SKEIN_ENDPOINTS",
-            "SKEIN_TOKEN",
-        ] {
-            command.env_remove(variable);
+    pub(crate) fn cli(&self) -> Cli {
+        Cli {
+            program: self.builds.program.path.clone(),
+            config_home: self.dir.join("config"),
         }
+    }
+
+    async fn skein(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let mut command = self.cli().command(arguments);
         let output = timeout(COMMAND_TIMEOUT, command.output()).await;
         let output = output.with_context(|| format!("`skein {}` timed out", arguments[0]))??;
         let error = String::from_utf8_lossy(&output.stderr);

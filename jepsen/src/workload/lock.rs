@@ -2,6 +2,9 @@
 //!
 //! A client holds a lock from the response until it starts to unlock, but no longer than its lease
 //! is guaranteed. Some clients retry on another node with the same lease, as etcd's clients do.
+//! Others run `skein lock` on the same locks.
+
+mod command;
 
 use std::time::Duration;
 
@@ -72,10 +75,20 @@ impl Lease {
 }
 
 pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
-    let processes = context.processes(Workload::Lock, 2 * context.nodes.len())?;
-    let tasks = processes
-        .into_iter()
-        .map(|process| run_client(process, context.clone()));
+    let processes = context.processes(
+        Workload::Lock,
+        command::CLIENTS as usize + 2 * context.nodes.len(),
+    )?;
+    let tasks = processes.into_iter().map(|process| {
+        let context = context.clone();
+        async move {
+            if process.client < command::CLIENTS {
+                command::run_client(process, context).await
+            } else {
+                run_client(process, context).await
+            }
+        }
+    });
     let (mut calls, mut held) = (Vec::new(), Vec::new());
     for (process, own) in join_all(tasks).await? {
         calls.extend(process.into_calls());
