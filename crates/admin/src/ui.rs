@@ -1,7 +1,7 @@
 //! Serves the dashboard at `/ui` to the clients that may read the status.
 
 use bytes::Bytes;
-use dashboard::routes::{self, Route};
+use dashboard::routes::{self, Route, ViewError};
 use http::{Request, Response};
 
 use crate::access::{Access, Grant};
@@ -36,6 +36,12 @@ pub(crate) fn route<B>(request: &Request<B>, grant: Grant, trusts_loopback: bool
 pub(crate) async fn respond(route: Route, source: &dyn AdminSource) -> Response<Bytes> {
     match route {
         Route::Respond(response) => response,
+        // Access to this port implies no permission in the store.
+        Route::Query(query) if query.view == routes::KEYS => {
+            let hint = "the admin port does not serve keys; run `skein ui --keys`, which reads \
+                        them with your login";
+            routes::view_response(Err(ViewError::NotFound(hint.to_owned())))
+        }
         Route::Query(query) => routes::view_response(source.view(query).await),
     }
 }

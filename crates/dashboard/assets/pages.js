@@ -11,6 +11,7 @@ import { explain } from "./pages/explain.js";
 import { graph } from "./pages/graph.js";
 import { diff, history, version } from "./pages/history.js";
 import { impact } from "./pages/impact.js";
+import { keys } from "./pages/keys.js";
 import { overview } from "./pages/overview.js";
 import { rollouts } from "./pages/rollouts.js";
 import { services } from "./pages/services.js";
@@ -20,7 +21,7 @@ import { xds } from "./pages/xds.js";
 /** @type {Record<string, import("./page.js").Page<any>>} */
 export const PAGES = {
   overview, graph, top, endpoints, errors, events, config, history, version, diff, rollouts, certificates, explain,
-  doctor, services, xds, impact,
+  doctor, services, xds, impact, keys,
 };
 
 /** @type {{ title: string, pages: IconName[] }[]} */
@@ -28,4 +29,5 @@ export const NAVIGATION = [
   { title: "Mesh", pages: ["overview", "events", "certificates", "doctor"] },
   { title: "Traffic", pages: ["graph", "services", "top", "endpoints", "errors"] },
   { title: "Changes", pages: ["config", "history", "impact", "rollouts", "xds", "explain"] },
+  { title: "Store", pages: ["keys"] },
 ];

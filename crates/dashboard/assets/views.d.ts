@@ -145,3 +145,14 @@ export interface CallRow {
   denied_per_second: number; denied: number; denied_by: string | null;
   would_deny_per_second: number; would_deny: number; would_deny_by: string | null;
 }
+
+// `skein ui` builds this view, in `cmd/inspect/ui/keys.rs`.
+export interface Keys extends View { path: KeyName[]; listing?: KeyListing; key?: Key }
+export interface KeyName { label: string; text: string | null; base64: string }
+export interface KeyListing { count: number; rows: KeyRow[]; next_base64: string | null }
+export interface KeyRow { name: KeyName; kind: "key" | "folder" | "too_long"; details: Key | null }
+export interface Key {
+  create_revision: number; mod_revision: number; version: number; lease: string | null;
+  ttl?: { remaining: number; granted: number }; value?: KeyValue;
+}
+export interface KeyValue { bytes: number; shown_bytes: number; is_binary: boolean; text: string }

@@ -2,6 +2,8 @@
 
 use mesh_report::view::ViewName;
 
+/// The page and view of the store's keys. Only `skein ui` has this view; no node does.
+pub const KEYS: &str = "keys";
 pub(crate) const HTML: &str = "text/html; charset=utf-8";
 /// The page for a browser without access. `REASON` stands for the reason.
 pub(crate) const DENIED: &str = include_str!("../assets/denied.html");
@@ -42,6 +44,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/graph.js",
     "pages/history.js",
     "pages/impact.js",
+    "pages/keys.js",
     "pages/overview.js",
     "pages/rollout-card.js",
     "pages/rollouts.js",
@@ -66,7 +69,7 @@ pub(crate) struct Asset {
 /// Returns the file for a path below `/ui/`. Each view has a page, and all pages are one document.
 pub(crate) fn find(path: &str) -> Option<Asset> {
     let Some(path) = path.strip_prefix("assets/") else {
-        let is_page = path.is_empty() || path.parse::<ViewName>().is_ok();
+        let is_page = path.is_empty() || path == KEYS || path.parse::<ViewName>().is_ok();
         return is_page.then_some(Asset {
             content_type: HTML,
             text: INDEX,

@@ -355,6 +355,36 @@ def check_no_script_failed_or_left_the_origin(shop: Shop, browser: Browser) -> N
     assert urls and all(url.startswith(shop.dashboard.rstrip("/")) for url in urls), urls
 
 
+def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -> None:
+    name = "<img src=x onerror=alert(1)>+%41&#"
+    keys = [{"key": f"app/users/{n:03}", "value_text": ""} for n in range(101)]
+    keys += [{"key": f"app/{name}", "value_text": HOSTILE}, {"key_base64": "YXBwL/8=", "value_base64": "AEH/"}]
+    shop.nodes[0].skein("kv", "import", "--timeout=60s", stdin=json.dumps({"format": "skein-kv-1", "keys": keys}))
+    ui = shop.box.start("keys-ui", "skein", "ui", "--keys", "--no-open", "-o", "json", "--endpoints", shop.endpoints)
+    browser.open(f"{shop.dashboard}keys")
+    browser.expect(".alerts", "skein ui --keys")
+    until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
+    browser.open(json.loads(ui.output())["url"])
+    browser.click(".key-name[href*=app]")
+    browser.expect(".card", "103 keys", name, "users/", "\\xff")
+    assert_readable_in_both_themes(browser, "keys")
+    assert_tables_fit(browser, "keys")
+    for link, value in (("onerror", HOSTILE), ("base64", "00 41 ff")):
+        browser.click(f".key-name[href*={link}]")
+        browser.expect(".facts", "Mod revision")
+        assert not browser.texts("pre")
+        browser.click("#value")
+        browser.expect("pre", value)
+        assert not browser.texts("main img")
+        browser.screenshot(f"key-{link}")
+        browser.click(".key-path a[href*=app]")
+    browser.click("#search")
+    browser.press(f"users/{ENTER}")
+    browser.click("a[href*=from_base64]")
+    browser.expect(".card", "1 more key", "100", "First page")
+    ui.terminate()
+
+
 def check_skein_ui_and_lost_nodes(shop: Shop, browser: Browser) -> None:
     folder = shop.box.home
     opener = folder / "opener"

@@ -1,6 +1,8 @@
 //! `skein ui`: serves the dashboard on loopback, and queries the mesh with the user's credentials.
 
 mod browser;
+mod keys;
+mod listing;
 mod server;
 
 use std::io::{self, Write};
@@ -24,6 +26,7 @@ use crate::output::{Output, Report};
 #[command(after_help = "\
 Examples:
   skein ui
+  skein ui --keys app/
   skein ui --no-open --port 8900")]
 pub(crate) struct Ui {
     /// Loopback port to serve the dashboard on [default: any free port]
@@ -32,16 +35,26 @@ pub(crate) struct Ui {
     /// Only print the URL
     #[arg(long)]
     no_open: bool,
+    /// Start at the page of keys; needs only read permission on PREFIX [default: all keys]
+    #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = "")]
+    keys: Option<String>,
 }
 
 impl MeshCommand for Ui {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        // A missing login or an unreachable mesh is reported here, not in the browser.
-        let overview = ViewQuery {
+        let mut first = ViewQuery {
             view: "overview".to_owned(),
             parameters: Vec::new(),
         };
-        query(session, overview).await?;
+        let mut page = String::new();
+        if let Some(prefix) = &self.keys {
+            first.view = routes::KEYS.to_owned();
+            first.parameters.push(("prefix".to_owned(), prefix.clone()));
+            page = format!("{}?prefix=", routes::KEYS);
+            page.extend(form_urlencoded::byte_serialize(prefix.as_bytes()));
+        }
+        // A missing login or an unreachable mesh is reported here, not in the browser.
+        query(session, first).await?;
 
         let port = self.port.unwrap_or(0);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -52,11 +65,14 @@ impl MeshCommand for Ui {
                 ))
             })?;
         let token = format!("{:032x}", rand::random::<u128>());
-        let url = format!("http://{}/{token}/ui/", listener.local_addr()?);
+        let url = format!("http://{}/{token}/ui/{page}", listener.local_addr()?);
 
         let serving = async {
             output.stream(&Address { url: &url })?;
-            output.note("anyone on this machine with this URL can read the mesh; Ctrl-C stops it");
+            output.note(
+                "anyone on this machine with this URL can read the mesh and its keys; \
+                 Ctrl-C stops it",
+            );
             let opened = (!self.no_open).then(|| browser::open(&url));
             if let Some(Err(error)) = &opened {
                 output.note(&format!("failed to start a browser: {error}; open the URL"));
@@ -76,6 +92,9 @@ impl MeshCommand for Ui {
 
 /// Fetches a view's JSON from the first server that responds.
 async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError> {
+    if query.view == routes::KEYS {
+        return Box::pin(keys::view(session.store(), query.parameters)).await;
+    }
     let request = QueryRequest {
         view: query.view,
         parameters: (query.parameters.into_iter())
