@@ -356,6 +356,11 @@ def check_no_script_failed_or_left_the_origin(shop: Shop, browser: Browser) -> N
 
 
 def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -> None:
+    def follow(link: str) -> None:
+        """Much faster than a click of the pointer."""
+        click = "const link = document.querySelector(arguments[0]); link?.click(); return link !== null"
+        until(f"the page has {link}", lambda: browser.script(click, link))
+
     name = "<img src=x onerror=alert(1)>+%41&#"
     keys = [{"key": f"app/users/{n:03}", "value_text": ""} for n in range(101)]
     keys += [{"key": f"app/{name}", "value_text": HOSTILE}, {"key_base64": "YXBwL/8=", "value_base64": "AEH/"}]
@@ -365,22 +370,22 @@ def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -
     browser.expect(".alerts", "skein ui --keys")
     until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
     browser.open(json.loads(ui.output())["url"])
-    browser.click(".key-name[href*=app]")
+    follow(".key-name[href*=app]")
     browser.expect(".card", "103 keys", name, "users/", "\\xff")
     assert_readable_in_both_themes(browser, "keys")
     assert_tables_fit(browser, "keys")
     for link, value in (("onerror", HOSTILE), ("base64", "00 41 ff")):
-        browser.click(f".key-name[href*={link}]")
+        follow(f".key-name[href*={link}]")
         browser.expect(".facts", "Mod revision")
         assert not browser.texts("pre")
-        browser.click("#value")
+        follow("#value")
         browser.expect("pre", value)
         assert not browser.texts("main img")
         browser.screenshot(f"key-{link}")
-        browser.click(".key-path a[href*=app]")
+        follow(".key-path a[href*=app]")
     browser.click("#search")
     browser.press(f"users/{ENTER}")
-    browser.click("a[href*=from_base64]")
+    follow("a[href*=from_base64]")
     browser.expect(".card", "1 more key", "100", "First page")
     ui.terminate()
 
