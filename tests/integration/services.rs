@@ -4,6 +4,7 @@ mod authz;
 mod discovery;
 mod enforcement;
 mod identity;
+mod keys;
 mod outages;
 mod ports;
 mod run;

@@ -8,6 +8,7 @@
 //! | `sessions`, `statics` | Their sources: `skein run` and the config |
 //! | `registration`, `registrar` | Writing them to the store: the server's side and the node's |
 //! | `health`, `catalog`, `dns` | The instances of all nodes, and their names |
+//! | `keys` | A service's access to the store |
 //! | `problems` | What keeps services from working, for metrics and `skein doctor` |
 //! | `host` | Assembling and starting these parts |
 
@@ -18,6 +19,7 @@ mod health;
 pub(crate) mod host;
 mod ids;
 mod instances;
+pub(crate) mod keys;
 pub(crate) mod orphans;
 mod permission;
 pub(crate) mod problems;

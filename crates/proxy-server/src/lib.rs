@@ -51,7 +51,7 @@ pub use cluster::{
 pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
-pub use outbound::callers::{Callers, Identified, WorkloadCalls};
+pub use outbound::callers::{Callers, Identified, WORKLOAD_KEYS_ADDRESS, WorkloadCalls};
 pub use outbound::egress::{Egress, EgressError};
 pub use outbound::options::ServiceOptions;
 pub use outbound::range::{CallerNetwork, RangeError, ServiceRange};

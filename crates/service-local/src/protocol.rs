@@ -99,6 +99,8 @@ pub enum NodeMessage {
         /// The names of Services that no pattern of `no_proxy` matches, up to a limit.
         short_names: Vec<String>,
     },
+    /// Precedes the acceptance if the Service has `keys`.
+    Keys(Keys),
     /// The Service's `egress` list has changed.
     Egress {
         /// As in [`Self::Attached`].
@@ -147,6 +149,15 @@ pub enum NodeMessage {
     /// A message of a later version.
     #[serde(other)]
     Unknown,
+}
+
+/// Where a service finds its keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keys {
+    /// The address of etcd's API, in the service's network.
+    pub endpoint: SocketAddr,
+    /// The prefix that it may read and write.
+    pub prefix: String,
 }
 
 /// A request to run a command or a container as a service.

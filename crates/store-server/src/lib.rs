@@ -46,6 +46,8 @@ pub use request::response::{CommandResponse, WriteOutcome, auth_error};
 pub use server::StoreServer;
 pub use services::forward::{DataKeyStore, ForwardService, NodeDescription};
 pub use services::import::import_warning;
+pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError, Admitted};
+pub use write::reserved::SERVICE_KEYS_PREFIX;

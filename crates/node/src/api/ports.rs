@@ -5,7 +5,7 @@
 mod gate;
 mod guards;
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use admin::{AdminServer, AdminSource};
@@ -52,6 +52,8 @@ use crate::mesh::reports::Reporters;
 use crate::observe::status::handle::StatusHandle;
 use crate::observe::views::Views;
 use crate::rollouts::service::RolloutService;
+use crate::services::keys::access::KeyAccess;
+use crate::services::keys::envelope::Envelopes;
 use crate::trust::identity::adoption::{Adoption, Transition};
 use crate::trust::records::Records;
 use crate::trust::secrets::data_keys::DataKeys;
@@ -134,7 +136,8 @@ impl Api {
             abusive: abusive_clients,
         };
         let handler = self.during_adoption(Transition::client_port, handler, &client);
-        let handler = record_calls(&self.info.audit, handler);
+        let server = Arc::default();
+        let handler = self.with_audit_and_relay(handler, &client, &server);
         let client_server = serve_all(sockets.client, port, handler, shutdown);
 
         let reports = Services::default().with(self.reporters.peer_service());
@@ -162,6 +165,7 @@ impl Api {
         (
             Ports {
                 api: self,
+                server,
                 client,
                 direct,
                 peer,
@@ -174,6 +178,29 @@ impl Api {
     pub(crate) fn serve_admin_alone(&self, sockets: Vec<TcpListener>, tasks: &Tasks) {
         let [_, _, mismatches] = protocol_mismatch_counters(&mut self.admin_pages.registry());
         self.serve_admin(sockets, mismatches, tasks);
+    }
+
+    /// Adds the audit log, and the calls that nodes relay for their services.
+    fn with_audit_and_relay(
+        &self,
+        handler: Arc<dyn rpc::Handler>,
+        store_services: &Gate,
+        server: &Arc<OnceLock<StoreServer>>,
+    ) -> Arc<dyn rpc::Handler> {
+        let others = record_calls(&self.info.audit, handler);
+        let Some(guards) = &self.guards else {
+            return others;
+        };
+        let access = KeyAccess {
+            verifier: guards.verifier.clone(),
+            local: guards.local.clone(),
+            audit: self.info.audit.clone(),
+            server: Arc::clone(server),
+            store_services: Arc::new(store_services.clone()),
+            parsed: Arc::default(),
+        };
+        let relayed = record_calls(&self.info.audit, Arc::new(access));
+        Arc::new(Envelopes { relayed, others })
     }
 
     /// Lets the old connections of a mesh that is adopting the built-in CA bypass `guard`.
@@ -220,6 +247,8 @@ impl Api {
 /// The client and peer ports, to be opened once the store is ready.
 pub(crate) struct Ports {
     api: Api,
+    /// The store, for the calls that nodes relay for their services.
+    server: Arc<OnceLock<StoreServer>>,
     client: Gate,
     /// The services that the client port's guard calls without the store's authentication.
     direct: Option<Gate>,
@@ -289,6 +318,8 @@ impl Ports {
             .with(self.api.views_server())
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));
+        // The store opens only once.
+        let _ = self.server.set(server.clone());
     }
 
     /// Starts serving `services` on the client port, to the identities that the guard admits.

@@ -307,6 +307,7 @@ fn start_service_tasks(node: &Node) {
     let Some(identity) = node.identity.as_ref().map(|it| it.local.clone()) else {
         return;
     };
+    host.relay_keys_as(identity.clone());
     let issuer = (!node.info.is_agent()).then(|| issuer(node));
     let keeper = host.certificates.clone().run(identity.clone(), issuer);
     node.tasks.spawn("service certificates", keeper);

@@ -45,6 +45,7 @@ pub(crate) struct ServiceHost {
     pub(crate) tasks: Tasks,
     instances: LocalInstances,
     conditions: watch::Sender<Conditions>,
+    identity: watch::Sender<Option<LocalIdentity>>,
     executor: Executor,
 }
 
@@ -80,6 +81,7 @@ impl ServiceHost {
             tasks: Tasks::default(),
             instances,
             conditions,
+            identity: watch::Sender::default(),
             executor: Executor::start("services")?,
         };
         host.executor.enter(|| {
@@ -115,6 +117,11 @@ impl ServiceHost {
         })
     }
 
+    /// Sets the identity with which the store calls of services are relayed.
+    pub(crate) fn relay_keys_as(&self, identity: LocalIdentity) {
+        self.identity.send_replace(Some(identity));
+    }
+
     /// The task that registers instances during one run of the control plane. Other nodes reach
     /// this one at `advertised`.
     pub(crate) fn register(
@@ -142,6 +149,7 @@ impl ServiceHost {
             node: options.target(),
             catalog: self.catalog.clone(),
             dns: dns_address(options),
+            identity: self.identity.subscribe(),
             certificates: self.certificates.clone(),
             instances: self.instances.clone(),
         };

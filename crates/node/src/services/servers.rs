@@ -14,7 +14,7 @@ use crate::trust::identity::local::LocalIdentity;
 
 /// How long a server may take to accept a connection before the next is dialled beside it. A dead
 /// server must not use up the seconds in which a retired root is still accepted.
-const DIAL_STAGGER: Duration = Duration::from_millis(250);
+pub(super) const DIAL_STAGGER: Duration = Duration::from_millis(250);
 
 /// Tries every server, including this node, in random order and with one call at a time. `limit`
 /// applies to each connection attempt and to each call. Returns the last error if all fail.
@@ -26,12 +26,8 @@ pub(crate) async fn call_any<T, F>(
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let trust = identity.trust();
-    let mut addresses: Vec<_> = trust.client_addresses().map(ToString::to_string).collect();
-    addresses.shuffle(&mut rand::rng());
-    addresses.extend(identity.fallback_servers().iter().map(ToString::to_string));
     let mut dials = FuturesUnordered::new();
-    for (position, address) in (0_u32..).zip(addresses) {
+    for (position, address) in (0_u32..).zip(addresses(identity)) {
         let dialer = identity.dialer();
         dials.push(async move {
             sleep(DIAL_STAGGER * position).await;
@@ -51,6 +47,15 @@ where
         last_error = format!("server {address}: {error}");
     }
     Err(last_error)
+}
+
+/// The client addresses of the servers in random order, and then those of `--server`.
+pub(super) fn addresses(identity: &LocalIdentity) -> Vec<String> {
+    let trust = identity.trust();
+    let mut addresses: Vec<_> = trust.client_addresses().map(ToString::to_string).collect();
+    addresses.shuffle(&mut rand::rng());
+    addresses.extend(identity.fallback_servers().iter().map(ToString::to_string));
+    addresses
 }
 
 async fn dial(address: &str, dialer: Dialer, limit: Duration) -> Result<Channel, String> {

@@ -6,11 +6,13 @@
 //! | `hosting` | Its instance |
 //! | `workload`, `socket_reserve`, `resumption` | A session with a network namespace |
 //! | `callers`, `static_callers`, `listener_owner` | Who owns a socket of the machine's network |
+//! | `keys_port` | The connections of services to the store |
 //! | `warnings`, `hazards`, `resolver_check` | Problems that the user has to fix |
 
 mod callers;
 mod hazards;
 mod hosting;
+mod keys_port;
 mod listener_owner;
 mod peer;
 mod quota;
@@ -39,6 +41,7 @@ use tokio::time::sleep;
 
 use self::callers::CallerTable;
 pub(super) use self::hazards::open_port;
+use self::keys_port::{Connections, KeysPort};
 use self::quota::UserQuota;
 use self::session::Session;
 use self::static_callers::StaticCallers;
@@ -47,6 +50,7 @@ use crate::base::state::active_config::ActiveConfig;
 use crate::services::catalog::Catalog;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::instances::LocalInstances;
+use crate::services::keys::relay::NodeIdentity;
 
 const MAX_SESSIONS_PER_USER: usize = 1024;
 /// Root's sessions do not count, so that other users cannot lock it out.
@@ -59,6 +63,7 @@ const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Default)]
 pub(crate) struct Sessions {
     callers: Arc<CallerTable>,
+    keys: Arc<KeysPort>,
     bind_error: watch::Sender<Option<String>>,
 }
 
@@ -71,6 +76,7 @@ pub(crate) struct SessionHandles {
     pub(crate) dns: Option<SocketAddr>,
     pub(crate) certificates: CertificateKeeper,
     pub(crate) instances: LocalInstances,
+    pub(crate) identity: NodeIdentity,
 }
 
 impl Sessions {
@@ -78,9 +84,12 @@ impl Sessions {
         Self::default()
     }
 
-    /// Why the service socket is not open.
+    /// Why the service socket or the keys port is not open.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.bind_error.borrow().clone()
+        self.bind_error
+            .borrow()
+            .clone()
+            .or_else(|| self.keys.problem())
     }
 
     pub(super) fn warnings(&self) -> &Warnings {
@@ -94,7 +103,13 @@ impl Sessions {
             active: handles.catalog.active.clone(),
             callers: Arc::clone(&self.callers),
         };
+        let keys = self.keys.run(Connections {
+            catalog: handles.catalog.clone(),
+            callers: Arc::clone(&self.callers),
+            identity: handles.identity,
+        });
         let session = Session {
+            keys: Arc::clone(&self.keys),
             catalog: handles.catalog,
             workloads: Arc::default(),
             certificates: handles.certificates,
@@ -113,6 +128,7 @@ impl Sessions {
         tokio::join!(
             serve,
             check_resolver,
+            keys,
             static_callers.run(),
             self.callers.settle()
         );
@@ -154,6 +170,10 @@ impl Callers for Sessions {
         local: SocketAddr,
     ) -> BoxFuture<'_, Result<Identified, String>> {
         Box::pin(self.callers.identify(client, local))
+    }
+
+    fn serve_keys(&self, stream: std::net::TcpStream, caller: Identified) {
+        self.keys.add_from_workload(stream, caller);
     }
 }
 

@@ -94,6 +94,13 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub egress: Option<Vec<EgressRule>>,
+    /// Lets the service read and write the keys below `/skein/keys/NAMESPACE/NAME/` through its node,
+    /// with any etcd client and without credentials.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub keys: bool,
     /// The namespaces whose listeners and edge routes may call the Service, besides its own and
     /// `default`.
     ///
@@ -279,6 +286,7 @@ impl ResourceKind for ServiceSpec {
             probe_mode: self.probe_mode(),
             probe_port,
             egress: self.egress.as_deref().map(Arc::from),
+            keys: self.keys,
             outbound: all_ports[0].outbound.clone(),
             local: all_ports[0].local.clone(),
             all_ports,
@@ -369,6 +377,8 @@ pub struct Service {
     probe_port: usize,
     /// The outside hosts that its workloads may reach; `None` allows all.
     pub egress: Option<Arc<[EgressRule]>>,
+    /// Whether it may use its keys in the store.
+    pub keys: bool,
     /// The upgrades of the default route.
     pub upgrades: Upgrades,
     /// The retry policy of the default route.

@@ -25,7 +25,7 @@ use crate::downstream::http1;
 use crate::downstream::report::Opening;
 use crate::http::request::local_client::{DialledService, LocalClient};
 use crate::net::io::{Stream, reset};
-use crate::outbound::callers::Identified;
+use crate::outbound::callers::{Identified, WORKLOAD_KEYS_ADDRESS};
 use crate::outbound::range::from_workload;
 
 /// How long the node may take to identify a caller.
@@ -44,6 +44,14 @@ pub(super) async fn serve(
 ) {
     let bound = listener.active().address;
     let dialled = dialled(&permit, &outbound, &stream, bound);
+    if let (Err(_), OutboundKind::Workload(caller)) = (&dialled, &outbound.kind)
+        && original_destination(&stream) == Some(WORKLOAD_KEYS_ADDRESS)
+    {
+        if let Ok(stream) = stream.into_std() {
+            outbound.options.callers.serve_keys(stream, caller.clone());
+        }
+        return;
+    }
     let identity = match &outbound.kind {
         OutboundKind::Workload(caller) => Ok(caller.clone()),
         OutboundKind::ProxyPort | OutboundKind::Address => {

@@ -1,10 +1,14 @@
 //! How the proxy learns which local service has opened a connection.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 
 use futures_util::future::BoxFuture;
 use proxy_config::compiled::ResourceName;
 use tokio::sync::{oneshot, watch};
+
+/// Where a workload reaches etcd's API. No service has this address, since no range has 127.0.0.1.
+pub const WORKLOAD_KEYS_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1)), 2379);
 
 /// Identifies the clients of the proxy port and the service addresses.
 pub trait Callers: Send + Sync {
@@ -17,6 +21,9 @@ pub trait Callers: Send + Sync {
         client: SocketAddr,
         local: SocketAddr,
     ) -> BoxFuture<'_, Result<Identified, String>>;
+
+    /// Takes over a workload's connection to [`WORKLOAD_KEYS_ADDRESS`]. It must not block.
+    fn serve_keys(&self, _stream: TcpStream, _caller: Identified) {}
 }
 
 /// The identity of a local connection.

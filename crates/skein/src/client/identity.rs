@@ -97,6 +97,21 @@ impl Identity {
     }
 }
 
+/// The endpoint that `skein run` provides, unless the command has a mesh or credentials of its own.
+/// A data directory that merely exists does not count.
+pub(super) fn service_endpoint(options: &Options) -> Option<String> {
+    let endpoint = variable("SKEIN_KEYS_ENDPOINT")?.into_string().ok()?;
+    let paths = [&options.data_dir, &options.cacert, &options.cert];
+    let has_own = !options.endpoints.is_empty()
+        || options.context.is_some()
+        || paths.iter().any(|it| it.is_some())
+        || options.user.as_ref().is_some_and(|it| !it.is_empty())
+        || variable("SKEIN_CONTEXT").is_some()
+        || variable("SKEIN_DATA_DIR").is_some()
+        || Contexts::locate().is_ok_and(|it| it.current().is_some());
+    (!has_own).then_some(endpoint)
+}
+
 impl Deref for Identity {
     type Target = identity::Identity;
 

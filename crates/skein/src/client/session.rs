@@ -13,7 +13,7 @@ use control_api::v1::mesh_client::MeshClient;
 use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
-use crate::client::identity::Identity;
+use crate::client::identity::{Identity, service_endpoint};
 use crate::client::options::Options;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
@@ -54,7 +54,9 @@ pub(crate) fn run(
         let session = Session::resolve(options).await?;
         let result = command.run(&session, output).await;
         session.report_failover(output);
-        let is_default = options.endpoints.is_empty() && session.tls.is_none();
+        let is_default = options.endpoints.is_empty()
+            && session.tls.is_none()
+            && session.endpoints == [DEFAULT_ENDPOINT];
         result.map_err(|error| {
             if is_default {
                 with_first_steps(error)
@@ -95,6 +97,9 @@ pub(crate) fn block_on(
 impl Session {
     /// Creates a session from `options`, completed by the login or data directory that they select.
     async fn resolve(options: &Options) -> Result<Self, CommandError> {
+        if let Some(endpoint) = service_endpoint(options) {
+            return Self::new(vec![endpoint], None, None, options);
+        }
         let Some(identity) = Identity::select(options)? else {
             return Self::open(options);
         };

@@ -142,6 +142,7 @@ impl Run {
             namespace, service, ..
         } = open;
         let current = |name: &str| std::env::var(name).ok();
+        let keys_host = Vec::from_iter(accepted.keys.iter().map(|it| it.endpoint.ip().to_string()));
         let mut variables = match accepted.proxy {
             Some(proxy) if !self.no_proxy_env => {
                 if let Some(conflict) = environment::conflict(proxy, current) {
@@ -152,9 +153,10 @@ impl Run {
                 if open.instance.is_some() {
                     progress.warn(environment::HOST_HEADER_WARNING);
                 }
-                environment::variables(proxy, &environment::own_hosts(), current)
+                let hosts = [environment::own_hosts(), keys_host].concat();
+                environment::variables(proxy, &hosts, current)
             }
-            Some(_) => environment::exceptions(&[], current),
+            Some(_) => environment::exceptions(&keys_host, current),
             None => {
                 let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
                 let host = host.trim().to_ascii_lowercase();
@@ -167,9 +169,13 @@ impl Run {
                 if let Some(warning) = environment::loopback_proxy(current) {
                     progress.warn(&warning);
                 }
-                environment::exceptions(&environment::inside_hosts(&accepted.short_names), current)
+                let hosts = [environment::inside_hosts(&accepted.short_names), keys_host].concat();
+                environment::exceptions(&hosts, current)
             }
         };
+        if let Some(keys) = &accepted.keys {
+            variables.extend(environment::for_keys(keys, current));
+        }
         // It overrides the search list of resolv.conf.
         if let Some(list) = current("LOCALDOMAIN").filter(|_| self.isolate) {
             variables.push((

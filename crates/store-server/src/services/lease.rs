@@ -31,6 +31,11 @@ const KEEP_ALIVE_BATCH_MAX: usize = 32 * 1024;
 /// The TTL that etcd reports for a lease that does not exist.
 const EXPIRED_TTL: i64 = -1;
 
+/// In a call's extensions: the caller may renew only the leases that it may revoke, and inspect only
+/// those whose keys it may read. etcd allows both to every user.
+#[derive(Debug, Clone, Copy)]
+pub struct OwnLeasesOnly;
+
 #[derive(Clone)]
 pub(crate) struct LeaseService {
     writer: Writer,
@@ -117,6 +122,7 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let session = KeepAliveStream {
             caller: caller_of(&request),
+            is_confined: request.extensions().get::<OwnLeasesOnly>().is_some(),
             reader: self.reader.clone(),
             requests: request.into_inner().fuse(),
             renewals: self.renewals.clone(),
@@ -141,6 +147,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let is_confined = request.extensions().get::<OwnLeasesOnly>().is_some();
         let (request, caller, leader_deadline) = self.split_request(request);
         let image = self.reader.linearizable(leader_deadline).await?;
         if image.lease(request.id).is_none() {
@@ -158,9 +165,11 @@ impl Lease for LeaseService {
             // reached yet.
             response.ttl = i64::try_from(left).unwrap_or(i64::MAX).min(lease.ttl);
             response.granted_ttl = lease.ttl;
-            if request.keys {
+            if request.keys || is_confined {
                 let authorized = image.check_lease_read(&caller, request.id);
                 authorized.map_err(auth_error)?;
+            }
+            if request.keys {
                 response.keys = image.lease_keys(request.id).cloned().collect();
             }
         }
@@ -193,6 +202,8 @@ fn check_no_import(image: &Image) -> Result<(), Status> {
 /// One stream of keep-alives.
 struct KeepAliveStream {
     caller: Caller,
+    /// See [`OwnLeasesOnly`].
+    is_confined: bool,
     reader: Reader,
     requests: Fuse<Streaming<pb::LeaseKeepAliveRequest>>,
     renewals: Renewals,
@@ -252,6 +263,12 @@ impl KeepAliveStream {
         // The user may have been deleted since the stream started.
         let authorized = self.reader.local().auth().check_user(&self.caller);
         authorized.map_err(auth_error)?;
+        if self.is_confined {
+            let image = self.reader.local();
+            let check =
+                |&lease: &i64| image.check_command(&self.caller, &Command::Revoke { lease });
+            ids.iter().try_for_each(check).map_err(auth_error)?;
+        }
         let renewal = self.renewals.keep_alive(&ids).await?;
         if renewal.ttls().contains(&0) {
             // The cut-over may also have followed the renewal.

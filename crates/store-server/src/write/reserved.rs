@@ -9,7 +9,14 @@ use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd,
 use crate::alarms;
 use crate::write::admission::AdmissionError;
 
-/// The prefixes below `/skein/` that clients can write.
+/// The keys of services: `/skein/keys/<namespace>/<service>/`. They are written like any
+/// application's, without admission.
+pub const SERVICE_KEYS_PREFIX: &str = "/skein/keys/";
+
+/// The first key after those below [`SERVICE_KEYS_PREFIX`].
+const SERVICE_KEYS_END: &[u8] = b"/skein/keys0";
+
+/// The prefixes below `/skein/` that clients can write through admission.
 const WRITABLE: [&str; 3] = [CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX];
 
 /// The path of a command to the log.
@@ -28,7 +35,7 @@ pub(crate) fn route(command: &Command) -> Result<Route, AdmissionError> {
     if matches!(command, Command::SetClusterVersion(op) if op.downgrade) {
         return Ok(Route::Admission);
     }
-    if !command.writes_below(RESERVED_PREFIX.as_bytes()) || alarms::is_change(command) {
+    if !writes_reserved(command) || alarms::is_change(command) {
         return Ok(Route::Direct);
     }
     match command {
@@ -39,6 +46,40 @@ pub(crate) fn route(command: &Command) -> Result<Route, AdmissionError> {
         _ => {}
     }
     Ok(Route::Admission)
+}
+
+/// Whether a command could write below `/skein/`, other than to the keys of services.
+fn writes_reserved(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => puts_reserved(put),
+        Command::Delete(delete) => deletes_reserved(delete),
+        Command::Txn(txn) => txn_writes_reserved(txn),
+        _ => command.writes_below(RESERVED_PREFIX.as_bytes()),
+    }
+}
+
+fn txn_writes_reserved(txn: &TxnOp) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        Op::Range(_) => false,
+        Op::Put(put) => puts_reserved(put),
+        Op::Delete(delete) => deletes_reserved(delete),
+        Op::Txn(txn) => txn_writes_reserved(txn),
+    })
+}
+
+fn puts_reserved(put: &PutOp) -> bool {
+    put.key.starts_with(RESERVED_PREFIX.as_bytes())
+        && !put.key.starts_with(SERVICE_KEYS_PREFIX.as_bytes())
+}
+
+fn deletes_reserved(DeleteOp { range, .. }: &DeleteOp) -> bool {
+    let ends_within = match range.end() {
+        RangeEnd::Only => true,
+        RangeEnd::Before(end) => &end[..] <= SERVICE_KEYS_END,
+        RangeEnd::Unbounded => false,
+    };
+    let is_of_services = ends_within && range.start().starts_with(SERVICE_KEYS_PREFIX.as_bytes());
+    range.intersects_prefix(RESERVED_PREFIX.as_bytes()) && !is_of_services
 }
 
 /// Rejects a compare with the value of a Secret. Compares are logged verbatim, so a PEM private key

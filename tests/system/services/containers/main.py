@@ -18,7 +18,7 @@ from harness.sandbox import Sandbox, sandbox
 from harness.traffic import Traffic
 
 CONFIG = """
-{ kind: Service, name: web }
+{ kind: Service, name: web, keys: true }
 ---
 { kind: Service, name: api, ports: [80, { name: admin, port: 9000 }], instance_wait: 60s }
 ---
@@ -81,6 +81,15 @@ def check_calls(shop: Shop) -> None:
     instance = shop.instances()["shop-api-1"]
     check_equal("its labels and weight", (instance["labels"], instance["weight"]), ({"version": "v1"}, 3))
     confirm(is_closed(shop.api) and is_closed(shop.web), "only open-ports can be reached from the engine's network")
+
+
+def check_keys(shop: Shop) -> None:
+    key, env = "/skein/keys/default/web/a", {"SKEIN_KEYS_ENDPOINT": "http://240.0.0.1:2379", "SKEIN_TIMEOUT": "60s"}
+    shop.web.host.skein("put", key, "stored", env=env)
+    confirm("stored" in shop.server.skein("get", key), "a container writes its keys")
+    for container, reason in [(shop.web, "permission denied"), (shop.api, "keys: true")]:
+        refusal = container.host.attempt("skein", "get", "/skein/keys/default/api/a", env=env).stderr
+        confirm(reason in refusal, f"other keys are refused ({reason})")
 
 
 def check_without_network(shop: Shop) -> None:
@@ -158,6 +167,7 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         shop = Shop(box)
         check_calls(shop)
+        check_keys(shop)
         check_without_network(shop)
         traffic = Traffic("calls across all these changes", shop.call)
         check_mistakes(shop)

@@ -158,6 +158,17 @@ impl CallerTable {
         })
     }
 
+    /// The identity of an open socket at the keys port. The node's user needs a session, because
+    /// any namespace's config can make the proxy connect there.
+    pub(super) async fn identify_for_keys(&self, owner: Owner) -> Result<Identified, String> {
+        let claim = self.claim(owner).await;
+        let identity = self.identity_for(&claim, owner.uid)?;
+        if !matches!(claim, Claim::Session(_)) && owner.uid == rustix::process::geteuid().as_raw() {
+            return Err("the node's user reaches keys only under `skein run`".to_owned());
+        }
+        Ok(identity)
+    }
+
     async fn claim(&self, owner: Owner) -> Claim {
         let _permit = self.searches.of(owner.uid).acquire_owned().await;
         let mut is_retry = false;

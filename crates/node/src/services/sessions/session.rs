@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_config::compiled::ResourceName;
-use proxy_server::Identified;
+use proxy_server::{Identified, WORKLOAD_KEYS_ADDRESS};
 use service_local::Channel;
-use service_local::protocol::{Listen, NodeMessage, Open, Refusal, RefusalKind, RunMessage};
+use service_local::protocol::{Keys, Listen, NodeMessage, Open, Refusal, RefusalKind, RunMessage};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::callers::{CallerTable, Opening};
 use super::hosting::Hosting;
+use super::keys_port::KeysPort;
 use super::peer::Peer;
 use super::request;
 use super::resumption::{Key, Workloads};
@@ -26,6 +27,7 @@ use crate::base::state::active_config::ActiveConfig;
 use crate::services::catalog::Catalog;
 use crate::services::certificates::{CertificateKeeper, Hold};
 use crate::services::instances::{LocalInstances, Workload};
+use crate::services::keys::account;
 use crate::services::permission::{self, LocalUser};
 
 /// How long a client may take to send its request.
@@ -43,6 +45,7 @@ pub(super) struct Session {
     pub(super) instances: LocalInstances,
     pub(super) callers: Arc<CallerTable>,
     pub(super) workloads: Arc<Workloads>,
+    pub(super) keys: Arc<KeysPort>,
 }
 
 /// A user's claim to a service's identity.
@@ -184,6 +187,7 @@ impl Session {
             grant.usable(&peer).await?;
             let stopping = || Refusal::new(RefusalKind::Unavailable, "the node is shutting down");
             let proxy = self.proxy_port(&peer).await.ok_or_else(stopping)?;
+            self.announce_keys(grant, &peer).await;
             peer.send(NodeMessage::Accepted { proxy }).await;
             membership = Some(self.callers.add_session(
                 grant.user.uid,
@@ -244,6 +248,7 @@ impl Session {
                 catalog: &self.catalog,
                 peer: &peer,
             };
+            self.announce_keys(grant, &peer).await;
             let egress = feed.accept().await;
             let (sockets, refill) = SocketReserve::new(&peer);
             tokio::select! {
@@ -300,6 +305,38 @@ impl Session {
             hosting.run().await;
         } else {
             peer.send(NodeMessage::Drained).await;
+        }
+    }
+
+    /// Reports where the service's keys are, if it has any, once the node holds that address.
+    async fn announce_keys(&self, grant: &Grant, peer: &Peer) {
+        let Grant { service, open, .. } = grant;
+        if !self
+            .catalog
+            .config()
+            .services
+            .get(service)
+            .is_some_and(|it| it.keys)
+        {
+            return;
+        }
+        let mut address = self.keys.address.subscribe();
+        let bound = async {
+            let address = address.wait_for(|it| matches!(it, Some(Ok(_)))).await;
+            address.ok()?.clone()?.ok()
+        };
+        let reason = || match self.keys.problem() {
+            Some(problem) => format!("the node: {problem}"),
+            None => "the node's keys port".to_owned(),
+        };
+        let endpoint = match open.workload {
+            Some(_) => Some(WORKLOAD_KEYS_ADDRESS),
+            None => peer.report_if_slow(bound, reason).await,
+        };
+        if let Some(endpoint) = endpoint {
+            let prefix = account::prefix(service);
+            peer.send(NodeMessage::Keys(Keys { endpoint, prefix }))
+                .await;
         }
     }
 

@@ -172,6 +172,7 @@ fn only_the_new_forms_need_version_0_3() {
         ("Service", r#"{"probe":{"tcp":false}}"#, true),
         ("Service", r#"{"egress":[]}"#, true),
         ("Service", r#"{"edge_namespaces":[]}"#, true),
+        ("Service", r#"{"keys":true}"#, true),
         ("Authorization", r#"{"deny":[{"ports":[1]}]}"#, true),
         ("Listener", r#"{"to":{"service":1,"port":2}}"#, false),
         ("Listener", r#"{"to":{"service":"a","port":2}}"#, true),

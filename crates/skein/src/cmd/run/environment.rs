@@ -1,9 +1,10 @@
-//! The command's proxy variables: those that lead to its node, and those that it inherits.
+//! The command's variables: those that lead to its node, and the proxies that it inherits.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
 use nix::ifaddrs::getifaddrs;
+use service_local::protocol::Keys;
 
 /// Go's `httputil.ReverseProxy`, for one, puts the `Host` header into the request line.
 pub(super) const HOST_HEADER_WARNING: &str = "http_proxy is set: if the command forwards its clients' Host headers, they can choose what \
@@ -115,6 +116,24 @@ pub(super) fn variables(
         ("NO_PROXY", direct),
         ("NODE_USE_ENV_PROXY", node_js),
     ]
+}
+
+/// The variables that lead to the service's keys. An etcdctl that is already set up is left alone.
+pub(super) fn for_keys(
+    keys: &Keys,
+    current: impl Fn(&str) -> Option<String>,
+) -> Vec<(&'static str, String)> {
+    let mut variables = vec![
+        ("SKEIN_KEYS_ENDPOINT", format!("http://{}", keys.endpoint)),
+        ("SKEIN_KEYS_PREFIX", keys.prefix.clone()),
+    ];
+    let is_set = |name| current(&format!("ETCDCTL_{name}")).is_some_and(|it| !it.is_empty());
+    let settings = ["ENDPOINTS", "DISCOVERY_SRV", "CACERT", "CERT", "USER"];
+    if !settings.into_iter().any(is_set) {
+        // Given a URL, etcdctl 3.4 sends a malformed authority.
+        variables.push(("ETCDCTL_ENDPOINTS", keys.endpoint.to_string()));
+    }
+    variables
 }
 
 /// The variables that keep `.skein` and `hosts` away from an inherited proxy, if there is one.

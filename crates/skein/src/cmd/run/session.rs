@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
-use service_local::protocol::{NodeMessage, Open, Refusal, RefusalKind, RunMessage};
+use service_local::protocol::{Keys, NodeMessage, Open, Refusal, RefusalKind, RunMessage};
 use service_local::{Channel, ProcessTree, SocketAddress};
 use service_netns::Attachment;
 use service_netns::create::PeerUsers;
@@ -70,6 +70,7 @@ pub(crate) struct Accepted {
     pub(super) proxy: Option<SocketAddr>,
     /// The names of Services that have no common suffix, such as `api` and `api.shop`.
     pub(super) short_names: Vec<String>,
+    pub(super) keys: Option<Keys>,
 }
 
 /// Why there is no session.
@@ -134,6 +135,7 @@ struct Connection {
     channel: Channel,
     has_response: bool,
     is_accepted: bool,
+    keys: Option<Keys>,
 }
 
 impl Session {
@@ -232,11 +234,19 @@ impl Session {
             for message in self.health.iter().chain(&self.problems) {
                 channel.send(message)?;
             }
-            io::Result::Ok(Event::Accepted(Accepted { proxy, short_names }))
+            io::Result::Ok(Event::Accepted(Accepted {
+                proxy,
+                short_names,
+                keys: connection.keys.take(),
+            }))
         };
         Ok(Some(match message {
             NodeMessage::Accepted { proxy } => accept(Some(proxy), Vec::new())?,
             NodeMessage::Attached { short_names, .. } => accept(None, short_names)?,
+            NodeMessage::Keys(keys) => {
+                connection.keys = Some(keys);
+                return Ok(None);
+            }
             NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),
             NodeMessage::Waiting { reason } => Event::Waiting(reason),
             NodeMessage::Warning { message } => Event::Warning(message),
@@ -265,6 +275,7 @@ impl Session {
             channel,
             has_response: false,
             is_accepted: false,
+            keys: None,
         });
         Ok(())
     }
