@@ -5,4 +5,8 @@ mod disk_format;
 mod endpoints;
 mod full_disk;
 mod kv;
+mod lock;
+mod render;
+mod transfer;
 mod unavailable;
+mod watch;

@@ -48,7 +48,9 @@ use crate::cmd::inspect::top::TopCommand;
 use crate::cmd::inspect::ui::Ui;
 use crate::cmd::keygen::Keygen;
 use crate::cmd::kv::keys::{Del, Get, Put};
+use crate::cmd::kv::transfer::KvCommand;
 use crate::cmd::kv::watch::Watch;
+use crate::cmd::lock::Lock;
 use crate::cmd::man::Man;
 use crate::cmd::member::MemberCommand;
 use crate::cmd::member::downgrade::DowngradeCommand;
@@ -56,6 +58,7 @@ use crate::cmd::member::list::Members;
 use crate::cmd::node::{Init, Join, Node, Provision};
 use crate::cmd::plugin::PluginCommand;
 use crate::cmd::register::Register;
+use crate::cmd::render::Render;
 use crate::cmd::rollout::RolloutCommand;
 use crate::cmd::run::Run;
 use crate::cmd::secret::SecretCommand;
@@ -75,7 +78,7 @@ Exit codes:
   0  success
   1  error
   2  invalid command line
-  3  refused without changing anything: invalid config, or a risk to the quorum
+  3  refused without changing anything: invalid config, a failed condition, or a risk to the quorum
   4  not found
 
 Environment:
@@ -113,6 +116,10 @@ pub(crate) enum Command {
     Get(Remote<Get>),
     Del(Remote<Del>),
     Watch(Remote<Watch>),
+    Render(Remote<Render>),
+    Lock(Lock),
+    #[command(subcommand)]
+    Kv(KvCommand),
     Apply(Remote<Apply>),
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -199,6 +206,9 @@ impl Command {
             Self::Get(command) => command.run(),
             Self::Del(command) => command.run(),
             Self::Watch(command) => command.run(),
+            Self::Render(command) => command.run(),
+            Self::Lock(command) => command.run(),
+            Self::Kv(command) => command.run(),
             Self::Apply(command) => command.run(),
             Self::Config(command) => command.run(),
             Self::Rollout(command) => command.run(),
@@ -254,8 +264,8 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return usage::report(&error, arguments),
     };
-    // The descriptors that `skein run` inherits are meant for its child.
-    if !matches!(command, Command::Run(_)) {
+    // The descriptors that `skein run` and `skein lock` inherit are meant for the child.
+    if !matches!(command, Command::Run(_) | Command::Lock(_)) {
         socket_store::inherit();
     }
     if let Some(warning) = warning {

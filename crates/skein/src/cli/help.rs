@@ -14,7 +14,7 @@ const GROUPS: &[(&str, &str)] = &[
         "status doctor ui top errors events endpoints explain graph members peers",
     ),
     ("Services", "run docker register services authz"),
-    ("Keys", "put get del watch"),
+    ("Keys", "put get del watch render lock kv"),
     ("Access", "token identity auth user role"),
     ("Maintenance", "member snapshot recover downgrade ca gossip"),
     ("Migrate", "import export xds"),

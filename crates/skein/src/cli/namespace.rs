@@ -25,6 +25,7 @@ pub(super) const NAMESPACED: &[(&str, &[&str])] = &[
     ("skein plugin list", &[]),
     ("skein plugin remove", &[]),
     ("skein register", &[]),
+    ("skein render", &[]),
     ("skein run", &[]),
     ("skein secret create", &[]),
     ("skein services", &["service"]),
