@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import access
+import keys
 import proposals
 from clients import AGENT, PLACES, SERVERS, TIMEOUT_SECONDS
 from deployment import INSTANCES, Deployment
@@ -44,6 +45,7 @@ def set_up(deployment: Deployment, judge: Judge) -> None:
     for place in PLACES:
         judge.begin_outage(place)
     deployment.set_up()
+    keys.start_rendering(deployment)
     until("every client succeeds", lambda: all(it.has_succeeded(since=0) for it in deployment.clients.all()))
     for place in PLACES:
         judge.end_outage(place)
@@ -195,6 +197,7 @@ def _release(deployment: Deployment, how: str) -> None:
     file.write_text(file.read_text().replace(f"release-{deployment.release}", f"release-{deployment.release + 1}"))
     deployment.release += 1
     deployment.apply(how)
+    keys.publish_release(deployment)
     _wait_for_release(deployment)
 
 

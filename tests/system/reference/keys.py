@@ -1,0 +1,24 @@
+"""An application's keys: a job changes one under a lock, and a rendered file follows it."""
+
+from deployment import Deployment
+from harness.checks import eventually
+
+KEY = "/shop/settings/release"
+TEMPLATE = f'{{{{ key("{KEY}", "none") }}}} on {{{{ service("api") | length }}}} instances'
+JOB = f'skein put {KEY} "$0" --if-revision "$(skein get {KEY} --print-revision)"'
+
+
+def start_rendering(deployment: Deployment) -> None:
+    """The one process has to outlast every server, and its own certificate."""
+    laptop = deployment.laptop
+    deployment.operate("put", KEY, "none", "--if-absent")
+    reload = ("cp", "release.conf", "release.loaded")
+    template = laptop.write("release.j2", TEMPLATE)
+    laptop.start("render", "skein", "render", template, "--to=release.conf", "--watch", "--", *reload)
+
+
+def publish_release(deployment: Deployment) -> None:
+    laptop, release = deployment.laptop, deployment.release
+    laptop.skein("lock", "/shop/lock", "--ttl=60s", "--", "sh", "-c", JOB, release, env={"SKEIN_TIMEOUT": "60s"})
+    expected = f"{release} on {len(deployment.nodes)} instances"
+    eventually("the rendered file has the release", lambda: (laptop.home / "release.loaded").read_text() == expected)
