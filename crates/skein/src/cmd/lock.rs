@@ -39,15 +39,14 @@ const NOT_RENEWED: &str = "its lease was not renewed in time, because the store 
                            this process was suspended (a longer --ttl tolerates more)";
 
 /// Run a command while holding a lock
-///
-/// Waits for the lock, runs the command, and exits with its exit code. The command gets a fencing
-/// token in SKEIN_LOCK_TOKEN. If the lock is lost, or its lease is about to expire, the command and
-/// its descendants get SIGTERM and then SIGKILL, and the exit code is 1. `etcdctl lock` uses the
-/// same locks.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   skein lock /locks/migrate -- ./migrate up
-  skein lock /locks/backup --no-wait --ttl 1m -- ./backup")]
+  skein lock /locks/backup --no-wait --ttl 1m -- ./backup
+
+Waits for the lock, runs the command, and exits with its exit code. The command gets a fencing token
+in SKEIN_LOCK_TOKEN. If the lock is lost, or its lease is about to expire, the command and its
+descendants get SIGTERM and then SIGKILL, and the exit code is 1. etcdctl uses the same locks.")]
 pub(crate) struct Lock {
     /// Name of the lock; it uses all keys below NAME/
     #[arg(value_parser = NonEmptyStringValueParser::new())]
