@@ -15,6 +15,7 @@ pub use egress::{EgressHosts, EgressRule, ParseEgressError};
 pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameError};
 pub use reserved::{
     CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX, RESERVED_PREFIX,
+    SERVICE_KEYS_PREFIX,
 };
 pub use resource_name::ResourceName;
 pub use version::{ParseVersionError, Version};

@@ -1,7 +1,12 @@
 //! The key prefixes that Skein reserves in the store.
 
-/// Every write below this prefix goes through admission, regardless of the caller.
+/// Every write below this prefix goes through admission, regardless of the caller, unless it is
+/// below [`SERVICE_KEYS_PREFIX`].
 pub const RESERVED_PREFIX: &str = "/skein/";
+
+/// The keys of services: `/skein/keys/<namespace>/<service>/`. They are written like any
+/// application's, without admission.
+pub const SERVICE_KEYS_PREFIX: &str = "/skein/keys/";
 
 /// Config resources: `/skein/config/<namespace>/<kind>/<name>`, canonical JSON.
 pub const CONFIG_PREFIX: &str = "/skein/config/";

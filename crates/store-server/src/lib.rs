@@ -50,4 +50,3 @@ pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError, Admitted};
-pub use write::reserved::SERVICE_KEYS_PREFIX;

@@ -200,6 +200,12 @@ fn leased_and_reserved_keys_are_not_exported(mesh: &Mesh) {
     let leased = run(mesh, "kv export leased --include-leased").ok().stdout;
     assert_fails(import(mesh, "", &leased), 3, "a lease");
     assert_fails(run(mesh, "kv export /skein/config/"), 2, "config export");
+
+    let of_service = "/skein/keys/default/api/a";
+    import(mesh, "", &file([row(of_service, "1")])).ok();
+    for command in ["kv export /", "kv export /skein/keys/default/"] {
+        assert!(run(mesh, command).ok().stdout.contains(of_service));
+    }
 }
 
 fn existing_keys_need_a_flag(mesh: &Mesh) {

@@ -3,15 +3,11 @@
 //! They go by key prefix and apply to puts, deletes, compares and every branch of a transaction.
 //! The values are validated by admission.
 
-use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX, RESERVED_PREFIX};
+use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, MODULE_PREFIX, RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
 use store_mvcc::{Command, Compare, CompareTarget, DeleteOp, Op, PutOp, RangeEnd, TxnOp};
 
 use crate::alarms;
 use crate::write::admission::AdmissionError;
-
-/// The keys of services: `/skein/keys/<namespace>/<service>/`. They are written like any
-/// application's, without admission.
-pub const SERVICE_KEYS_PREFIX: &str = "/skein/keys/";
 
 /// The first key after those below [`SERVICE_KEYS_PREFIX`].
 const SERVICE_KEYS_END: &[u8] = b"/skein/keys0";

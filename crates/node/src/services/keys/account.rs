@@ -3,10 +3,11 @@
 //! They are ordinary ones, so every version of the state machine enforces the prefix alike. Config
 //! chooses only the name, and no client of an earlier release could write below that prefix.
 
+use model::SERVICE_KEYS_PREFIX;
 use proxy_config::compiled::ResourceName;
 use serde_json::json;
 use store_mvcc::{Access, Auth, AuthOp, Caller, Command, KeyRange, Permission};
-use store_server::{LeaderDeadline, SERVICE_KEYS_PREFIX, StoreServer};
+use store_server::{LeaderDeadline, StoreServer};
 use tonic::{Code, Status};
 
 use crate::audit::AuditLog;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use model::RESERVED_PREFIX;
+use model::{RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
 use store_api::errors;
 use store_api::etcdserverpb::{RangeRequest, RangeResponse};
 use store_client::{Client, prefix_end};
@@ -25,7 +25,7 @@ const PAGE_BYTES: usize = 4 << 20;
 #[command(after_help = "\
 Examples:
   skein kv export app/ > app.json
-  skein kv export '' > all.json        # every key except Skein's own, below /skein/")]
+  skein kv export '' > all.json        # every key except Skein's own")]
 pub(crate) struct Export {
     /// Prefix of the keys (`''` matches every key)
     prefix: OsString,
@@ -98,10 +98,11 @@ impl Export {
     /// The ranges that cover the prefix, without Skein's own keys.
     fn ranges(&self) -> Result<Vec<RangeRequest>, CommandError> {
         let (prefix, reserved) = (self.prefix.as_bytes(), RESERVED_PREFIX.as_bytes());
-        if prefix.starts_with(reserved) {
+        let of_services = SERVICE_KEYS_PREFIX.as_bytes();
+        if prefix.starts_with(reserved) && !prefix.starts_with(of_services) {
             return Err(CommandError::usage(format!(
-                "the keys below {RESERVED_PREFIX} are Skein's own; use `skein config export` or \
-                 `skein snapshot save`"
+                "the keys below {RESERVED_PREFIX} are Skein's own, except {SERVICE_KEYS_PREFIX}; \
+                 use `skein config export` or `skein snapshot save`"
             )));
         }
         let request = |start: &[u8], end: &[u8]| RangeRequest {
@@ -114,6 +115,7 @@ impl Export {
         Ok(match reserved.starts_with(prefix) {
             true => vec![
                 request(&start, reserved),
+                request(of_services, &prefix_end(of_services)),
                 request(&prefix_end(reserved), &end),
             ],
             false => vec![request(&start, &end)],

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use lifecycle::TerminateSignals;
-use model::RESERVED_PREFIX;
+use model::{RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
 use serde::Serialize;
 
 use super::file::{self, Entry, FILE_BYTES_MAX};
@@ -135,7 +135,8 @@ impl Import {
         refuse_any(
             entries
                 .iter()
-                .filter(|it| it.key.starts_with(RESERVED_PREFIX.as_bytes())),
+                .filter(|it| it.key.starts_with(RESERVED_PREFIX.as_bytes()))
+                .filter(|it| !it.key.starts_with(SERVICE_KEYS_PREFIX.as_bytes())),
             "these keys are reserved for Skein; use another --prefix, or `skein apply` for config",
         )?;
         refuse_any(
