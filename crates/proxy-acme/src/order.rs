@@ -225,7 +225,7 @@ impl Order {
         Ok(kinds.find_map(|kind| {
             let mut challenges = authorization.challenges.iter();
             let challenge = challenges.find(|it| it.r#type == library_type(kind))?;
-            // An empty object is no error.
+            // An empty object is not an error.
             let problem = challenge
                 .error
                 .as_ref()
