@@ -41,6 +41,7 @@ use crate::value::network::Network;
 use crate::value::path::{EscapedSlashes, normalize_path};
 use crate::value::pattern::{PathTemplate, Pattern};
 use crate::value::pem::{CertificatePem, PrivateKey};
+use crate::value::secret::SecretValue;
 use crate::value::selector::TargetNode;
 use crate::value::server_name::ServerName;
 use crate::value::tls::{AlpnName, FilePath, SubjectName};
@@ -272,6 +273,10 @@ fn values(bytes: &[u8]) {
     round_trip::<AlpnName>(text);
     round_trip::<CookieName>(text);
     round_trip::<HeaderTemplate>(text);
+    if let Ok(value) = text.parse::<SecretValue>() {
+        let json = serde_json::to_string(&value).expect("a value has a JSON form");
+        assert_eq!(serde_json::from_str::<SecretValue>(&json).ok(), Some(value));
+    }
     round_trip::<TemplateText>(text);
     round_trip::<SearchPattern>(text);
     round_trip::<CertificatePem>(text);

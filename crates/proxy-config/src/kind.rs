@@ -16,6 +16,7 @@ pub(crate) mod rollout_policy;
 pub(crate) mod secret;
 pub(crate) mod segment;
 pub(crate) mod service;
+pub(crate) mod settings;
 pub(crate) mod split;
 pub(crate) mod virtual_host;
 
@@ -44,12 +45,13 @@ use rollout_policy::RolloutPolicySpec;
 use secret::SecretSpec;
 use segment::SegmentSpec;
 use service::ServiceSpec;
+use settings::SettingsSpec;
 use virtual_host::VirtualHostSpec;
 
 kinds! {
     /// Mesh-wide settings.
     Defaults(DefaultsSpec),
-    /// A certificate and its key, or trusted CAs.
+    /// A certificate and its key, trusted CAs, or values such as passwords.
     Secret(SecretSpec),
     /// A WebAssembly module for `wasm` filters.
     Plugin(PluginSpec),
@@ -67,6 +69,8 @@ kinds! {
     Segment(SegmentSpec),
     /// Which callers may call a service.
     Authorization(AuthorizationSpec),
+    /// The environment variables and files of a service.
+    Settings(SettingsSpec),
 }
 
 /// The behavior of one resource kind, implemented by its spec.

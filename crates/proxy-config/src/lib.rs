@@ -16,7 +16,7 @@
 //! | `pipeline` | parse, link and compile |
 //! | `registration` | endpoints that register themselves in the store |
 //! | `inspect` | `skein explain` and `skein graph` |
-//! | [`access_log`], [`authorization`], [`compiled`], [`document`], [`resource`] | re-exports for other crates |
+//! | [`access_log`], [`authorization`], [`compiled`], [`document`], [`resource`], [`secret`], [`settings`] | re-exports for other crates |
 
 pub mod access_log;
 pub mod authorization;
@@ -33,6 +33,8 @@ mod pipeline;
 mod policy;
 mod registration;
 pub mod resource;
+pub mod secret;
+pub mod settings;
 mod syntax;
 mod validation;
 mod value;

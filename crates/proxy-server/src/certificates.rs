@@ -39,7 +39,7 @@ pub struct ClusterError {
 #[derive(Debug)]
 pub(crate) struct Certificates {
     loaded: Arc<Mutex<Loaded>>,
-    keys: Arc<dyn PrivateKeys>,
+    pub(crate) keys: Arc<dyn PrivateKeys>,
 }
 
 /// The state shared with the reload thread.

@@ -11,6 +11,7 @@ mod listeners;
 pub(crate) mod liveness;
 pub(crate) mod metrics;
 pub(crate) mod options;
+mod secret_headers;
 pub(crate) mod server;
 pub(crate) mod service_listeners;
 mod service_sockets;

@@ -36,6 +36,7 @@ pub(crate) fn settings() -> Tracing {
             protocol: ExportProtocol::OtlpHttp,
             ca: None,
             headers: HeaderMap::new(),
+            secret_headers: Vec::new(),
             service_name: "skein".into(),
         },
         sample: Percent::default(),

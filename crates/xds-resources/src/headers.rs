@@ -22,6 +22,9 @@ pub(crate) fn host_metadata(name: &str) -> Value {
 /// The fields that route configurations, virtual hosts, routes and weighted clusters share.
 pub(crate) fn mutations(changes: &HeaderChanges) -> Result<Value, Refusal> {
     let HeaderChanges { request, response } = changes;
+    if changes.secrets().next().is_some() {
+        return Err(secret_refusal());
+    }
     let mut removed = removals(request);
     for change in request {
         if matches!(change, HeaderChange::Remove(_) | HeaderChange::Set(..)) {
@@ -34,6 +37,14 @@ pub(crate) fn mutations(changes: &HeaderChanges) -> Result<Value, Refusal> {
         "response_headers_to_remove": removals(response),
         "response_headers_to_add": response.iter().filter_map(addition).collect::<Value>(),
     }))
+}
+
+/// Envoy takes a header's value only as plain config, which its admin port shows.
+pub(crate) fn secret_refusal() -> Refusal {
+    Refusal::new(
+        "headers",
+        "the values of Secrets are not sent to xDS clients",
+    )
 }
 
 /// The mutations of two levels as those of one, where all removals come before all additions.

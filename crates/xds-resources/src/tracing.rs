@@ -60,8 +60,12 @@ fn provider(export: &SpanExport, at: &Place, cx: &mut Context<'_>) -> Result<Val
         protocol,
         ca,
         headers,
+        secret_headers,
         service_name,
     } = export;
+    if !secret_headers.is_empty() {
+        return Err(crate::headers::secret_refusal());
+    }
     if !headers.is_empty() {
         cx.require_credentials("headers")?;
         if *protocol == ExportProtocol::Zipkin {

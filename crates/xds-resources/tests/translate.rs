@@ -229,6 +229,16 @@ fn header_edits_that_envoy_would_reorder_refuse_their_route() {
 }
 
 #[test]
+fn a_route_with_files_is_refused() {
+    let shop = host("shop", "routes: [{ files: { root: /srv }, to: web }]");
+    for flavor in [Flavor::Envoy, Flavor::Grpc] {
+        let translation = translate(flavor, &[EDGE, WEB, &shop]);
+        assert_eq!(forwarding(&translation), [false]);
+        assert!(refused(&translation)[0].ends_with("files"));
+    }
+}
+
+#[test]
 fn a_listener_that_cannot_be_protected_is_left_out() {
     let listeners = [
         "protocol: udp, to: web, filters: [{ authorize: { allow: [{ client_ips: [10.0.0.1] }] } }]",
@@ -244,6 +254,16 @@ fn a_listener_that_cannot_be_protected_is_left_out() {
         }
         assert!(refused(&translation)[0].starts_with("Listener/edge"));
     }
+}
+
+#[test]
+fn a_route_that_sends_the_value_of_a_secret_is_refused() {
+    let translation = translate(Flavor::Envoy, &[&example("secret-values.yaml")]);
+    assert_eq!(forwarding(&translation), [false]);
+    assert_eq!(
+        refused(&translation),
+        ["VirtualHost/payments routes[0].headers"]
+    );
 }
 
 #[test]

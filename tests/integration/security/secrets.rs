@@ -1,5 +1,7 @@
 //! Secrets: every node serves them, and their private keys cannot be read back.
 
+mod values;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};

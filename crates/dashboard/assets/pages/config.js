@@ -11,13 +11,13 @@ import { yaml } from "./source.js";
 /** @type {import("../page.js").Page<Config>} */
 export const config = {
   title: "Config",
-  summary: "The resources of the mesh; private keys are never shown",
+  summary: "The resources of the mesh; private keys and secret values are never shown",
   parameters: ["search", "kind", "version", "resource"],
   controls: () => [
     search("Search resources"),
     choice("kind", "Kind", [
       ["", "All"], ["Listener", "Listeners"], ["VirtualHost", "Virtual hosts"], ["Cluster", "Clusters"],
-      ["Secret", "Secrets"], ["Plugin", "Plugins"],
+      ["Settings", "Settings"], ["Secret", "Secrets"], ["Plugin", "Plugins"],
     ]),
     activeFilter("version", "Version"),
     activeFilter("resource", "Resource"),

@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use model::MeshId;
 use proxy_config::compiled::TargetNode;
-use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, Resource, compile};
 use proxy_server::PrivateKeys;
 use tokio::sync::watch;
 
 use crate::base::last_known_good::previous::{self, KeptConfig};
 use crate::base::last_known_good::{ConfigWriter, LastKnownGood};
-use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::active_config::{ActiveConfig, Canaries};
 use crate::base::state::info::NodeInfo;
 use crate::config::plugins::cache::ModuleCache;
 use crate::config::safety::restrictions::Restrictions;
@@ -52,8 +51,10 @@ pub(crate) fn restore(
     supervisor.resume(saved.mesh_id, config.revision);
     let compiled = compile(&config.resources, target, None, config.revision);
     let compiled = compiled.with_first_edition(first_edition);
+    let hold = restrictions.hold(saved.mesh_id, config.revision);
     ActiveConfig {
-        hold: restrictions.hold(saved.mesh_id, config.revision),
+        canaries: hold.as_ref().map_or(Canaries::Unknown, |_| Canaries::NONE),
+        hold,
         ..ActiveConfig::from_disk(compiled, saved.mesh_id)
     }
 }
@@ -104,10 +105,7 @@ fn parse(config: &KeptConfig, known: &ConfigSet) -> ConfigSet {
 }
 
 fn is_undecryptable(secret: &Resource, keys: &dyn PrivateKeys) -> bool {
-    let Spec::Secret(spec) = &secret.spec else {
-        return false;
-    };
-    (spec.private_key.as_ref()).is_some_and(|key| keys.open(&secret.name(), key).is_err())
+    secret.any_sealed_part(|name, part| keys.open(name, part).is_err())
 }
 
 /// Saves each config after it became active, so that a slow disk delays no config. Never returns.

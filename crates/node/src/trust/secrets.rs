@@ -5,3 +5,4 @@ pub(crate) mod envelope;
 pub(crate) mod missing;
 pub(crate) mod names;
 pub(crate) mod seal;
+pub(crate) mod values;

@@ -18,7 +18,7 @@ use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Metadata;
-use crate::kind::secret::secret_dependency;
+use crate::kind::secret::{header_dependencies, secret_dependency};
 use crate::policy::balance::{Balance, SlowStart, SlowStartSpec};
 use crate::policy::connections::{Connections, ConnectionsSpec};
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
@@ -118,7 +118,7 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub balance: Balance,
     /// The active health check. Three nodes check each endpoint and share the result with the mesh.
-    /// If the cluster has `nodes`, each selected node checks for itself.
+    /// If the cluster has `nodes`, or with `fail_closed`, each node checks for itself.
     ///
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -160,7 +160,7 @@ pub struct ClusterSpec {
     /// When fewer than this percentage of the endpoints are healthy, all endpoints are used. 0
     /// disables panic mode.
     ///
-    /// Default: `50`.
+    /// Default: `50`, or `0` with `probe.fail_closed`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub panic_threshold: Option<u8>,
     /// For `ring_hash`: the minimum number of points on the ring, 1 to 1048576. More points spread
@@ -226,6 +226,10 @@ impl ResourceKind for ClusterSpec {
         let secrets = self.tls.iter().flat_map(|tls| tls.secrets());
         secrets
             .map(|secret| secret_dependency(secret, namespace))
+            .chain(header_dependencies(
+                self.headers.secrets("headers"),
+                namespace,
+            ))
             .collect()
     }
 
@@ -287,7 +291,7 @@ impl ResourceKind for ClusterSpec {
             connect_timeout: connect_timeout.map_or(inherited.connect_timeout, |time| time.0),
             idle_timeout: idle_timeout.map_or(DEFAULT_IDLE_TIMEOUT, |time| time.0),
             connections: connections.compile(),
-            panic_threshold: panic_threshold.unwrap_or(DEFAULT_PANIC_THRESHOLD),
+            panic_threshold: panic_threshold.unwrap_or_else(|| self.default_panic_threshold()),
             minimum_ring_size: minimum_ring_size.unwrap_or(DEFAULT_RING_SIZE),
             hash_balance_factor,
             slow_start: slow_start.as_ref().map(SlowStartSpec::compile),
@@ -295,7 +299,7 @@ impl ResourceKind for ClusterSpec {
             outlier: outlier.as_deref().map(OutlierSpec::compile),
             prefer_zone,
             overprovisioning_factor: overprovisioning_factor.unwrap_or(DEFAULT_OVERPROVISIONING),
-            headers: headers.compile(),
+            headers: headers.compile(context)?,
         })
     }
 }
@@ -326,6 +330,13 @@ impl ClusterSpec {
             is_shared: context.resource.nodes().is_none(),
         };
         Some((tls, Some(spec.compile(cluster, context)?)))
+    }
+
+    fn default_panic_threshold(&self) -> u8 {
+        match &self.probe {
+            Some(probe) if probe.fail_closed => 0,
+            _ => DEFAULT_PANIC_THRESHOLD,
+        }
     }
 
     pub(crate) fn has_unix_socket(&self) -> bool {
@@ -396,4 +407,18 @@ pub struct Cluster {
     pub overprovisioning_factor: u32,
     /// Header mutations, applied after the route's.
     pub headers: HeaderChanges,
+}
+
+impl Cluster {
+    /// Whether only endpoints that are known to be healthy get traffic.
+    pub fn fails_closed(&self) -> bool {
+        self.probe.as_ref().is_some_and(|probe| probe.fail_closed)
+    }
+
+    /// Whether the sessions of an endpoint that turns unhealthy are closed.
+    pub fn closes_sessions(&self) -> bool {
+        self.probe
+            .as_ref()
+            .is_some_and(|probe| probe.close_sessions)
+    }
 }

@@ -10,7 +10,7 @@ use super::{Kind, ResourceKind};
 use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, ResourceId};
-use crate::kind::secret::secret_dependency;
+use crate::kind::secret::{header_dependencies, secret_dependency};
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
@@ -214,11 +214,15 @@ impl ResourceKind for DefaultsSpec {
 
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
         let secret = self.acme.as_ref().and_then(|acme| acme.secret("acme"));
-        Vec::from_iter(secret.map(|secret| secret_dependency(secret, namespace)))
+        let headers = self.tracing.as_ref().map(|tracing| tracing.secrets());
+        header_dependencies(headers.unwrap_or_default(), namespace)
+            .chain(secret.map(|secret| secret_dependency(secret, namespace)))
+            .collect()
     }
 
-    fn compile(&self, _: &CompileContext<'_>) -> Option<CompiledDefaults> {
-        Some(CompiledDefaults::new(self))
+    fn compile(&self, context: &CompileContext<'_>) -> Option<CompiledDefaults> {
+        let tracing = self.tracing.as_ref().and_then(|it| it.compile(context));
+        Some(CompiledDefaults::new(self, tracing))
     }
 }
 
@@ -253,10 +257,10 @@ impl CompiledDefaults {
     /// The applied Defaults, or the built-in ones if there is no such resource.
     pub(crate) fn from_outputs(outputs: &Outputs) -> Arc<Self> {
         let applied = outputs.get::<DefaultsSpec>(&Self::id().name);
-        applied.unwrap_or_else(|| Arc::new(Self::new(&DefaultsSpec::default())))
+        applied.unwrap_or_else(|| Arc::new(Self::new(&DefaultsSpec::default(), None)))
     }
 
-    fn new(spec: &DefaultsSpec) -> Self {
+    fn new(spec: &DefaultsSpec, tracing: Option<Tracing>) -> Self {
         let DefaultsSpec {
             edition,
             route_timeout,
@@ -274,7 +278,7 @@ impl CompiledDefaults {
             stream_idle_timeout,
             request_timeout,
             drain_timeout,
-            ref tracing,
+            tracing: _,
             ref acme,
             // Compiled with the Authorizations, in `pipeline::authorization`.
             authorization: _,
@@ -299,7 +303,7 @@ impl CompiledDefaults {
             stream_idle_timeout: or(stream_idle_timeout, built_in.stream_idle_timeout),
             request_timeout: or(request_timeout, built_in.request_timeout),
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
-            tracing: tracing.as_ref().and_then(|it| it.compile()).map(Arc::new),
+            tracing: tracing.map(Arc::new),
             traffic_sample: traffic_sample.unwrap_or(built_in.traffic_sample),
         };
         let retry = retry

@@ -19,7 +19,7 @@ use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
-use crate::kind::secret::secret_dependency;
+use crate::kind::secret::{header_dependencies, secret_dependency};
 use crate::kind::split::{Targets, Traffic};
 use crate::kind::virtual_host::router::Router;
 use crate::policy::connections::ConnectionKeepaliveSpec;
@@ -200,6 +200,10 @@ impl ResourceKind for ListenerSpec {
         let secrets = self.tls.iter().flat_map(|tls| tls.fields().secrets());
         let mut all: Vec<_> = secrets
             .map(|secret| secret_dependency(secret, namespace))
+            .chain(header_dependencies(
+                self.headers.secrets("headers"),
+                namespace,
+            ))
             .collect();
         all.extend(FilterSpec::references_of_all(
             &self.filters,
@@ -268,7 +272,7 @@ impl ResourceKind for ListenerSpec {
             ListenerProtocol::Http => Protocol::Http(HttpListener {
                 router: Arc::default(),
                 http2: http2.compile(),
-                headers: headers.compile(),
+                headers: headers.compile(context)?,
                 filters,
                 clients: self.client_settings(),
             }),

@@ -2,6 +2,7 @@
 
 pub(crate) mod action;
 pub(crate) mod expect;
+pub(crate) mod limits;
 pub(crate) mod mirror;
 pub(crate) mod route;
 pub(crate) mod router;
@@ -20,6 +21,7 @@ use crate::kind::context::CompileContext;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterKind, FilterSpec};
 use crate::kind::resource::{Metadata, Resource};
+use crate::kind::secret::header_dependencies;
 use crate::policy::headers::HeadersSpec;
 use crate::validation::Validator;
 use crate::value::host::Authority;
@@ -108,6 +110,10 @@ impl ResourceKind for VirtualHostSpec {
 
     fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
         let mut all = FilterSpec::references_of_all(&self.filters, namespace, "filters");
+        all.extend(header_dependencies(
+            self.headers.secrets("headers"),
+            namespace,
+        ));
         for (index, route) in self.routes.iter().enumerate() {
             route.add_references(index, namespace, &mut all);
         }
@@ -151,7 +157,7 @@ impl ResourceKind for VirtualHostSpec {
             expect: _,
         } = self;
         let filters = FilterSpec::compile_all(filters, None, context)?;
-        let mut compiler = RouteCompiler::new(headers, filters, context);
+        let mut compiler = RouteCompiler::new(headers.compile(context)?, filters, context);
         let mut routes = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter().enumerate() {
             routes.push(Arc::new(compiler.compile(index, spec)?));

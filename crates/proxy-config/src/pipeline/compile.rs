@@ -5,6 +5,7 @@
 
 mod authorization;
 pub(crate) mod managed;
+mod secret_headers;
 mod services;
 pub(crate) mod warnings;
 
@@ -21,6 +22,8 @@ use crate::kind::defaults::Defaults;
 use crate::kind::filter::{FilterConfig, FilterKind};
 use crate::kind::listener::{Listener, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::settings::SettingsSpec;
+use crate::kind::settings::compiled::Settings;
 use crate::kind::virtual_host::router::{Router, VirtualHost};
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::virtual_host::{VirtualHostSpec, attaches};
@@ -31,6 +34,7 @@ use crate::pipeline::link::Linked;
 use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
 use crate::policy::edition::Edition;
+use crate::policy::headers::secret::SecretHeader;
 use crate::value::host::normalize_host;
 use crate::value::name::ResourceName;
 use crate::value::selector::TargetNode;
@@ -52,10 +56,14 @@ pub struct CompiledConfig {
     pub clusters: Clusters,
     /// The Services of the mesh.
     pub services: Services,
+    /// The Settings by the name of their Service, with this node's overrides applied.
+    pub settings: OrdMap<ResourceName, Arc<Settings>>,
     /// Which calls between services are allowed. Keeps its `Arc` while its inputs are unchanged.
     pub policy: Arc<Policy>,
     /// The filters of this node's listeners, virtual hosts and routes.
     pub filters: Filters,
+    /// The header values that come from Secrets, by the resource that sets them.
+    pub secret_headers: OrdMap<ResourceId, Vec<Arc<SecretHeader>>>,
     /// Mesh-wide settings.
     pub defaults: Arc<Defaults>,
     /// The node's zone.
@@ -279,8 +287,10 @@ fn project(
     projection.virtual_hosts(&mut config);
     projection.listeners(&mut config);
     projection.services(&mut config);
+    projection.settings(&mut config);
     projection.policy(&mut config);
     projection.filters(&mut config);
+    projection.secret_headers(&mut config);
     Compiled {
         config: Arc::new(config),
         rejected: linked.errors(),
@@ -336,6 +346,27 @@ impl<'a> Projection<'a> {
                 Some(host) => config.virtual_hosts.insert(id.name.clone(), host),
                 None => config.virtual_hosts.remove(&id.name),
             };
+        }
+    }
+
+    fn settings(&self, config: &mut CompiledConfig) {
+        let previous = config.settings.clone();
+        // Remove first, because a Service may pass from one Settings to another.
+        let old = self
+            .touched(Kind::Settings)
+            .filter_map(|id| self.before.applied.resource(id));
+        for service in old.filter_map(|it| it.settings_service()) {
+            config.settings.remove(&service);
+        }
+        let new = self
+            .touched(Kind::Settings)
+            .filter_map(|id| self.output::<SettingsSpec>(&id.name));
+        for settings in new.map(|it| Arc::new(it.for_node(self.target))) {
+            let unchanged = previous
+                .get(&settings.service)
+                .filter(|it| **it == settings);
+            let settings = unchanged.cloned().unwrap_or(settings);
+            config.settings.insert(settings.service.clone(), settings);
         }
     }
 

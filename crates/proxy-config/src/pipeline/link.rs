@@ -137,9 +137,18 @@ impl Linked {
             trial.outputs.0.remove(id);
         }
         let mut affected = trial.with_dependents(changes);
+        let defaults = CompiledDefaults::id();
+        // The Defaults are compiled first, but embed the Secrets of the collector's headers.
+        let mut are_defaults_stale = changes.contains(&defaults);
+        for id in changes.iter().filter(|id| id.kind == Kind::Secret) {
+            if trial.index.referrers(id).any(|it| *it == defaults) {
+                trial.recompile(id);
+                are_defaults_stale = true;
+            }
+        }
         // Every resource depends on the Defaults without referring to them.
-        if changes.contains(&CompiledDefaults::id()) {
-            trial.recompile(&CompiledDefaults::id());
+        if are_defaults_stale {
+            trial.recompile(&defaults);
             let old = CompiledDefaults::from_outputs(&self.outputs);
             let new = CompiledDefaults::from_outputs(&trial.outputs);
             if new.settings != old.settings {

@@ -8,6 +8,7 @@ mod spelling_tests;
 #[cfg(test)]
 mod tests;
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -16,11 +17,13 @@ use crate::kind::resource::{Metadata, RESOURCE_BYTES_MAX, Resource, ResourceId, 
 use crate::kind::{Kind, Spec};
 use crate::syntax::decode::{FieldError, Input, decode};
 use crate::syntax::documents::unwrapped;
+use crate::syntax::locate::SourceMap;
 use crate::syntax::root_cause::with_root_cause;
 use crate::syntax::tree::json::parse_json;
 use crate::syntax::tree::yaml::parse_yaml;
 use crate::syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
 use crate::value::name::DEFAULT_NAMESPACE;
+use crate::value::secret::redact_error;
 
 /// A longer name is invalid, and is not quoted in errors.
 const NAME_BYTES_REPORTED_MAX: usize = 64;
@@ -56,7 +59,10 @@ pub fn parse_sources<'a>(
     let mut errors = Vec::new();
     for (source, text) in sources {
         match with_root_cause(source, text, |text| read_source(source, text)) {
-            Ok(mut found) => resources.append(&mut found),
+            Ok(mut found) => {
+                errors.append(&mut file_errors(source, text, &found));
+                resources.append(&mut found);
+            }
             Err(mut found) => errors.append(&mut found),
         }
     }
@@ -86,6 +92,17 @@ pub fn parse_sources<'a>(
 /// A syntax error, or an input that exceeds a limit.
 pub fn parse_trees(source: &str, text: &str) -> Result<Vec<Node>, Vec<Diagnostic>> {
     parse_yaml(text).map_err(|error| vec![Reader::lenient(source).syntax(source, &error)])
+}
+
+/// The errors in the files of Settings, each at the position of its file in the input.
+fn file_errors(source: &str, text: &str, resources: &[Resource]) -> Vec<Diagnostic> {
+    let positions = LazyCell::new(|| SourceMap::new(source, text));
+    let mut errors: Vec<_> = resources.iter().flat_map(Resource::file_errors).collect();
+    for error in &mut errors {
+        let start = error.location.take();
+        error.location = start.map(|it| positions.locate(&it, &error.path).unwrap_or(it));
+    }
+    errors
 }
 
 fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
@@ -188,9 +205,17 @@ impl Reader {
             };
             errors.into_iter().map(error).collect()
         };
-        let spec = kind.decode(&rest, COMMON_FIELDS, self.input);
+        let mut spec = kind.decode(&rest, COMMON_FIELDS, self.input);
+        if let (Kind::Secret, Err(errors)) = (kind, &mut spec) {
+            errors.iter_mut().for_each(redact_values);
+        }
         match (decode::<Metadata>(&metadata, &[], self.input), spec) {
-            (Ok(metadata), Ok(spec)) => {
+            (Ok(metadata), Ok(mut spec)) => {
+                if let Spec::Settings(settings) = &mut spec {
+                    settings
+                        .service
+                        .get_or_insert_with(|| metadata.name.clone());
+                }
                 let resource = Resource {
                     metadata,
                     spec,
@@ -298,6 +323,15 @@ impl Reader {
             }
             None => Ok((kind, label)),
         }
+    }
+}
+
+/// Removes the input from an error in a Secret's `values`. Even a key may be part of a value, as in
+/// `{ password: a,b }`.
+fn redact_values(error: &mut FieldError) {
+    if error.path.split('.').next() == Some("values") {
+        error.path = "values".to_owned();
+        error.text = redact_error(&error.text).to_owned();
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod hosts;
 mod result;
+mod settings;
 #[cfg(test)]
 mod tests;
 
@@ -15,11 +16,13 @@ use crate::kind::defaults::CompiledDefaults;
 use crate::kind::filter::FilterSpec;
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::secret::header_dependencies;
 use crate::kind::service::ServiceSpec;
 use crate::kind::virtual_host::VirtualHostSpec;
 use crate::kind::virtual_host::service_hosts::{domains, is_service_host, routed_services};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
+use crate::policy::headers::HeadersSpec;
 use crate::value::host::Authority;
 use crate::value::selector::NodeSelector;
 pub use result::{NodeSet, Reach, Scope, TrafficPart};
@@ -48,6 +51,9 @@ impl ConfigSet {
                 http_nodes,
             }
             .add_to(&mut scope);
+            if changed.has(&[Kind::Settings, Kind::Secret]) {
+                settings::add(own, other, &changed.ids, &mut scope);
+            }
         }
         scope
     }
@@ -97,6 +103,10 @@ impl Changed {
 
     fn has(&self, kinds: &[Kind]) -> bool {
         self.ids.iter().any(|id| kinds.contains(&id.kind))
+    }
+
+    fn is_sent_by(&self, headers: &HeadersSpec, namespace: &Arc<str>) -> bool {
+        header_dependencies(headers.secrets(""), namespace).any(|it| self.ids.contains(&it.target))
     }
 
     fn is_used_by(&self, filters: &[FilterSpec], namespace: &Arc<str>) -> bool {
@@ -161,6 +171,7 @@ impl<'a> Side<'a> {
                 | Spec::Plugin(_)
                 | Spec::Cluster(_)
                 | Spec::Segment(_)
+                | Spec::Settings(_)
                 | Spec::RolloutPolicy(_) => {}
             }
         }
@@ -349,7 +360,9 @@ impl<'a> Side<'a> {
 
     /// Adds the traffic of a listener that uses a changed resource.
     fn follow_listener(&self, listener: &Resource, spec: &ListenerSpec, scope: &mut Scope) {
-        if self.changed.is_used_by(&spec.filters, listener.namespace()) {
+        if self.changed.is_used_by(&spec.filters, listener.namespace())
+            || self.changed.is_sent_by(&spec.headers, listener.namespace())
+        {
             scope.add(
                 TrafficPart::Listener(listener.name()),
                 &self.nodes(listener),
@@ -358,6 +371,7 @@ impl<'a> Side<'a> {
         for reference in listener.spec.references(listener.namespace()) {
             let part = match reference.target.kind {
                 _ if !self.changed.ids.contains(&reference.target) => continue,
+                Kind::Secret if reference.path.starts_with("headers") => continue,
                 Kind::Secret if spec.tls.is_some() => TrafficPart::Handshakes(listener.name()),
                 Kind::Cluster if !spec.is_http() => TrafficPart::Cluster(reference.target.name),
                 _ => continue,
@@ -369,7 +383,9 @@ impl<'a> Side<'a> {
     /// Adds the traffic of a virtual host that uses a changed resource.
     fn follow_host(&self, host: &Resource, spec: &VirtualHostSpec, scope: &mut Scope) {
         let (namespace, changed) = (host.namespace(), self.changed);
-        if changed.is_used_by(&spec.filters, namespace) {
+        if changed.is_used_by(&spec.filters, namespace)
+            || changed.is_sent_by(&spec.headers, namespace)
+        {
             scope.add(TrafficPart::Host(host.name()), &self.nodes(host));
         }
         for (index, route) in spec.routes.iter().enumerate() {
@@ -378,6 +394,7 @@ impl<'a> Side<'a> {
                 .iter()
                 .filter_map(|it| it.reference(namespace, ""));
             if changed.is_used_by(&route.filters, namespace)
+                || changed.is_sent_by(&route.headers, namespace)
                 || mirrors.any(|it| changed.ids.contains(&it.target))
             {
                 scope.add(self.route(host, index), &self.nodes(host));

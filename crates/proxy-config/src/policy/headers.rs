@@ -1,16 +1,20 @@
 //! Header mutations, which listeners, virtual hosts, routes and clusters all configure alike.
 
+pub(crate) mod secret;
 pub(crate) mod template;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use http::HeaderMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::policy::tls::SecretLookup;
 use crate::validation::Validator;
 use crate::value::http::HeaderName;
+use secret::{HeaderSecretSpec, OrSecret, SecretHeader};
 use template::{HeaderTemplate, Variable};
 
 /// The maximum number of mutations of a request or a response at one level.
@@ -88,17 +92,17 @@ pub struct HeaderEditsSpec {
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub set: BTreeMap<HeaderName, HeaderTemplate>,
+    pub set: BTreeMap<HeaderName, OrSecret<HeaderTemplate>>,
     /// Headers to append to any existing values.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub add: BTreeMap<HeaderName, HeaderTemplate>,
+    pub add: BTreeMap<HeaderName, OrSecret<HeaderTemplate>>,
     /// Headers to set only if they are absent.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub add_if_absent: BTreeMap<HeaderName, HeaderTemplate>,
+    pub add_if_absent: BTreeMap<HeaderName, OrSecret<HeaderTemplate>>,
 }
 
 impl HeadersSpec {
@@ -110,25 +114,44 @@ impl HeadersSpec {
             }
         }
         if let Some(edits) = request {
-            edits.validate_request_variables(at.field("request"));
+            edits.validate_request_values(at.field("request"));
+        }
+        for (path, _) in response.iter().flat_map(|edits| edits.secrets("response")) {
+            at.field(&path)
+                .reject("a response would reveal the Secret to every client; use it in `request`");
         }
     }
 
-    pub(crate) fn compile(&self) -> HeaderChanges {
-        let Self { request, response } = self;
-        let compile = |edits: Option<&HeaderEditsSpec>| {
-            edits.map(HeaderEditsSpec::compile).unwrap_or_default()
-        };
-        HeaderChanges {
-            request: compile(request.as_deref()),
-            response: compile(response.as_deref()),
+    /// The values that come from Secrets, with their paths. `path` is that of this field.
+    pub(crate) fn secrets(&self, path: impl fmt::Display) -> Vec<(String, &HeaderSecretSpec)> {
+        match &self.request {
+            Some(edits) => edits.secrets(format_args!("{path}.request")),
+            None => Vec::new(),
         }
+    }
+
+    /// `None` if a reference is unresolved.
+    pub(crate) fn compile(&self, secrets: &dyn SecretLookup) -> Option<HeaderChanges> {
+        let Self { request, response } = self;
+        let compile = |edits: Option<&HeaderEditsSpec>| match edits {
+            Some(edits) => edits.compile(secrets),
+            None => Some(Box::default()),
+        };
+        Some(HeaderChanges {
+            request: compile(request.as_deref())?,
+            response: compile(response.as_deref())?,
+        })
     }
 }
 
 impl HeaderEditsSpec {
     /// The fields that write values, with their names.
-    fn writes(&self) -> [(&'static str, &BTreeMap<HeaderName, HeaderTemplate>); 3] {
+    fn writes(
+        &self,
+    ) -> [(
+        &'static str,
+        &BTreeMap<HeaderName, OrSecret<HeaderTemplate>>,
+    ); 3] {
         let Self {
             remove: _,
             set,
@@ -157,11 +180,32 @@ impl HeaderEditsSpec {
         );
     }
 
-    fn validate_request_variables(&self, at: Validator<'_>) {
+    fn secrets(&self, path: impl fmt::Display) -> Vec<(String, &HeaderSecretSpec)> {
+        let mut all = Vec::new();
+        for (field, values) in self.writes() {
+            for (name, value) in values {
+                all.extend(
+                    value
+                        .secret()
+                        .map(|it| (format!("{path}.{field}.{name}"), it)),
+                );
+            }
+        }
+        all
+    }
+
+    fn validate_request_values(&self, at: Validator<'_>) {
         for (field, values) in self.writes() {
             let at = at.field(field);
             for (name, value) in values {
                 let at = at.field(name.as_str());
+                let value = match value {
+                    OrSecret::Text(template) => template,
+                    OrSecret::Secret(secret) => {
+                        secret.validate(at);
+                        continue;
+                    }
+                };
                 at.reject_if(
                     field != "set" && value.uses_client_certificate(),
                     format_args!(
@@ -179,7 +223,7 @@ impl HeaderEditsSpec {
     }
 
     /// Removals come first, so that a header can be removed and then added again.
-    fn compile(&self) -> Box<[HeaderChange]> {
+    fn compile(&self, secrets: &dyn SecretLookup) -> Option<Box<[HeaderChange]>> {
         let Self {
             remove,
             set,
@@ -188,15 +232,20 @@ impl HeaderEditsSpec {
         } = self;
         let removed = remove.iter().filter_map(HeaderName::to_http);
         let mut changes: Vec<_> = removed.map(HeaderChange::Remove).collect();
-        let mut push = |values: &BTreeMap<HeaderName, HeaderTemplate>, change: fn(_, _) -> _| {
+        let mut push = |values: &BTreeMap<HeaderName, OrSecret<_>>, change: fn(_, _) -> _| {
             for (name, value) in values {
-                changes.extend(name.to_http().map(|name| change(name, value.clone())));
+                let value = match value {
+                    OrSecret::Text(template) => HeaderTemplate::clone(template),
+                    OrSecret::Secret(spec) => HeaderTemplate::from_secret(spec.compile(secrets)?),
+                };
+                changes.extend(name.to_http().map(|name| change(name, value)));
             }
+            Some(())
         };
-        push(set, HeaderChange::Set);
-        push(add, HeaderChange::Add);
-        push(add_if_absent, HeaderChange::AddIfAbsent);
-        changes.into()
+        push(set, HeaderChange::Set)?;
+        push(add, HeaderChange::Add)?;
+        push(add_if_absent, HeaderChange::AddIfAbsent)?;
+        Some(changes.into())
     }
 }
 
@@ -218,6 +267,18 @@ pub struct HeaderChanges {
     pub request: Box<[HeaderChange]>,
     /// Applied to responses before they are sent to the client.
     pub response: Box<[HeaderChange]>,
+}
+
+impl HeaderChanges {
+    /// The values that come from Secrets. A request must not be sent unless all are open.
+    pub fn secrets(&self) -> impl Iterator<Item = &Arc<SecretHeader>> {
+        self.request.iter().filter_map(|change| match change {
+            HeaderChange::Remove(_) => None,
+            HeaderChange::Set(_, value)
+            | HeaderChange::Add(_, value)
+            | HeaderChange::AddIfAbsent(_, value) => value.secret(),
+        })
+    }
 }
 
 /// One header mutation. The mutations of a level are applied in order.

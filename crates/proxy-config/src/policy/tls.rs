@@ -17,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::validation::Validator;
 use crate::value::name::{Name, ResourceName};
 use crate::value::pem::{CertificatePem, PrivateKey};
+use crate::value::secret::SecretValueSource;
 use crate::value::tls::{FilePath, SubjectName, TrustedCa};
 
 /// The ALPN protocols of HTTP, in order of preference.
@@ -168,6 +169,9 @@ pub(crate) trait SecretLookup {
 
     /// The CAs in this Secret, if it exists and has them.
     fn trusted_ca(&self, name: &Name) -> Option<CaSource>;
+
+    /// The value under `key` in this Secret, if it exists and has one.
+    fn value(&self, name: &Name, key: &str) -> Option<SecretValueSource>;
 }
 
 impl CertificateSpec {

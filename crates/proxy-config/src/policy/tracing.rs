@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue, Uri};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::policy::tls::CaSource;
+use crate::policy::headers::secret::{HeaderSecretSpec, OrSecret, SecretHeader};
+use crate::policy::tls::{CaSource, SecretLookup};
 use crate::validation::Validator;
 use crate::value::http::{HeaderName, HeaderText};
 use crate::value::percent::Percent;
@@ -86,13 +88,13 @@ pub struct TracingSpec {
     /// Default: the system's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trusted_ca: Option<FilePath>,
-    /// Headers for the collector, such as a tenant id or an API key. They are stored unencrypted,
-    /// and anyone who may read the config can read them.
+    /// Headers for the collector, such as a tenant id or an API key. Anyone who may read the config
+    /// can read text, so take credentials from a Secret in the namespace `default`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(with = "BTreeMap<String, String>")]
-    pub headers: BTreeMap<HeaderName, CollectorHeader>,
+    #[schemars(with = "BTreeMap<String, OrSecret<String>>")]
+    pub headers: BTreeMap<HeaderName, OrSecret<CollectorHeader>>,
     /// The service that the spans belong to.
     ///
     /// Default: `skein`.
@@ -230,8 +232,16 @@ impl TracingSpec {
         );
     }
 
-    /// `None` only for an invalid spec.
-    pub(crate) fn compile(&self) -> Option<Tracing> {
+    /// The headers that come from Secrets, with their paths.
+    pub(crate) fn secrets(&self) -> Vec<(String, &HeaderSecretSpec)> {
+        let headers = self.headers.iter();
+        headers
+            .filter_map(|(name, value)| Some((format!("tracing.headers.{name}"), value.secret()?)))
+            .collect()
+    }
+
+    /// `None` for an invalid spec or an unresolved reference.
+    pub(crate) fn compile(&self, secrets: &dyn SecretLookup) -> Option<Tracing> {
         let Self {
             otlp,
             zipkin,
@@ -255,11 +265,18 @@ impl TracingSpec {
             None if zipkin.is_some() => &[PropagationFormat::W3c, PropagationFormat::B3Multi],
             None => &[PropagationFormat::W3c],
         };
-        let headers = headers.iter().map(|(name, value)| {
-            let mut value = HeaderValue::from_str(&value.0).ok()?;
-            value.set_sensitive(true);
-            Some((name.to_http()?, value))
-        });
+        let (mut text_headers, mut secret_headers) = (HeaderMap::new(), Vec::new());
+        for (name, value) in headers {
+            let name = name.to_http()?;
+            match value {
+                OrSecret::Text(text) => {
+                    let mut value = HeaderValue::from_str(&text.0).ok()?;
+                    value.set_sensitive(true);
+                    text_headers.insert(name, value);
+                }
+                OrSecret::Secret(spec) => secret_headers.push((name, spec.compile(secrets)?)),
+            }
+        }
         let header_attributes = header_attributes
             .iter()
             .map(|(name, header)| Some((name.clone(), header.to_http()?)));
@@ -270,7 +287,8 @@ impl TracingSpec {
                 ca: trusted_ca
                     .as_ref()
                     .map(|ca| CaSource::File(ca.to_string().into())),
-                headers: headers.collect::<Option<_>>()?,
+                headers: text_headers,
+                secret_headers,
                 service_name: service_name
                     .as_deref()
                     .unwrap_or(DEFAULT_SERVICE_NAME)
@@ -289,7 +307,7 @@ impl TracingSpec {
     }
 }
 
-fn validate_headers(headers: &BTreeMap<HeaderName, CollectorHeader>, at: Validator<'_>) {
+fn validate_headers(headers: &BTreeMap<HeaderName, OrSecret<CollectorHeader>>, at: Validator<'_>) {
     at.max_entries(headers.len(), ENTRIES_MAX, "remove some");
     for (name, value) in headers {
         let at = at.field(name.as_str());
@@ -297,6 +315,13 @@ fn validate_headers(headers: &BTreeMap<HeaderName, CollectorHeader>, at: Validat
             RESERVED_HEADERS.contains(&name.as_str()),
             "Skein controls this header; remove it",
         );
+        let value = match value {
+            OrSecret::Text(text) => text,
+            OrSecret::Secret(secret) => {
+                secret.validate(at);
+                continue;
+            }
+        };
         // The parser's own error would quote the value.
         at.reject_if(
             value.0.parse::<HeaderText>().is_err(),
@@ -362,6 +387,8 @@ pub struct SpanExport {
     pub ca: Option<CaSource>,
     /// Additional request headers. Their values are marked as sensitive.
     pub headers: HeaderMap,
+    /// Further request headers. No span may be sent unless all are open.
+    pub secret_headers: Vec<(http::HeaderName, Arc<SecretHeader>)>,
     /// The service that the spans belong to.
     pub service_name: Box<str>,
 }

@@ -13,9 +13,9 @@ use super::{ValueError, text_form};
 use blocks::{Block, blocks};
 
 /// The prefix of a sealed private key.
-const SEALED: &str = "sealed:";
+pub(super) const SEALED: &str = "sealed:";
 /// What diffs and the history show in place of a key.
-const REDACTED: &str = "(not shown)";
+pub(super) const REDACTED: &str = "(not shown)";
 /// The number of hexadecimal digits in a data key id.
 const KEY_ID_DIGITS: usize = 16;
 

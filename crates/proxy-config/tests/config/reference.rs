@@ -60,6 +60,9 @@ impl Reference {
             }
             let items = match value {
                 Value::Array(items) => items.iter().collect(),
+                Value::Object(map) if known.get(field).is_some_and(is_map) => {
+                    map.values().collect()
+                }
                 other => vec![other],
             };
             for name in known.get(field).map(referenced_types).unwrap_or_default() {
@@ -224,6 +227,10 @@ fn write_keywords(definition: &Value, page: &mut String) {
     if !rows.is_empty() {
         write!(page, "\n| value | description |\n|---|---|\n{rows}").unwrap();
     }
+}
+
+fn is_map(schema: &Value) -> bool {
+    schema["additionalProperties"].is_object() || schema["patternProperties"].is_object()
 }
 
 fn file_name(kind: &str) -> String {

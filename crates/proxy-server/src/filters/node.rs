@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use imbl::OrdMap;
+use proxy_config::ResourceId;
 use proxy_config::compiled::Filters;
 use proxy_config::filter::{FilterConfig, FilterId, FilterKind};
 use proxy_filters::{FilterFactory, NodeContext, StartError};
@@ -25,11 +26,12 @@ impl fmt::Debug for NodeFilter {
     }
 }
 
-/// A filter whose new settings cannot run on this node.
+/// A filter whose new settings cannot run on this node, or a header edit whose Secret it cannot
+/// open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilterError {
-    /// The filter.
-    pub filter: Arc<FilterId>,
+    /// The resource that configures it.
+    pub resource: ResourceId,
     /// The cause, and what the node does instead.
     pub message: String,
 }
@@ -116,6 +118,11 @@ impl NodeFilters {
         self.state().running.clone()
     }
 
+    /// Whether the settings of this filter could not be applied.
+    pub(crate) fn has_failed(&self, id: &FilterId) -> bool {
+        self.state().failed.contains_key(id)
+    }
+
     /// The filters whose settings could not be applied.
     pub(crate) fn errors(&self) -> Vec<FilterError> {
         let state = self.state();
@@ -127,7 +134,7 @@ impl NodeFilters {
                 false => "its requests fail",
             };
             FilterError {
-                filter: config.id.clone(),
+                resource: config.id.resource.clone(),
                 message: format!(
                     "filter {} failed to start: {error}; {consequence}",
                     config.id

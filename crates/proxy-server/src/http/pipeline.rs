@@ -2,7 +2,7 @@
 //!
 //! 1. Route it, unless it asks for a pending ACME challenge.
 //! 2. Run the request filters.
-//! 3. Forward it, or send its route's redirect or direct response.
+//! 3. Forward it, or send its route's file, redirect or direct response.
 //! 4. Run the response filters.
 //! 5. Log it.
 //!
@@ -35,7 +35,7 @@ use super::request::record::RequestRecord;
 use super::request::report::{report, track_filters};
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
-use super::trace;
+use super::{files, trace};
 use crate::certificates::managed::HTTP_CHALLENGE_PATH;
 use crate::context::{Routing, Worker};
 use crate::net::timer::Timer;
@@ -192,7 +192,15 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         return ReplyReason::NoRoute.into();
     }
 
-    // Step 3: forward.
+    // Step 3: serve a file, or forward.
+    if let Some(files) = context.route.action.files().filter(|_| upgrade.is_none()) {
+        // Boxed, to keep the future of every other request small.
+        let serving = Box::pin(files::serve(files, context, filters, client, body, record));
+        if let Some(outcome) = serving.await {
+            return outcome;
+        }
+        context.was_delayed = true;
+    }
     let destination = match route_action(context) {
         Ok(split) => choose_cluster(context, split),
         Err(reply) => return Outcome::Reply(reply),
@@ -206,6 +214,9 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     };
     context.set_upstream(&upstream);
     filters.add_for_cluster(&upstream.cluster);
+    if filters.lacks_secret(context, &upstream.cluster) {
+        return ReplyReason::SealedHeader.into();
+    }
     record.upstream = Some(upstream.clone());
     let body = FilteredBody::new(body, filters.request_body(context));
     let head = filters.upstream_head(context, &upstream.cluster);
@@ -276,6 +287,12 @@ fn route_action<'a>(context: &RequestContext<'a>) -> Result<&'a Split, Box<Local
     let redirect = match &context.route.action {
         Action::Forward(split) => return Ok(split),
         Action::Respond(respond) => return Err(LocalReply::direct(respond)),
+        Action::Files(action) => {
+            return action
+                .to
+                .as_ref()
+                .ok_or_else(|| LocalReply::error(ReplyReason::NoRoute));
+        }
         Action::Redirect(redirect) => redirect,
     };
     let target = context.target;

@@ -25,7 +25,8 @@ use tokio::time::Instant;
 use crate::certificates::managed::ManagedCertificates;
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
 use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog};
-use crate::context::{ActiveListener, Snapshot};
+use crate::context::{ActiveListener, NodeHandles, Snapshot};
+use crate::files::node::NodeFiles;
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::{BindAddress, Owner, retain_stored, wait_for_release};
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
@@ -33,6 +34,7 @@ use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan
 use crate::runtime::liveness::WorkerLiveness;
 use crate::runtime::metrics::ProxyMetrics;
 use crate::runtime::options::{CONNECTIONS_MAX, ProxyOptions, StartError};
+use crate::runtime::secret_headers;
 use crate::runtime::service_listeners::ServiceListeners;
 use crate::runtime::service_sockets::ServiceSockets;
 use crate::runtime::shutdown::{self, Shutdown};
@@ -50,6 +52,7 @@ pub struct ProxyServer {
     certificates: Arc<Certificates>,
     managed_certificates: ManagedCertificates,
     filters: Arc<NodeFilters>,
+    pub(super) files: Arc<NodeFiles>,
     span_exporter: Exporter,
     filter_errors: watch::Sender<Vec<FilterError>>,
     metrics: ProxyMetrics,
@@ -80,6 +83,8 @@ impl ProxyServer {
             count => count,
         };
         let bound = Bound::new(options.services, count, options.data_dir.as_deref());
+        let data_dir = options.data_dir.clone();
+        let files = NodeFiles::new(options.files_roots, data_dir, options.connections);
         let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
         let local_dialer = LocalDialer::new(options.node.name.clone());
         let span_exporter = Exporter::new(options.node.name.clone());
@@ -94,10 +99,13 @@ impl ProxyServer {
             let thread = WorkerThread {
                 index,
                 connections_max: options.connections.min(CONNECTIONS_MAX).div_ceil(count),
-                stats: stats.clone(),
-                spans: span_exporter.queue(),
-                managed_certificates: managed_certificates.clone(),
-                service_certificates: options.service_certificates.clone(),
+                node: NodeHandles {
+                    stats: stats.clone(),
+                    spans: span_exporter.queue(),
+                    managed_certificates: managed_certificates.clone(),
+                    service_certificates: options.service_certificates.clone(),
+                    files: files.clone(),
+                },
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
                 heartbeat: liveness.heartbeat(index),
@@ -105,10 +113,8 @@ impl ProxyServer {
             runtime_metrics.push(thread.spawn()?);
             workers.push(commands);
         }
-        let certificates = Arc::new(Certificates::start(
-            options.reload_interval,
-            options.private_keys,
-        )?);
+        let certificates = Certificates::start(options.reload_interval, options.private_keys)?;
+        let certificates = Arc::new(certificates);
         let node = NodeContext {
             workers: count,
             dial_policy: Some(Arc::new(local_dialer.clone())),
@@ -132,6 +138,7 @@ impl ProxyServer {
             certificates,
             managed_certificates,
             filters,
+            files,
             span_exporter,
             filter_errors: watch::Sender::default(),
             bound: Mutex::new(bound),
@@ -155,8 +162,10 @@ impl ProxyServer {
         let mut opened = std::mem::take(&mut plan.opened);
         self.local_dialer.set_edition(config.edition());
         self.metrics.stats.routes.apply(&config);
+        let header_errors = self.open_secret_headers(&config).await;
         self.span_exporter.apply(config.defaults.tracing.as_deref());
         let mut filters = self.start_filters(&config).await;
+        self.publish_filter_errors(header_errors);
         loop {
             let before = self.metrics.sources().config.clone();
             let mut close = plan.closing(&bound.declared);
@@ -301,15 +310,29 @@ impl ProxyServer {
         let (filters, config) = (self.filters.clone(), config.clone());
         // After a panic the workers lack the new filters, whose requests then fail.
         let starting = spawn_blocking(move || filters.apply(&config.filters));
-        let changes = starting.await.unwrap_or_default();
-        let errors = self.filters.errors();
+        starting.await.unwrap_or_default()
+    }
+
+    /// Opens the new header values from Secrets on the blocking thread pool.
+    async fn open_secret_headers(&self, config: &Arc<CompiledConfig>) -> Vec<FilterError> {
+        if !secret_headers::has_sealed(config) {
+            return Vec::new();
+        }
+        let before = self.metrics.sources().config.clone();
+        let (config, keys) = (config.clone(), self.certificates.keys.clone());
+        let opening = spawn_blocking(move || secret_headers::open(&config, &before, &*keys));
+        opening.await.unwrap_or_default()
+    }
+
+    fn publish_filter_errors(&self, header_errors: Vec<FilterError>) {
+        let mut errors = self.filters.errors();
+        errors.extend(header_errors);
         self.filter_errors.send_if_modified(|known| {
             for error in errors.iter().filter(|error| !known.contains(error)) {
                 tracing::error!(error = %error.message, "failed to apply a filter");
             }
             std::mem::replace(known, errors) != *known
         });
-        changes
     }
 
     /// Loads the listeners' certificates on the blocking thread pool.

@@ -1,5 +1,11 @@
 //! Header edits at every config level, as the client and the upstream see them.
 
+use std::sync::Arc;
+
+use proxy_config::PrivateKey;
+use proxy_config::compiled::ResourceName;
+use proxy_server::{PlaintextKeys, PrivateKeys, ProxyOptions};
+
 use crate::harness::{Backend, TestProxy, ok};
 use crate::http2;
 
@@ -291,5 +297,51 @@ async fn removes_underscore_lookalikes_of_trusted_headers() {
         ] {
             assert_eq!(seen.header(name), [value], "{name}: {}", seen.head);
         }
+    }
+}
+
+/// Has only the data key 1, whose cipher changes nothing.
+#[derive(Debug)]
+struct OneDataKey;
+
+impl PrivateKeys for OneDataKey {
+    fn open(&self, secret: &ResourceName, key: &PrivateKey) -> Result<Arc<str>, ::tls::LoadError> {
+        match key.sealed() {
+            Some(("0000000000000001", text)) => Ok(text.into()),
+            _ => PlaintextKeys.open(secret, key),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_request_is_not_forwarded_without_the_value_of_its_secret() {
+    let backend = Backend::with_body("ok").await;
+    let edit = "request: { add: { x-key: { secret: s, key: k } } }";
+    let levels = Levels {
+        listener: edit,
+        host: edit,
+        route: edit,
+        cluster: edit,
+    };
+    let yaml = |data_key: u8, fingerprint: u8| {
+        let value = format!("sealed:{data_key:016}:YWJj:{fingerprint}:3:line");
+        config(levels, &backend)
+            + &format!("---\nkind: Secret\nname: s\nvalues: {{ k: '{value}' }}")
+    };
+    let options = ProxyOptions {
+        private_keys: Arc::new(OneDataKey),
+        ..ProxyOptions::default()
+    };
+    let mut proxy = TestProxy::start_with(options, &yaml(2, 1)).await;
+    // A value that was only resealed stays usable, but a new one does not.
+    for (data_key, fingerprint, status, errors) in [
+        (2, 1, 503, 3),
+        (1, 1, 200, 0),
+        (2, 1, 200, 0),
+        (2, 2, 503, 3),
+    ] {
+        proxy.apply(&yaml(data_key, fingerprint)).await;
+        assert_eq!(proxy.get("/").await.status, status);
+        assert_eq!(proxy.server.filter_errors().borrow().len(), errors);
     }
 }

@@ -88,7 +88,7 @@ impl Collector {
         let body = self.encode(spans, clock);
         Ok(Export {
             client,
-            request: self.request(body),
+            request: self.request(body)?,
             protocol: self.settings.protocol,
             is_retired: self.is_retired.subscribe(),
         })
@@ -120,12 +120,16 @@ impl Collector {
         body.into()
     }
 
-    fn request(&self, body: Bytes) -> Request<Bytes> {
+    fn request(&self, body: Bytes) -> Result<Request<Bytes>, ExportError> {
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.settings.url.clone();
         let headers = request.headers_mut();
         headers.extend(self.settings.headers.clone());
+        for (name, secret) in &self.settings.secret_headers {
+            let sealed = || ExportError::Permanent(format!("failed to open the header {name}"));
+            headers.insert(name, secret.value().ok_or_else(sealed)?.clone());
+        }
         let content_type = match self.settings.protocol {
             ExportProtocol::OtlpHttp => "application/x-protobuf",
             ExportProtocol::OtlpGrpc => {
@@ -137,7 +141,7 @@ impl Collector {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         // If the collector is behind a traced proxy, exports must not cause further spans.
         headers.insert("b3", HeaderValue::from_static("0"));
-        request
+        Ok(request)
     }
 }
 

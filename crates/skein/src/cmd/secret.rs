@@ -1,4 +1,4 @@
-//! `skein secret`: creates Secrets, and rotates the data key that seals their private keys.
+//! `skein secret`: creates Secrets, and rotates the data key that seals them.
 //!
 //! `rotate-key` never sees a key. The nodes generate it and reseal the Secrets, even if the command
 //! exits early.
@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use control_api::v1;
 use model::CONFIG_PREFIX;
-use proxy_config::resource::Spec;
 use proxy_config::{Kind, ResourceId, parse_value};
 use serde::Serialize;
 use store_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -94,7 +93,7 @@ impl MeshCommand for RotateKey {
                 return Err(CommandError::failed(format!(
                     "data key {key_id} was created, but these Secrets are not resealed yet: {}; \
                      the mesh keeps trying, and the leader's log has the cause. If a Secret's \
-                     data key is lost, apply the Secret again with its private key",
+                     data key is lost, apply the Secret again with its private key or values",
                     remaining.join(", ")
                 )));
             }
@@ -104,16 +103,15 @@ impl MeshCommand for RotateKey {
     }
 }
 
-/// Returns each Secret that has a sealed private key, with the id of its data key.
+/// Returns each Secret that has a sealed private key or values, with the id of its data key. All
+/// values of a Secret are resealed in one write.
 fn sealed_secrets(config: &RangeResponse) -> Vec<(String, String)> {
     let found = config.kvs.iter().filter_map(|entry| {
         let key = String::from_utf8_lossy(&entry.key);
         let id = ResourceId::from_key(&key).filter(|id| id.kind == Kind::Secret)?;
-        let secret = parse_value(&key, &entry.value).ok()?;
-        let Spec::Secret(spec) = &secret.spec else {
-            return None;
-        };
-        let (key_id, _) = spec.private_key.as_ref()?.sealed()?;
+        let mut secret = parse_value(&key, &entry.value).ok()?;
+        let (_, part) = secret.sealed_parts_mut().pop()?;
+        let (key_id, _) = part.sealed()?;
         Some((id.to_string(), key_id.to_owned()))
     });
     found.collect()

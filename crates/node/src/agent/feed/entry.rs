@@ -26,7 +26,7 @@ pub(super) enum Entry {
         digest: u64,
         mod_revision: i64,
     },
-    /// A Secret with a private key.
+    /// A Secret with a private key or values.
     Secret(Arc<Resource>),
     /// A record with a secret.
     Record(Arc<Record>),
@@ -42,7 +42,7 @@ pub(super) struct Resealer {
 pub(super) struct Rendered {
     pub(super) entry: pb::Entry,
     pub(super) digest: u64,
-    /// This server cannot open the private key, so it is still sealed under the mesh's data key.
+    /// This server cannot open the secret, so it is still sealed under the mesh's data key.
     pub(super) is_unopened: bool,
 }
 
@@ -57,7 +57,7 @@ impl Entry {
 
     pub(super) fn of_resource(resource: &Arc<Resource>) -> Self {
         match &resource.spec {
-            Spec::Secret(spec) if spec.private_key.is_some() => Self::Secret(Arc::clone(resource)),
+            Spec::Secret(spec) if spec.trusted_ca.is_none() => Self::Secret(Arc::clone(resource)),
             _ => Self::plain(resource.canonical_json().into(), 0),
         }
     }
@@ -73,12 +73,12 @@ impl Entry {
 impl Resealer {
     pub(super) fn render(&self, key: &str, entry: &Entry) -> Rendered {
         let mut is_unopened = false;
-        let mut reseal = |name: &ResourceName, secret: &mut Option<PrivateKey>| {
-            let Some(secret) = secret else { return };
-            match self.mesh_keys.open(name, secret) {
-                Ok(pem) => *secret = self.agent_key.seal(name, &pem),
-                Err(_) => is_unopened = true,
-            }
+        let mut reseal = |name: &ResourceName, secret: &mut PrivateKey| match self
+            .mesh_keys
+            .open(name, secret)
+        {
+            Ok(pem) => *secret = self.agent_key.seal(name, &pem),
+            Err(_) => is_unopened = true,
         };
         let (value, digest, mod_revision) = match entry {
             Entry::Plain {
@@ -88,15 +88,17 @@ impl Resealer {
             } => (value.clone(), Some(*digest), *mod_revision),
             Entry::Secret(stored) => {
                 let mut secret = Resource::clone(stored);
-                if let Spec::Secret(spec) = &mut secret.spec {
-                    reseal(&stored.name(), &mut spec.private_key);
+                for (name, part) in secret.sealed_parts_mut() {
+                    reseal(&name, part);
                 }
                 (secret.canonical_json().into(), None, 0)
             }
             Entry::Record(record) => {
                 let mut secret = record.secret.clone();
-                if let Some(Section::Records(key)) = Section::of(key) {
-                    reseal(&records::sealing_name(key), &mut secret);
+                if let Some(Section::Records(key)) = Section::of(key)
+                    && let Some(secret) = &mut secret
+                {
+                    reseal(&records::sealing_name(key), secret);
                 }
                 (wire::encode_record(record, secret).into(), None, 0)
             }

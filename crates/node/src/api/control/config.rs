@@ -36,7 +36,14 @@ impl Config for ConfigService {
         write.dry_run = request.dry_run;
         let desired = DesiredState::read(&request.documents, &request.deletes)?;
         let (writer, keys) = (ConfigWriter { server, admission }, self.keys.clone());
-        let written = writer.write(write, move |image| desired.plan(image, &keys));
+        let (caller, is_dry_run) = (write.caller.clone(), write.dry_run);
+        let written = writer.write(write, move |image| {
+            let mut desired = desired.clone();
+            if !is_dry_run {
+                desired.keep_secret_values(image, &keys, &caller);
+            }
+            desired.plan(image, &keys)
+        });
         Ok(Response::new(written.await?.response))
     }
 

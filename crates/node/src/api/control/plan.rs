@@ -7,13 +7,14 @@ use control_api::v1;
 use model::ConfigRevision;
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
 use store_mvcc::{
-    Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
+    Caller, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
 };
 use tonic::Status;
 
-use crate::config::history::{self, Action, Delivery, Difference};
+use crate::config::history::{self, Access, Action, Delivery, Difference};
 use crate::trust::secrets::data_keys::DataKeys;
 use crate::trust::secrets::seal::prepare_secret;
+use crate::trust::secrets::values::keep_unchanged;
 
 pub(super) fn refused(message: &str) -> Status {
     Status::invalid_argument(format!("{}{message}", control_api::REFUSAL_PREFIX))
@@ -81,6 +82,18 @@ impl DesiredState {
     /// Adds the state of a resource, unless it already has one.
     pub(super) fn insert_unless_requested(&mut self, id: ResourceId, state: Option<Resource>) {
         self.0.entry(id.key()).or_insert((id, state));
+    }
+
+    /// Makes the unchanged plain values of Secrets count as unchanged, if `caller` may write them.
+    /// A dry run must skip this, or it could be used to guess a value.
+    pub(super) fn keep_secret_values(&mut self, image: &Image, keys: &DataKeys, caller: &Caller) {
+        let access = Access::new(image, caller);
+        for secret in self.resources_mut().filter(|it| it.kind() == Kind::Secret) {
+            let key = secret.key().into_bytes();
+            if access.controls(&key) {
+                keep_unchanged(keys, secret, image.get(key.as_slice()).map(|kv| &kv.value));
+            }
+        }
     }
 
     pub(super) fn plan(&self, image: &Image, keys: &DataKeys) -> Result<Plan, Status> {

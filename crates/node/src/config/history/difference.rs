@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision};
+use proxy_config::secret::SecretValue;
 use proxy_config::{Kind, ResourceId};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use store_api::verdict::Proposed;
 use store_mvcc::{Image, KeyRange, config_history};
 use tonic::Status;
@@ -68,8 +70,8 @@ impl Difference {
         }
     }
 
-    /// Whether the values differ in more than the encryption of a private key. The certificate
-    /// determines the key, so a new key always comes with another difference.
+    /// Whether the values differ in more than the encryption of a Secret. A new private key comes
+    /// with another certificate, and a new value with another fingerprint.
     pub(crate) fn has_effect(&self) -> bool {
         let plain = |value: &Option<Bytes>| value.as_ref().map(|it| redacted(&self.key, it));
         self.before != self.after && plain(&self.before) != plain(&self.after)
@@ -81,21 +83,29 @@ impl Difference {
     }
 }
 
-/// A stored value for display: without the private key of a Secret, even though that is sealed.
+/// A stored value for display: without the private key or values of a Secret, even though they are
+/// sealed.
 pub(crate) fn redacted(key: &[u8], value: &Bytes) -> Bytes {
     #[derive(Deserialize)]
     struct Secret {
-        private_key: String,
+        private_key: Option<String>,
+        #[serde(default)]
+        values: BTreeMap<String, SecretValue>,
     }
     let id = str::from_utf8(key).ok().and_then(ResourceId::from_key);
     let secret = id.filter(|id| id.kind == Kind::Secret);
-    match secret.and_then(|_| serde_json::from_slice::<Secret>(value).ok()) {
-        // Secrets are stored in canonical form, which escapes nothing in a sealed key.
-        Some(secret) => String::from_utf8_lossy(value)
-            .replace(&secret.private_key, "(not shown)")
-            .into(),
-        None => value.clone(),
+    let Some(secret) = secret.and_then(|_| serde_json::from_slice::<Secret>(value).ok()) else {
+        return value.clone();
+    };
+    // Secrets are stored in canonical form, which escapes nothing in what is sealed.
+    let text = String::from_utf8_lossy(value);
+    if let Some(private_key) = &secret.private_key {
+        return text.replace(private_key, "(not shown)").into();
     }
+    let values = secret.values.iter();
+    let shown: BTreeMap<_, _> = values.map(|(key, value)| (key, value.redacted())).collect();
+    text.replace(&json!(secret.values).to_string(), &json!(shown).to_string())
+        .into()
 }
 
 /// The resources that differ between two config revisions, in either order, by key.

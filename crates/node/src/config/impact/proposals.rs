@@ -1,5 +1,5 @@
 //! What each node is sent of a proposed change: the difference between the resources that it has
-//! and those that it would get, without private keys.
+//! and those that it would get, without private keys and the values of Secrets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,6 @@ use std::sync::Arc;
 use mesh_report::report::Proposal;
 use model::ConfigRevision;
 use proxy_config::compiled::TargetNode;
-use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, NodeClass, PrivateKey, Resource, Selection, SelectorTerms};
 use tokio::time::Instant;
 
@@ -85,7 +84,7 @@ impl Proposer {
     fn between(&self, before: &ConfigSet, after: &ConfigSet) -> Prepared {
         let (mut changes, mut bytes) = (BTreeMap::new(), 0);
         for id in after.changed_since(before) {
-            let value = after.resource(&id).map(|it| without_private_key(it));
+            let value = after.resource(&id).map(|it| without_ciphertexts(it));
             bytes += value.as_ref().map_or(0, String::len);
             if bytes > self.bytes_max {
                 return Err(TOO_LARGE);
@@ -103,13 +102,11 @@ impl Proposer {
     }
 }
 
-/// A certificate is not valid config without a key, so a placeholder takes its place.
-fn without_private_key(resource: &Resource) -> String {
+/// A Secret is not valid config without its key or values, so placeholders take their place.
+fn without_ciphertexts(resource: &Resource) -> String {
     let mut resource = resource.clone();
-    if let Spec::Secret(spec) = &mut resource.spec
-        && let Some(key) = &mut spec.private_key
-    {
-        *key = PrivateKey::from_sealed("0000000000000000", "AAAA").expect("it is well-formed");
+    for (_, part) in resource.sealed_parts_mut() {
+        *part = PrivateKey::from_sealed("0000000000000000", "AAAA").expect("it is well-formed");
     }
     String::from_utf8_lossy(&resource.canonical_json()).into_owned()
 }

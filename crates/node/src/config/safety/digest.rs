@@ -1,7 +1,8 @@
 //! Identifies a config by its content, because re-encryption and writes that change nothing give
 //! the same config a new revision.
 
-use proxy_config::{ConfigSet, Kind, Resource};
+use proxy_config::resource::Spec;
+use proxy_config::{ConfigSet, Resource};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -28,11 +29,15 @@ impl ContentDigest {
 
 fn digest(resource: &Resource) -> u64 {
     let mut json = resource.canonical_json();
-    // A Secret's certificate determines its private key, whichever data key seals that.
-    if resource.kind() == Kind::Secret
+    // A Secret's certificate determines its private key, and a fingerprint its value, whichever data
+    // key seals them.
+    if let Spec::Secret(spec) = &resource.spec
         && let Ok(Value::Object(mut fields)) = serde_json::from_slice::<Value>(&json)
     {
         fields.remove("private_key");
+        for (key, value) in &spec.values {
+            fields["values"][key] = value.fingerprint().into();
+        }
         json = Value::Object(fields).to_string().into_bytes();
     }
     let hash: [u8; 32] = Sha256::digest(&json).into();

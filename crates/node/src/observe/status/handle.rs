@@ -203,7 +203,7 @@ impl StatusHandle {
         let rejected = active.compiled.rejected.iter().map(metadata::refused);
         let errors = self.sources.filter_errors.borrow();
         let filters = errors.iter().map(|it| RefusedResource {
-            resource: it.filter.resource.to_string(),
+            resource: it.resource.to_string(),
             fault: it.message.clone(),
         });
         let hold = active.hold.map(|it| it.refusal(active.revision()));

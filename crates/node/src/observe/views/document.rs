@@ -1,10 +1,10 @@
-//! Stored resources as text for people: YAML without private keys, and diffs of it.
+//! Stored resources as text for people: YAML without secrets, and diffs of it.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use proxy_config::resource::Spec;
-use proxy_config::{ResourceId, parse_value};
+use proxy_config::{Resource, ResourceId, parse_value};
 use similar::TextDiff;
 
 use crate::config::history::{self, Difference};
@@ -22,6 +22,10 @@ pub(super) fn id(key: &[u8]) -> String {
 }
 
 pub(super) fn text(key: &[u8], value: &Bytes) -> String {
+    render(key, value, Resource::to_yaml)
+}
+
+fn render(key: &[u8], value: &Bytes, to_yaml: fn(&Resource) -> String) -> String {
     let Ok(mut resource) = parse_value(&String::from_utf8_lossy(key), value) else {
         // A newer version of Skein wrote it.
         return format!(
@@ -30,10 +34,15 @@ pub(super) fn text(key: &[u8], value: &Bytes) -> String {
         );
     };
     let has_key = match &mut resource.spec {
-        Spec::Secret(secret) => secret.private_key.take().is_some(),
+        Spec::Secret(secret) => {
+            for value in secret.values.values_mut() {
+                *value = value.redacted();
+            }
+            secret.private_key.take().is_some()
+        }
         _ => false,
     };
-    let mut yaml = resource.to_yaml();
+    let mut yaml = to_yaml(&resource);
     if has_key {
         yaml.push_str("private_key: (not shown)\n");
     }
@@ -42,7 +51,11 @@ pub(super) fn text(key: &[u8], value: &Bytes) -> String {
 
 /// A unified diff without file headers.
 pub(super) fn diff(difference: &Difference) -> String {
-    let side = |value: &Option<Bytes>| value.as_ref().map(|it| text(&difference.key, it));
+    let side = |value: &Option<Bytes>| {
+        value
+            .as_ref()
+            .map(|it| render(&difference.key, it, Resource::to_diff_yaml))
+    };
     let before = side(&difference.before).unwrap_or_default();
     let after = side(&difference.after).unwrap_or_default();
     let mut config = TextDiff::configure();

@@ -1,4 +1,4 @@
-//! This node's copy of the mesh's data keys, which encrypt the private keys of Secrets.
+//! This node's copy of the mesh's data keys, which encrypt the private keys and values of Secrets.
 //!
 //! The keys live in a file in the data directory, never in the Raft log. `sharing` replicates them
 //! between nodes, and a snapshot has them only in encrypted form.
@@ -17,8 +17,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mesh_gossip::KeyRing;
-use proxy_config::PrivateKey;
 use proxy_config::compiled::ResourceName;
+use proxy_config::secret::SecretValueSource;
+use proxy_config::{PrivateKey, ValueError};
 use proxy_server::PrivateKeys;
 use tls::{LoadError, PemSource};
 use tokio::sync::watch;
@@ -158,6 +159,14 @@ impl DataKeys {
     pub(crate) fn can_open(&self, key: &PrivateKey) -> bool {
         let sealed = key.sealed();
         sealed.is_some_and(|(id, _)| self.state().ring.find(id).is_some())
+    }
+
+    /// The exact bytes of a Secret's value.
+    ///
+    /// # Errors
+    /// This node lacks the data key, or the value was sealed under another name.
+    pub(crate) fn open_value(&self, source: &SecretValueSource) -> Result<Vec<u8>, ValueError> {
+        source.open(|name, ciphertext| self.open(name, ciphertext).ok())
     }
 
     /// Seals the private key of a Secret for storage. Blocks for up to [`SEAL_WAIT`] if there is no

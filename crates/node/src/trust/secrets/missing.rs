@@ -2,7 +2,6 @@
 
 use model::CONFIG_PREFIX;
 use proxy_config::compiled::ResourceName;
-use proxy_config::resource::Spec;
 use proxy_config::{Kind, PrivateKey, ResourceId, parse_value};
 use store_mvcc::{Image, KeyRange};
 
@@ -21,22 +20,19 @@ pub struct Undecryptable {
 impl Undecryptable {
     /// Checks everything in `image` against `keys`.
     pub fn find(image: &Image, keys: Option<&DataKeyFile>) -> Self {
-        let is_missing = |name: ResourceName, secret: &PrivateKey| {
-            secret.sealed().is_some() && !keys.is_some_and(|keys| keys.opens(&name, secret))
+        let is_missing = |name: &ResourceName, secret: &PrivateKey| {
+            secret.sealed().is_some() && !keys.is_some_and(|keys| keys.opens(name, secret))
         };
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let secrets = image.live(&config).filter_map(|entry| {
             let key = str::from_utf8(&entry.key).ok()?;
             let id = ResourceId::from_key(key).filter(|id| id.kind == Kind::Secret)?;
             let secret = parse_value(key, &entry.value).ok()?;
-            let Spec::Secret(spec) = &secret.spec else {
-                return None;
-            };
-            is_missing(secret.name(), spec.private_key.as_ref()?).then(|| id.to_string())
+            secret.any_sealed_part(is_missing).then(|| id.to_string())
         });
         let records = records::list(image, "").into_iter();
         let records = records.filter_map(|(key, record)| {
-            is_missing(records::sealing_name(&key), &record.secret?).then_some(key)
+            is_missing(&records::sealing_name(&key), &record.secret?).then_some(key)
         });
         Self {
             secrets: secrets.collect(),

@@ -1,4 +1,4 @@
-//! Validates Secrets and seals their private keys before they are stored.
+//! Validates Secrets and seals their private keys and values before they are stored.
 //!
 //! Admission and `Config.Apply` both use this module. The state machine never does: it sees only
 //! sealed keys.
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision};
+use proxy_config::compiled::ResourceName;
 use proxy_config::resource::{SecretSpec, Spec};
 use proxy_config::{Kind, PrivateKey, Resource, ResourceId, parse_value};
 use proxy_server::PrivateKeys;
@@ -16,6 +17,7 @@ use tls::PemSource;
 
 use crate::base::state::records;
 use crate::trust::secrets::data_keys::DataKeys;
+use crate::trust::secrets::values;
 
 /// Why a command is being sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub(crate) enum Purpose {
     DryRun,
 }
 
-/// Validates each Secret in `command` and seals its private key. A value that does not parse is
+/// Validates each Secret in `command` and seals it. One that does not parse is
 /// left unchanged, for admission to reject.
 ///
 /// # Errors
@@ -101,34 +103,52 @@ fn seal_put(
     let Ok(secret) = parse_value(&key, &put.value) else {
         return Ok(());
     };
-    if let Spec::Secret(spec) = &secret.spec
-        && let Some(key) = &spec.private_key
-        && key.pem().is_none()
-        && !keys.can_open(key)
+    if secret.any_sealed_part(|_, part| part.pem().is_none() && !keys.can_open(part))
         && is_restored_by_revert(image, &put.key, &put.value)
     {
         return Ok(());
     }
-    let mut secret = prepare_secret(keys, secret, image.get(&put.key).map(|kv| &kv.value))?;
-    let name = secret.name();
-    if let Spec::Secret(spec) = &mut secret.spec
-        && let Some(key) = &mut spec.private_key
-        && let Some(pem) = &keys.plaintext_to_seal(&name, key)
-    {
-        *key = match purpose {
-            Purpose::Store => keys.seal(&name, pem).ok_or_else(|| AdmissionError {
-                message: format!(
-                    "Secret/{name}: private_key: it cannot be sealed, because a quorum of \
-                     members does not have the mesh's data key yet; check that they are running, \
-                     and try again"
-                ),
-            })?,
-            Purpose::DryRun => DataKeys::seal_for_dry_run(&name, pem),
-        };
+    let stored = image.get(&put.key).map(|kv| &kv.value);
+    let mut secret = prepare_secret(keys, secret, stored)?;
+    if purpose == Purpose::Store {
+        values::keep_unchanged(keys, &mut secret, stored);
     }
+    seal_parts(keys, &mut secret, purpose).ok_or_else(|| {
+        let field = match &secret.spec {
+            Spec::Secret(spec) if spec.private_key.is_some() => "private_key",
+            _ => "values",
+        };
+        AdmissionError {
+            message: format!(
+                "{}: {field}: it cannot be sealed, because a quorum of members does not have the \
+                 mesh's data key yet; check that they are running, and try again",
+                secret.id()
+            ),
+        }
+    })?;
     // Store only the canonical form: the original may contain text that the parser ignored.
     put.value = Bytes::from(secret.canonical_json());
     Ok(())
+}
+
+/// Seals what is plain, or sealed under a retired key. Returns `None` if there is no sealing key.
+fn seal_parts(keys: &DataKeys, secret: &mut Resource, purpose: Purpose) -> Option<()> {
+    let encrypt = |name: &ResourceName, text: &str| match purpose {
+        Purpose::Store => keys.seal(name, text),
+        Purpose::DryRun => Some(DataKeys::seal_for_dry_run(name, text)),
+    };
+    for (name, part) in secret.sealed_parts_mut() {
+        if let Some(text) = keys.plaintext_to_seal(&name, part) {
+            *part = encrypt(&name, &text)?;
+        }
+    }
+    let name = secret.name();
+    if let Spec::Secret(spec) = &mut secret.spec {
+        for (key, value) in &mut spec.values {
+            *value = value.seal(&name, key, rand::random(), encrypt)?;
+        }
+    }
+    Some(())
 }
 
 /// Whether the active roll-out replaced exactly this value of `key`, so that only a write that undoes
@@ -153,7 +173,7 @@ fn is_restored_by_revert(image: &Image, key: &Bytes, value: &Bytes) -> bool {
 /// The Secret is invalid.
 pub(crate) fn prepare_secret(
     keys: &DataKeys,
-    secret: Resource,
+    mut secret: Resource,
     before: Option<&Bytes>,
 ) -> Result<Resource, AdmissionError> {
     let Spec::Secret(spec) = &secret.spec else {
@@ -164,6 +184,12 @@ pub(crate) fn prepare_secret(
     // Accept it even if its key cannot be opened, so that an export can be applied again.
     if before.as_ref().is_some_and(unchanged) {
         return Ok(secret);
+    }
+    if !spec.values.is_empty() {
+        let checked = values::check_sealed(keys, &mut secret, before.as_ref());
+        return checked.map(|()| secret).map_err(|error| AdmissionError {
+            message: error.to_string(),
+        });
     }
     let refused = |error: tls::LoadError| AdmissionError {
         message: error.to_string(),

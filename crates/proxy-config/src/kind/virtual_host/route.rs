@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,13 +13,16 @@ use crate::kind::context::CompileContext;
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
 use crate::kind::filter::{FilterList, FilterSpec, RouteFilters, RouteKey};
+use crate::kind::secret::header_dependencies;
 use crate::kind::service::{Service, ServiceSpec};
 use crate::kind::split::{RouteSubset, Targets, Traffic};
-use crate::kind::virtual_host::action::Action;
+use crate::kind::virtual_host::action::{Action, FilesAction};
+use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::matching::spec::MatchSpec;
 use crate::policy::direct_response::RespondSpec;
+use crate::policy::files::FilesSpec;
 use crate::policy::hash::{HashPolicy, HashSpec};
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
 use crate::policy::redirect::RedirectSpec;
@@ -36,7 +38,8 @@ use crate::value::units::{Size, Time};
 
 const FORWARD_ONLY: &str = "applies only to routes that forward; remove it, or set `to`";
 
-/// One route. It must have exactly one of `to`, `redirect` and `respond`.
+/// One route. It must have exactly one of `to`, `redirect`, `respond` and `files`, except that
+/// `files` may fall back to `to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteSpec {
@@ -69,7 +72,7 @@ pub struct RouteSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Targets>,
-    /// Rewrites the path or host before forwarding.
+    /// Rewrites the path or host before forwarding, or the path before `files` looks it up.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,6 +87,12 @@ pub struct RouteSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<Box<RespondSpec>>,
+    /// Serves files from the node's disk. With `to`, requests that name no file are forwarded.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub files: Option<Box<FilesSpec>>,
     /// The timeout from the last byte of the request to the end of the response, including retries.
     /// The request body is read only when there is a connection and the upstream accepts data, and
     /// each such wait has the same limit. `0s` disables it. The built-in default ends at the
@@ -167,6 +176,7 @@ impl RouteSpec {
             rewrite,
             redirect,
             respond,
+            files,
             timeout: _,
             idle_timeout: _,
             max_stream_duration,
@@ -180,8 +190,13 @@ impl RouteSpec {
             headers,
         } = self;
         at.reject_if(
-            !exactly_one(&[to.is_some(), redirect.is_some(), respond.is_some()]),
-            "a route needs exactly one action; set `to: <cluster>`, `redirect` or `respond`",
+            !exactly_one(&[
+                to.is_some() || files.is_some(),
+                redirect.is_some(),
+                respond.is_some(),
+            ]),
+            "a route needs exactly one action; set `to: <cluster>`, `redirect` or `respond`, or \
+             serve `files`",
         );
         let is_number = |name: &Name| name.as_str().bytes().all(|byte| byte.is_ascii_digit());
         at.field("name").reject_if(
@@ -202,6 +217,9 @@ impl RouteSpec {
         }
         if let Some(respond) = respond {
             respond.validate(at.field("respond"));
+        }
+        if let Some(files) = files {
+            files.validate(to.is_some(), at.field("files"));
         }
         matches.validate(at.field("match"));
         FilterSpec::validate_all(filters, at.field("filters"));
@@ -227,6 +245,7 @@ impl RouteSpec {
             rewrite,
             redirect: _,
             respond: _,
+            files,
             timeout,
             idle_timeout,
             max_stream_duration,
@@ -242,16 +261,22 @@ impl RouteSpec {
         for (field, is_set) in [
             ("timeout", timeout.is_some()),
             ("max_request_body", max_request_body.is_some()),
-            ("idle_timeout", idle_timeout.is_some()),
-            ("max_stream_duration", max_stream_duration.is_some()),
+            ("idle_timeout", idle_timeout.is_some() && files.is_none()),
+            (
+                "max_stream_duration",
+                max_stream_duration.is_some() && files.is_none(),
+            ),
             ("retry", retry.is_some()),
             ("upgrades", !upgrades.is_empty()),
             ("hash", !hash.is_empty()),
-            ("rewrite", rewrite.is_some()),
+            ("rewrite", rewrite.is_some() && files.is_none()),
             ("mirror", !mirror.is_empty()),
             ("subset", !subset.is_empty()),
         ] {
             at.field(field).reject_if(is_set, FORWARD_ONLY);
+        }
+        if let (Some(rewrite), Some(_)) = (rewrite, files) {
+            rewrite.validate_for_files(at.field("rewrite"));
         }
         // Version 0.1 accepted these two.
         for (field, is_set) in [
@@ -274,6 +299,10 @@ impl RouteSpec {
             namespace,
             format_args!("routes[{index}].filters"),
         ));
+        let headers = self
+            .headers
+            .secrets(format_args!("routes[{index}].headers"));
+        all.extend(header_dependencies(headers, namespace));
         if let Some(to) = &self.to {
             let subset = RouteSubset {
                 labels: &self.subset,
@@ -303,14 +332,14 @@ pub(super) struct RouteCompiler<'a> {
 
 impl<'a> RouteCompiler<'a> {
     pub(super) fn new(
-        host_headers: &HeadersSpec,
+        host_headers: HeaderChanges,
         host_filters: FilterList,
         context: &'a CompileContext<'a>,
     ) -> Self {
         Self {
             context,
             defaults: CompiledDefaults::from_outputs(context.outputs),
-            host_headers: Arc::new(host_headers.compile()),
+            host_headers: Arc::new(host_headers),
             host_filters: Arc::new(RouteFilters {
                 host: host_filters,
                 ..RouteFilters::default()
@@ -332,6 +361,7 @@ impl<'a> RouteCompiler<'a> {
             rewrite,
             redirect,
             respond,
+            files,
             timeout: _,
             idle_timeout: _,
             max_stream_duration: _,
@@ -344,10 +374,15 @@ impl<'a> RouteCompiler<'a> {
             subset,
             headers,
         } = spec;
-        let action = match (redirect, respond) {
-            (Some(redirect), _) => Action::Redirect(Box::new(redirect.compile(matches))),
-            (None, Some(respond)) => Action::Respond(respond.compile()),
-            (None, None) => Action::Forward(to.as_ref()?.compile(subset, self.context)?),
+        let to = match to {
+            Some(to) => Some(to.compile(subset, self.context)?),
+            None => None,
+        };
+        let action = match (redirect, respond, files) {
+            (Some(redirect), ..) => Action::Redirect(Box::new(redirect.compile(matches))),
+            (_, Some(respond), _) => Action::Respond(respond.compile()),
+            (.., Some(files)) => Action::Files(FilesAction::new(files, to)),
+            (None, None, None) => Action::Forward(to?),
         };
         let service = self.called_service(&action);
         let limits = self.limits(spec, service.is_some());
@@ -372,7 +407,7 @@ impl<'a> RouteCompiler<'a> {
             },
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
             mirror: mirrors.collect::<Option<_>>()?,
-            headers: self.headers(headers),
+            headers: self.headers(headers)?,
             filters: self.filters(
                 &name.clone().map_or(RouteKey::Index(index), RouteKey::Name),
                 filters,
@@ -408,12 +443,12 @@ impl<'a> RouteCompiler<'a> {
         self.previous_limits.clone()
     }
 
-    fn headers(&self, spec: &HeadersSpec) -> [Arc<HeaderChanges>; 2] {
+    fn headers(&self, spec: &HeadersSpec) -> Option<[Arc<HeaderChanges>; 2]> {
         let own = match *spec == HeadersSpec::default() {
             true => self.no_headers.clone(),
-            false => Arc::new(spec.compile()),
+            false => Arc::new(spec.compile(self.context)?),
         };
-        [self.host_headers.clone(), own]
+        Some([self.host_headers.clone(), own])
     }
 
     fn filters(
@@ -460,24 +495,4 @@ pub struct Route {
     pub headers: [Arc<HeaderChanges>; 2],
     /// The filters of the virtual host and the route.
     pub filters: Arc<RouteFilters>,
-}
-
-/// A route's timeouts and size limits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RouteLimits {
-    /// The timeout from the last byte of the request to the end of the response, including retries;
-    /// `None` disables it.
-    pub timeout: Option<Duration>,
-    /// `timeout` is the built-in one, which ends with the response head so that streams are not
-    /// cut.
-    pub timeout_ends_at_head: bool,
-    /// The stream idle timeout; zero disables it, and `None` falls back to the listener's.
-    pub idle_timeout: Option<Duration>,
-    /// The timeout from the request head to the end of the response; `None` disables it.
-    pub max_stream_duration: Option<Duration>,
-    /// The cap on a call's `grpc-timeout`, which replaces `timeout`. Zero means no cap, and `None`
-    /// caps it at `timeout`.
-    pub grpc_timeout_max: Option<Duration>,
-    /// The maximum size of a request body in bytes; `None` means no limit.
-    pub body: Option<u64>,
 }

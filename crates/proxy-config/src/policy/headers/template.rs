@@ -5,15 +5,17 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue};
 
+use super::secret::SecretHeader;
 use crate::diagnostic::suggest;
 use crate::value::http::HeaderText;
 use crate::value::{ValueError, text_form};
 
 /// A header whose expanded value is longer than this is not added.
-const VALUE_BYTES_MAX: usize = 8 * 1024;
+pub(crate) const VALUE_BYTES_MAX: usize = 8 * 1024;
 
 /// The value of a header, with variables in it: `%PROTOCOL%`, `%REQ(x-tenant)%`, and `%%` for one
 /// percent sign.
@@ -28,6 +30,7 @@ enum Value {
     /// The same for every request.
     Fixed(HeaderValue),
     Dynamic(Box<[Part]>),
+    Secret(Arc<SecretHeader>),
 }
 
 #[derive(Debug, Clone)]
@@ -140,6 +143,20 @@ impl Variable {
 }
 
 impl HeaderTemplate {
+    pub(super) fn from_secret(secret: Arc<SecretHeader>) -> Self {
+        Self {
+            text: secret.to_string().into(),
+            value: Value::Secret(secret),
+        }
+    }
+
+    pub(super) fn secret(&self) -> Option<&Arc<SecretHeader>> {
+        match &self.value {
+            Value::Secret(secret) => Some(secret),
+            Value::Fixed(_) | Value::Dynamic(_) => None,
+        }
+    }
+
     /// The name of the first variable that is only available in responses.
     pub(crate) fn response_only_variable(&self) -> Option<&'static str> {
         let Value::Dynamic(parts) = &self.value else {
@@ -169,6 +186,7 @@ impl HeaderTemplate {
     ) -> Option<HeaderValue> {
         let parts = match &self.value {
             Value::Fixed(value) => return Some(value.clone()),
+            Value::Secret(secret) => return secret.value().cloned(),
             Value::Dynamic(parts) => parts,
         };
         let mut value = Vec::with_capacity(self.text.len());
@@ -237,7 +255,11 @@ impl fmt::Display for HeaderTemplate {
 
 impl PartialEq for HeaderTemplate {
     fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
+        match (self.secret(), other.secret()) {
+            (None, None) => self.text == other.text,
+            (Some(own), Some(other)) => own.is_same_as(other),
+            _ => false,
+        }
     }
 }
 

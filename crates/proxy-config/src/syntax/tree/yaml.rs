@@ -122,7 +122,8 @@ impl Composer {
         match event {
             Event::DocumentStart(..) => self.anchors.clear(),
             Event::Scalar(text, style, anchor, tag) => {
-                let style = scalar_style(style, tag.as_deref(), position)?;
+                let style = scalar_style(style, tag.as_deref(), position);
+                let style = style.map_err(|error| self.without_secret_tag(error))?;
                 self.close(
                     Node::new(Value::Scalar(text.into(), style), position),
                     anchor,
@@ -167,6 +168,19 @@ impl Composer {
             _ => {}
         }
         Ok(())
+    }
+
+    /// In a Secret's `values`, a tag is most likely a password that starts with `!`.
+    fn without_secret_tag(&self, error: SyntaxError) -> SyntaxError {
+        let is_values = |open: &Open| match &open.parts {
+            Parts::Map { key, .. } => key.as_ref().is_some_and(|(key, _)| &**key == "values"),
+            Parts::List(_) => false,
+        };
+        if !self.open.iter().any(is_values) {
+            return error;
+        }
+        let text = "YAML reads the start of this value as a tag; put the value in quotes";
+        SyntaxError::new(text, error.position)
     }
 
     fn start(

@@ -193,6 +193,15 @@ impl<'a> FilterChain<'a> {
         body_filters
     }
 
+    /// Whether a header edit for `cluster` lacks its Secret, so that the request must not be sent.
+    #[inline]
+    pub(crate) fn lacks_secret(&self, context: &RequestContext<'_>, cluster: &Cluster) -> bool {
+        self.has_header_edits
+            && context
+                .header_edits(Some(cluster))
+                .any(|level| level.secrets().any(|secret| secret.value().is_none()))
+    }
+
     /// The head to send to `cluster`, after [`Stage::on_upstream_request`].
     #[inline]
     pub(crate) fn upstream_head<'c>(

@@ -57,7 +57,7 @@ pub(super) fn spawn(request: &UpstreamRequest<'_>, body: Option<&BufferedBody>) 
         let Some(upstream) = context.routing.upstream(&mirror.cluster) else {
             continue;
         };
-        if !mirror.is_sampled(draw) {
+        if !mirror.is_sampled(draw) || request.filters.lacks_secret(context, &mirror.cluster) {
             continue;
         }
         let Some(body) = body.filter(|_| worker.mirrors.get() < IN_FLIGHT_MAX) else {

@@ -44,6 +44,8 @@ pub(crate) enum ReplyReason {
     InvalidRewrite,
     /// The request's deadline passed while a filter was waiting.
     FilterTimeout,
+    /// A header edit needs a Secret that this node cannot open.
+    SealedHeader,
     /// The route's cluster does not exist.
     NoCluster,
     /// The cluster has no usable endpoint.
@@ -170,6 +172,8 @@ impl ReplyReason {
                 "the route rewrites this path to an invalid one"),
             Self::FilterTimeout => (504, UpstreamTimeout, "proxy_internal_error",
                 "a filter did not finish in time (see timeout)"),
+            Self::SealedHeader => (503, NoCluster, "proxy_configuration_error",
+                "a header for the upstream is not available"),
             Self::NoCluster => (503, NoCluster, "destination_not_found",
                 "the route's cluster does not exist"),
             Self::NoHealthyUpstream => (503, NoHealthyUpstream, "destination_unavailable",

@@ -44,10 +44,9 @@ impl MetricSink for Families {
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, filters: &NodeFilters) -> fmt::Result {
     let mut families = Families::default();
-    let errors = filters.errors();
     for filter in filters.running().values() {
         families.filter = identify(filter);
-        let has_failed = errors.iter().any(|error| error.filter == filter.id);
+        let has_failed = filters.has_failed(&filter.id);
         families.report(&START_FAILED, &[], MetricValue::Gauge(has_failed.into()));
         filter.factory.metrics(&mut families);
     }

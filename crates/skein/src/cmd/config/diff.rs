@@ -174,7 +174,7 @@ impl Diff {
         let secret = before.filter(|_| resource.kind() == Kind::Secret);
         Ok(
             match secret.and_then(|it| parse_value(&resource.key(), it).ok()) {
-                Some(secret) => resource.with_key_of(&secret),
+                Some(secret) => resource.with_key_of(&secret).with_values_of(&secret),
                 None => resource,
             },
         )

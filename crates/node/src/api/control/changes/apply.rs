@@ -26,6 +26,7 @@ pub(super) struct Apply {
     prune: Option<Prune>,
     take_over: bool,
     is_all_now: bool,
+    is_dry_run: bool,
 }
 
 /// Selects the resources to delete unless they are requested.
@@ -79,6 +80,7 @@ impl Apply {
             prune: prune.transpose()?,
             take_over: request.take_over,
             is_all_now: request.staging() == pb::Staging::AllNow,
+            is_dry_run: request.options.as_ref().is_some_and(|it| it.dry_run),
         })
     }
 
@@ -89,6 +91,9 @@ impl Apply {
         let mut desired = self.requested.clone();
         for resource in desired.resources_mut() {
             self.resolve_owner(resource, &base)?;
+        }
+        if !self.is_dry_run {
+            desired.keep_secret_values(image, keys, &self.caller);
         }
         // Another team may use the same owner name.
         let access = Access::new(image, &self.caller);

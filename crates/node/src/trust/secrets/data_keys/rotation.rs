@@ -10,7 +10,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use model::CONFIG_PREFIX;
-use proxy_config::resource::Spec;
 use proxy_config::{Kind, PrivateKey, ResourceId, parse_value};
 use proxy_server::PrivateKeys;
 use store_mvcc::{
@@ -76,11 +75,7 @@ impl DataKeys {
         let Ok(secret) = parse_value(key, value) else {
             return false;
         };
-        let Spec::Secret(spec) = &secret.spec else {
-            return false;
-        };
-        let private_key = spec.private_key.as_ref();
-        private_key.is_some_and(|key| self.plaintext_to_seal(&secret.name(), key).is_some())
+        secret.any_sealed_part(|name, part| self.plaintext_to_seal(name, part).is_some())
     }
 
     /// One command for each record in `image` that needs resealing. Without a sealing key, the
@@ -111,17 +106,18 @@ impl DataKeys {
         let reseal = |kv: &KeyValue| {
             let key = config_history::config_key(&kv.key)?;
             let key = String::from_utf8_lossy(&key);
-            ResourceId::from_key(&key).filter(|id| id.kind == Kind::Secret)?;
-            let mut secret = parse_value(&key, &kv.value).ok()?;
-            let name = secret.name();
-            let Spec::Secret(spec) = &mut secret.spec else {
+            if !self.needs_resealing(&key, &kv.value) {
                 return None;
-            };
-            let plaintext = self.plaintext_to_seal(&name, spec.private_key.as_ref()?)?;
+            }
             let Some(sealing) = &sealing else {
                 return Some(Command::Txn(TxnOp::default()));
             };
-            spec.private_key = Some(sealing.seal(&name, &plaintext));
+            let mut secret = parse_value(&key, &kv.value).ok()?;
+            for (name, part) in secret.sealed_parts_mut() {
+                if let Some(plaintext) = self.plaintext_to_seal(&name, part) {
+                    *part = sealing.seal(&name, &plaintext);
+                }
+            }
             Some(replace(kv, secret.canonical_json().into()))
         };
         let (oldest, newest) = (image.oldest_config_revision(), image.config_revision());
