@@ -7,4 +7,5 @@ mod impact;
 mod own_checks;
 mod rollouts;
 mod safety;
+mod settings;
 mod teams;

@@ -114,6 +114,7 @@ export interface Assessment {
 }
 export interface Impact {
   window_secs: number; total: number; nodes: number; rows: ImpactRow[]; omitted_rows: number;
+  instances: { service: string; action: string; count: number; nodes: string[] }[];
   not_judged: { reason: string; nodes: string[] }[];
 }
 export interface ImpactRow {
@@ -132,7 +133,13 @@ export interface Stage {
 }
 export interface StageFigures { requests: number; errors: number; client_errors: number; latency_ms: number | null }
 
+export interface SettingsRow {
+  node: string; id: string; running: string | null; wanted: string | null; reason: string | null; has_exited: boolean;
+  state: "current" | "waiting" | "restarting" | "awaits_start" | "failed" | "unknown";
+}
+export interface ServiceSettings { resource: string | null; version: string | null; instances: SettingsRow[] }
 export interface Services extends View {
+  settings?: Record<string, ServiceSettings>;
   width: number; height: number; services: ServiceRow[]; calls: CallRow[]; omitted: number;
 }
 export interface ServiceRow {

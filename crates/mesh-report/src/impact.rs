@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use model::NodeName;
 use serde::{Deserialize, Serialize};
 
-pub use crate::report::{Assessment, AssessmentResult, Impact, MergedRow, NotJudged};
+pub use crate::report::{
+    Assessment, AssessmentResult, Impact, InstanceImpact, MergedRow, NotJudged,
+};
 use crate::report::{Effect, ImpactRow, NodeImpact, SAMPLE_WINDOW};
 use crate::view::Origin;
 
@@ -32,11 +34,26 @@ pub struct Replays {
     judged: BTreeMap<NodeName, NodeImpact>,
     /// The names of nodes, by reason.
     not_judged: BTreeMap<String, Vec<String>>,
+    /// By Service and action.
+    instances: BTreeMap<(String, String), InstanceImpact>,
 }
 
 impl Replays {
     /// Adds a node's replay, or the reason why there is none.
     pub fn add(&mut self, node: NodeName, replay: Result<NodeImpact, String>) {
+        for row in replay.iter().flat_map(|it| &it.instances) {
+            let (service, action) = (truncated(&row.service), truncated(&row.action));
+            let sum = self.instances.entry((service.clone(), action.clone()));
+            let sum = sum.or_insert_with(|| InstanceImpact {
+                service,
+                namespace: truncated(&row.namespace),
+                action,
+                ..InstanceImpact::default()
+            });
+            sum.count = sum.count.saturating_add(row.count);
+            sum.nodes.push(node.to_string());
+            sum.nodes.dedup();
+        }
         let reason = match replay {
             Ok(it) if !it.is_sampling => "keeps no traffic sample".to_owned(),
             Ok(it) if it.total == 0 && it.rows.is_empty() => "has no recent clients".to_owned(),
@@ -56,10 +73,18 @@ impl Replays {
     /// The impact on all namespaces.
     pub fn merged(&self) -> Impact {
         let mut impact = self.merge(|_| true);
+        impact.instances = self.instances(|_| true);
+        impact.omitted_rows += (self.instances.len() - impact.instances.len()) as u64;
         // Nodes mostly cut off the same rows.
         let omitted = self.judged.values().map(|node| node.omitted_rows).max();
         impact.omitted_rows = impact.omitted_rows.saturating_add(omitted.unwrap_or(0));
         impact
+    }
+
+    /// The instances that would get other settings, in the namespaces that a caller may read.
+    pub fn instances(&self, may_read: impl Fn(&str) -> bool) -> Vec<InstanceImpact> {
+        let visible = self.instances.values().filter(|it| may_read(&it.namespace));
+        visible.take(ROWS_MAX).cloned().collect()
     }
 
     /// The impact on the rows that a caller may see. Nothing in it depends on the other rows.

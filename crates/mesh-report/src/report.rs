@@ -12,6 +12,7 @@ mod endpoints;
 mod failure;
 mod history;
 mod impact;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -33,7 +34,8 @@ pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, InFlight, OVERFLOW,
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
 pub use history::{Interval, TrafficHistory};
-pub use impact::{Effect, ImpactRow, Move, NodeImpact, Outcome, SAMPLE_WINDOW};
+pub use impact::{Effect, ImpactRow, InstanceImpact, Move, NodeImpact, Outcome, SAMPLE_WINDOW};
+pub use settings::{InstanceSettings, SettingsState};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{StoreVitals, Vitals};
@@ -72,6 +74,8 @@ pub struct ReportRequest {
     pub failures: Option<FailureQuery>,
     /// Selects [`Report::observed`].
     pub observed: bool,
+    /// Selects [`Report::settings`].
+    pub settings: bool,
     /// Selects [`Report::checks`], on these nodes, each with its first revision that has the
     /// staged change.
     pub checks: BTreeMap<NodeName, ConfigRevision>,
@@ -124,6 +128,9 @@ pub struct Report {
     /// What keeps services from working on the node. Selected with the certificates.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub service_problems: Vec<String>,
+    /// The node's instances that take settings, even if their Service has none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<InstanceSettings>,
     /// The checks of a staged version, which 0.2 does not run.
     pub checks: Option<ChangeChecks>,
     /// The xDS port, if the node has one.

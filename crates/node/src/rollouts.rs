@@ -6,6 +6,7 @@
 
 pub(crate) mod checks;
 pub(crate) mod driver;
+mod instances;
 mod observer;
 pub(crate) mod service;
 mod traffic;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::history::Usual;
-use crate::observation::Node;
+use crate::observation::{InstanceState, Node};
 use crate::scope::Scope;
 use crate::series::{Flow, Series};
 use crate::traffic::Counts;
@@ -20,6 +20,8 @@ pub(crate) enum Part<'a> {
     Resource(&'a Series),
     /// Traffic that passes one, or may come to.
     Traffic(&'a Series),
+    /// The instances of a service whose Settings change.
+    Instances(&'a str),
 }
 
 /// A node that can be given the change, or has it.
@@ -30,6 +32,10 @@ pub(crate) struct Candidate<'a> {
     pub(crate) regular: BTreeSet<Part<'a>>,
     /// Whether it has instances of a changed service.
     pub(crate) serves: bool,
+    /// The service of each instance that gets new Settings.
+    pub(crate) instances: Vec<&'a str>,
+    /// Whether one of those is healthy.
+    pub(crate) has_healthy_instance: bool,
     /// Its rate of requests that the change may affect.
     pub(crate) requests: u64,
     /// The share of those that fail.
@@ -46,9 +52,18 @@ impl<'a> Candidate<'a> {
                 .filter(|it| it.is_on(node))
                 .map(|it| &it.series),
         );
-        let affected = flows
-            .iter()
-            .filter(|(flow, _)| changed.iter().any(|it| it.covers(flow)));
+        let running = node.report.iter().flat_map(|it| &it.instances);
+        let mut running = running.filter(|it| {
+            let has_crashed = !it.is_healthy && matches!(it.state, InstanceState::Failed(_));
+            !has_crashed && scope.changes_settings(&it.service, node)
+        });
+        let services = Vec::from_iter(running.clone().map(|it| it.service.as_str()));
+        let affected = flows.iter().filter(|(flow, _)| {
+            changed.iter().any(|it| it.covers(flow))
+                || flow
+                    .served_service()
+                    .is_some_and(|it| services.contains(&it))
+        });
         let affected = Vec::from_iter(affected);
         // A new route or host has no traffic yet, but takes it from others.
         let watched = Vec::from_iter(
@@ -66,6 +81,7 @@ impl<'a> Candidate<'a> {
                 .copied()
                 .map(Part::Resource)
                 .chain(traffic)
+                .chain(services.iter().copied().map(Part::Instances))
                 .collect()
         };
         let clusters = node.report.iter().flat_map(|it| &it.clusters);
@@ -82,6 +98,8 @@ impl<'a> Candidate<'a> {
                 .sum::<f64>() as u64,
             error_share: counts.errors as f64 / counts.requests.max(1) as f64,
             is_used: !flows.is_empty(),
+            has_healthy_instance: running.any(|it| it.is_healthy),
+            instances: services,
         }
     }
 }

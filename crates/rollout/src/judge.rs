@@ -5,6 +5,7 @@
 
 mod endpoints;
 mod finding;
+mod instances;
 mod nodes;
 mod outcome;
 mod proof;
@@ -28,6 +29,7 @@ use crate::record::Rollout;
 use crate::series::Flow;
 use crate::stage::{Reference, Stage};
 use finding::{Finding, Severity};
+use instances::InstanceWatch;
 use nodes::{APPLY_TIMEOUT_MS, NodeWatch};
 use proof::Proof;
 use requests::Comparison;
@@ -70,6 +72,9 @@ pub(crate) struct Judge {
     period: Span,
     latest: Latest,
     nodes: NodeWatch,
+    instances: InstanceWatch,
+    /// Whether `whole` has traffic from before all instances had their new Settings.
+    is_mixed: bool,
     outcomes: Persistence,
     silence: Persistence,
     unhealthy: Persistence,
@@ -115,11 +120,21 @@ impl Judge {
 
     /// Judges the running stage of `rollout`, and updates its figures.
     pub(crate) fn judge(&mut self, rollout: &mut Rollout, nodes: &[Node], now_ms: u64) -> Verdict {
-        let latest = self.observe(rollout, nodes, now_ms);
-        let traffic = self.assess(rollout, nodes, &latest);
+        let instances = self.instances.check(rollout, nodes, now_ms);
+        if mem::replace(&mut self.is_mixed, instances.is_changing) && !instances.is_changing {
+            self.whole = Span::default();
+        }
+        let observed = if instances.is_interrupted { &[] } else { nodes };
+        let latest = self.observe(rollout, observed, now_ms);
+        let traffic = self.assess(rollout, nodes, &latest, &instances.evidence);
         let status = self.nodes.check(rollout, nodes, now_ms);
-        let is_ready = status.finding.is_none();
+        let is_ready =
+            status.finding.is_none() && instances.finding.is_none() && !instances.is_interrupted;
         let unhealthy = endpoints::check(rollout, &self.baseline, nodes);
+        // A drained instance is not an unhealthy endpoint.
+        let unhealthy = instances
+            .unhealthy
+            .or_else(|| unhealthy.filter(|_| !instances.is_changing));
         let checks = Finding::worst(nodes::checks(nodes));
         // Nodes and their checks have timeouts of their own, which end in a better reason.
         let grace_ms = if is_ready && checks.is_none() {
@@ -130,6 +145,7 @@ impl Judge {
         let findings = [
             status.finding,
             checks,
+            instances.finding,
             self.outcomes
                 .filter(Finding::worst(traffic.outcomes), SECOND_LOOK_MS, now_ms),
             self.silence
@@ -144,18 +160,12 @@ impl Judge {
         if let Some(note) = status.note {
             stage.note = note;
         }
-        if is_ready {
-            stage.baking_since_ms.get_or_insert(now_ms);
-        }
-        let baked_ms = (stage.baking_since_ms).map_or(0, |since| now_ms.saturating_sub(since));
-        stage.baked_ms = baked_ms.min(stage.bake_ms);
-        let bake_ms = stage.bake_ms;
+        stage.baking_since_ms.take_if(|_| instances.is_changing);
+        let (baked_ms, bake_ms) = (bake(stage, is_ready, now_ms), stage.bake_ms);
 
         let watched_ms = now_ms.saturating_sub(self.since_ms);
         let is_baked = baked_ms >= bake_ms && watched_ms >= WATCH_MIN_MS.min(bake_ms);
-        let timeout_ms = bake_ms.saturating_add(rollout.policy.traffic_timeout_ms);
-        let is_overdue = rollout.time_in_state(now_ms) >= timeout_ms.saturating_add(grace_ms)
-            && watched_ms >= bake_ms;
+        let is_overdue = self.is_overdue(rollout, grace_ms, now_ms) && watched_ms >= bake_ms;
         let Some(Finding { severity, reason }) = Finding::worst(findings.into_iter().flatten())
         else {
             return match is_baked {
@@ -171,6 +181,14 @@ impl Judge {
             _ if is_ready && baked_ms < bake_ms => Verdict::Pending(String::new()),
             _ => Verdict::Pending(reason),
         }
+    }
+
+    /// The time in which instances take their Settings does not count.
+    fn is_overdue(&self, rollout: &Rollout, grace_ms: u64, now_ms: u64) -> bool {
+        let quiet_ms = self.instances.quiet_ms(now_ms).unwrap_or(u64::MAX);
+        let bake_ms = rollout.stages[self.stage].bake_ms;
+        let timeout_ms = bake_ms.saturating_add(rollout.policy.traffic_timeout_ms);
+        rollout.time_in_state(now_ms).min(quiet_ms) >= timeout_ms.saturating_add(grace_ms)
     }
 
     /// Whether a doubt has lasted, so that the last moment of a stage does not decide it.
@@ -204,7 +222,13 @@ impl Judge {
         latest
     }
 
-    fn assess(&self, rollout: &Rollout, nodes: &[Node], latest: &Bursts) -> Assessment {
+    fn assess(
+        &self,
+        rollout: &Rollout,
+        nodes: &[Node],
+        latest: &Bursts,
+        instances: &str,
+    ) -> Assessment {
         let (scope, thresholds) = (rollout.change.scope(), rollout.policy.thresholds);
         let references = self.references(rollout);
         let addresses = Addresses::new(&self.baseline, nodes);
@@ -253,6 +277,7 @@ impl Judge {
                     rollout,
                     table,
                     nodes,
+                    instances,
                 };
                 (found.lack, found.evidence) = (proof.lack(), proof.describe());
                 found.total = table.sum(|_, _| true);
@@ -260,6 +285,16 @@ impl Judge {
         }
         found
     }
+}
+
+/// Returns how long the stage has baked.
+fn bake(stage: &mut Stage, is_ready: bool, now_ms: u64) -> u64 {
+    if is_ready {
+        stage.baking_since_ms.get_or_insert(now_ms);
+    }
+    let baked_ms = (stage.baking_since_ms).map_or(0, |since| now_ms.saturating_sub(since));
+    stage.baked_ms = baked_ms.min(stage.bake_ms);
+    baked_ms
 }
 
 fn show_figures(stage: &mut Stage, total: &Row) {

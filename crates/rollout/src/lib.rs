@@ -37,7 +37,7 @@ pub use clock::Now;
 pub use command::{Command, CommandError};
 pub use controller::Controller;
 pub use latency::Latency;
-pub use observation::{Checks, Endpoints, Node, Report};
+pub use observation::{Checks, Endpoints, Instance, InstanceState, Node, Report};
 pub use policy::{LowTraffic, Policy, Selector, StageRule, StageSize, Thresholds};
 pub use record::{Action, Audience, Change, Rollout, State};
 pub use scope::{Accepted, Affected, NodeSet};

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use model::NodeName;
 use serde::{Deserialize, Serialize};
 
+use crate::series::Series;
 use crate::traffic::Interval;
 
 /// A node of the mesh, whether or not it responds.
@@ -59,6 +60,42 @@ pub struct Report {
     pub checks: Checks,
     /// The endpoints of each cluster.
     pub clusters: BTreeMap<String, Endpoints>,
+    /// How many endpoints its outlier detection has ejected, where there are any.
+    pub ejected: BTreeMap<Series, u32>,
+    /// Its instances that take Settings, including those that have just crashed.
+    pub instances: Vec<Instance>,
+}
+
+/// A command or container that takes the Settings of its service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Instance {
+    /// `name` or `namespace/name`.
+    pub service: String,
+    /// Unique on its node.
+    pub id: String,
+    /// How far it is with the settings in its node's config.
+    pub state: InstanceState,
+    /// Whether it passes its probe or, without a port, runs.
+    pub is_healthy: bool,
+    /// Whether it takes calls.
+    pub has_port: bool,
+}
+
+/// How far an instance is with a version of its settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum InstanceState {
+    /// It has not been offered that version.
+    Behind,
+    /// It waits for its restart, for this reason.
+    Waiting(String),
+    /// It is being restarted or was signalled, and has not been healthy for long enough.
+    Trying,
+    /// It takes the version at its next start.
+    AwaitsStart,
+    /// It runs the version.
+    Current,
+    /// It has crashed, stayed unhealthy or refused the version.
+    Failed(String),
 }
 
 /// The result of a node's own checks.

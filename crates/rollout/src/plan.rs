@@ -7,7 +7,7 @@ use model::NodeName;
 
 use crate::coverage::Candidate;
 use crate::observation::Node;
-use crate::policy::{Selector, StageSize};
+use crate::policy::{Policy, Selector, StageSize};
 use crate::record::Rollout;
 use crate::stage::Stage;
 use crate::text::Plain;
@@ -47,9 +47,16 @@ pub(crate) fn plan(
         if added.is_empty() && staged.is_empty() {
             (name, added) = choose(&StageSize::Count(1), &ranked, &staged);
         }
+        let instances = untried_instances(&candidates, &staged, &added);
+        let tries = BTreeSet::from_iter(instances.iter().map(|it| (*it).to_owned()));
+        // Even with all nodes, a stage is worth it if it leaves instances out.
+        let is_partial = instances.len() > tries.len();
+        if added.len() == 1 && tries.len() == 1 {
+            "one instance".clone_into(&mut name);
+        }
         // A node that does not respond may still serve traffic, so it counts as left out.
         let is_included = |node: &Node| staged.contains(&node.name) || added.contains(&node.name);
-        if nodes.iter().all(|it| it.is_excused || is_included(it)) {
+        if !is_partial && nodes.iter().all(|it| it.is_excused || is_included(it)) {
             break;
         }
         if !added.is_empty() {
@@ -63,24 +70,52 @@ pub(crate) fn plan(
                     .and_then(|it| it.bake_ms)
                     .unwrap_or(policy.bake_ms),
                 is_trial: untried.is_some(),
+                tries,
                 rule,
                 ..Stage::default()
             });
             staged.extend(added);
         }
     }
-    let rest = ranked.iter().map(|node| &node.name);
+    stages.push(last_stage(policy, &candidates, &staged));
+    stages
+}
+
+fn last_stage(
+    policy: &Policy,
+    candidates: &[Candidate<'_>],
+    staged: &BTreeSet<&NodeName>,
+) -> Stage {
+    let rest = candidates.iter().map(|it| &it.node.name);
     let rest: BTreeSet<_> = rest.filter(|name| !staged.contains(name)).collect();
-    stages.push(Stage {
+    let instances = untried_instances(candidates, staged, &rest);
+    Stage {
         name: "all nodes".to_owned(),
         nodes: rest.into_iter().cloned().collect(),
         is_all: true,
-        is_trial: next_trial(&candidates, &staged).is_some(),
+        is_trial: next_trial(candidates, staged).is_some(),
+        tries: instances.into_iter().map(str::to_owned).collect(),
         bake_ms: policy.bake_ms,
         rule: policy.stages.len(),
         ..Stage::default()
-    });
-    stages
+    }
+}
+
+/// The service of each instance on the `added` nodes whose new Settings no `staged` node runs.
+fn untried_instances<'a>(
+    candidates: &[Candidate<'a>],
+    staged: &BTreeSet<&NodeName>,
+    added: &BTreeSet<&NodeName>,
+) -> Vec<&'a str> {
+    let on = |nodes: &BTreeSet<&NodeName>| {
+        let included = candidates.iter().filter(|it| nodes.contains(&it.node.name));
+        Vec::from_iter(included.flat_map(|it| it.instances.iter().copied()))
+    };
+    let tried = BTreeSet::from_iter(on(staged));
+    on(added)
+        .into_iter()
+        .filter(|it| !tried.contains(it))
+        .collect()
 }
 
 /// The node with the most parts of the change that no staged node has.
@@ -102,6 +137,7 @@ fn rank<'a>(mut candidates: Vec<Candidate<'a>>, selectors: &[Selector]) -> Vec<C
         let (node, requests) = (it.node, it.requests);
         // A record of 0.2 has only the selectors.
         let is_affected = [
+            it.has_healthy_instance,
             !it.parts.is_empty(),
             selectors.iter().any(|it| it.selects(node)),
             it.serves,

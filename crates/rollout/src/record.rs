@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::baseline::Baseline;
 use crate::clock::Checkpoint;
 use crate::policy::{Policy, Selector};
-use crate::scope::{Accepted, Affected, Scope};
+use crate::scope::{Accepted, Affected, NodeSet, Scope};
 use crate::series::Series;
 use crate::stage::{Stage, StageState};
 use crate::text::{Plain, duration, names};
@@ -95,6 +95,9 @@ pub struct Change {
     pub hosts: BTreeSet<String>,
     /// The traffic that it can affect; `None` if that may be any.
     pub affected: Option<Vec<Affected>>,
+    /// The services whose Settings it changes, each with the nodes on which they differ.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, Vec<NodeSet>>,
     /// The damage that its author intends.
     pub accepted: Vec<Accepted>,
 }
@@ -115,8 +118,12 @@ impl Change {
         })
     }
 
+    pub(crate) fn services(&self) -> impl Iterator<Item = &str> {
+        self.settings.keys().map(String::as_str)
+    }
+
     pub(crate) fn scope(&self) -> Scope<'_> {
-        Scope::new(self.affected.as_deref(), &self.accepted)
+        Scope::new(self.affected.as_deref(), &self.accepted, &self.settings)
     }
 }
 
@@ -247,6 +254,21 @@ impl Rollout {
             true => Audience::All,
             false => Audience::Nodes(self.staged_nodes().cloned().collect()),
         }
+    }
+
+    /// The services whose new Settings a staged node gives to only one instance. The others follow
+    /// when the next stage starts, so neither a pause nor a pending revert releases them.
+    pub fn canaries(&self) -> BTreeSet<&str> {
+        if self.is_everywhere() {
+            return BTreeSet::new();
+        }
+        let started = self
+            .stages
+            .iter()
+            .filter(|it| it.state != StageState::Pending);
+        let judged = started.rev().skip(1);
+        let is_untried = |service: &&str| !judged.clone().any(|it| it.tries.contains(*service));
+        self.change.services().filter(is_untried).collect()
     }
 
     /// Whether the next step looks at the nodes.

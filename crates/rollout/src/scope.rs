@@ -1,5 +1,7 @@
 //! The traffic that a change can affect, and the damage that its author has accepted.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::observation::Node;
@@ -92,12 +94,33 @@ impl Accepted {
 pub(crate) struct Scope<'a> {
     affected: &'a [Affected],
     accepted: &'a [Accepted],
+    settings: &'a BTreeMap<String, Vec<NodeSet>>,
 }
 
 impl<'a> Scope<'a> {
-    pub(crate) fn new(affected: Option<&'a [Affected]>, accepted: &'a [Accepted]) -> Self {
+    pub(crate) fn new(
+        affected: Option<&'a [Affected]>,
+        accepted: &'a [Accepted],
+        settings: &'a BTreeMap<String, Vec<NodeSet>>,
+    ) -> Self {
         let affected = affected.unwrap_or(&EVERYTHING);
-        Self { affected, accepted }
+        Self {
+            affected,
+            accepted,
+            settings,
+        }
+    }
+
+    /// Whether the service's Settings change on the node.
+    pub(crate) fn changes_settings(self, service: &str, node: &Node) -> bool {
+        let nodes = self.settings.get(service);
+        nodes.is_some_and(|sets| sets.iter().any(|it| it.contains(node)))
+    }
+
+    /// Whether the flow is either hop of a call to a service whose Settings change.
+    fn meets_settings(self, flow: &Flow) -> bool {
+        let service = flow.served_service().or_else(|| flow.called_service());
+        service.is_some_and(|it| self.settings.contains_key(it))
     }
 
     /// What has changed itself.
@@ -113,7 +136,7 @@ impl<'a> Scope<'a> {
 
     /// Whether the flow's successes show that the change works.
     pub(crate) fn is_proven_by(self, flow: &Flow) -> bool {
-        self.changed().any(|it| it.series.covers(flow))
+        self.changed().any(|it| it.series.covers(flow)) || self.meets_settings(flow)
     }
 
     /// Whether the flow passes an affected resource.
@@ -123,7 +146,7 @@ impl<'a> Scope<'a> {
 
     /// Whether the flow's failures may be the change's.
     pub(crate) fn watches(self, flow: &Flow) -> bool {
-        self.covers(flow) || (flow.is_unrouted() && self.can_reroute())
+        self.covers(flow) || self.meets_settings(flow) || (flow.is_unrouted() && self.can_reroute())
     }
 
     /// Whether requests may take another route than before.

@@ -1,5 +1,6 @@
 //! One stage of a roll-out, with the figures that operators see.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use model::NodeName;
@@ -40,6 +41,9 @@ pub struct Stage {
     pub evidence: String,
     /// Whether some part of the change meets its first node here.
     pub(crate) is_trial: bool,
+    /// The services whose new Settings meet their first instance here.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) tries: BTreeSet<String>,
     /// The position of its rule in the policy.
     pub(crate) rule: usize,
     /// When its nodes had applied the change, in the roll-out's own time.

@@ -65,13 +65,17 @@ function verdict(impact) {
     tone,
     h("strong", {}, text),
     nodes > 0 && detail(`From a sample of about ${traffic} in the preceding ${format.duration(1000 * window_secs)}.`),
+    impact.instances.map(({ count, service, nodes, action }) =>
+      detail(`${format.plural(count, "instance")} of ${service} on ${format.some(nodes)} would ${action}.`),
+    ),
     not_judged.map((group) => detail(`Not judged: ${format.some(group.nodes)} (${group.reason})`)),
   );
 }
 
 /** @param {Impact} impact @returns {[Tone, string]} */
-function conclusion({ nodes, rows, not_judged }) {
+function conclusion({ nodes, rows, instances, not_judged }) {
   if (rows.some((row) => row.effect === "fails")) return ["bad", "Traffic that succeeded would fail or be redirected"];
+  if (instances.length > 0) return ["info", "Instances would get new settings, whose effect a replay cannot predict"];
   if (nodes === 0) return ["warn", "No traffic could be replayed"];
   if (rows.some((row) => row.effect === "unknown")) return ["warn", "Some traffic could not be judged"];
   if (rows.length > 0) return ["info", "Some traffic would be served differently"];

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
 
-use super::impact::Effect;
+use super::impact::{Effect, InstanceImpact};
 
 /// A config change that is not committed. It has no private keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +31,8 @@ pub struct Impact {
     pub rows: Vec<MergedRow>,
     /// The rows that were cut off at the end of the list.
     pub omitted_rows: u64,
+    /// The instances that would get other settings.
+    pub instances: Vec<InstanceImpact>,
     /// The nodes whose traffic was not replayed.
     pub not_judged: Vec<NotJudged>,
     /// The rows cover only the namespaces that the caller may read.

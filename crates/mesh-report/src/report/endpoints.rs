@@ -12,6 +12,9 @@ pub struct Availability {
     pub endpoints: u32,
     /// Those that neither fail their health checks nor are ejected.
     pub healthy: u32,
+    /// Those that outlier detection has ejected.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ejected: u32,
 }
 
 /// One endpoint of a cluster.

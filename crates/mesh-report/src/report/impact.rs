@@ -24,6 +24,25 @@ pub struct NodeImpact {
     pub rows: Vec<ImpactRow>,
     /// The rows that were cut off at the end of the list.
     pub omitted_rows: u64,
+    /// The instances that would get other settings.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub instances: Vec<InstanceImpact>,
+}
+
+/// Instances of one Service that would take new settings in one way.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceImpact {
+    /// `name` or `namespace/name`.
+    pub service: String,
+    /// The Service's namespace.
+    pub namespace: String,
+    /// What they would do, such as `restart`.
+    pub action: String,
+    /// Their number.
+    pub count: u64,
+    /// Their nodes. Empty in a node's own report.
+    pub nodes: Vec<String>,
 }
 
 /// Traffic that succeeds today, and that the change affects in one way.

@@ -13,7 +13,7 @@ use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
 use crate::agent::source::{FeedSource, ReceivedConfig};
-use crate::agent::wire::{self, EDITION_KEY, Section};
+use crate::agent::wire::{self, CANARIES_KEY, EDITION_KEY, Section};
 use crate::base::state::active_config::ActiveConfig;
 use crate::config::plugins::cache::ModuleCache;
 use crate::mesh::discovery::registrations::Registrations;
@@ -79,6 +79,7 @@ impl Replica {
                 mesh_id: active.mesh_id,
                 revision: active.revision(),
                 first_edition,
+                canaries: BTreeSet::new(),
                 resources,
             }),
             chunks: BTreeMap::new(),
@@ -159,9 +160,16 @@ impl Replica {
             let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
             next.first_edition = decoded.and_then(Result::ok).unwrap_or_default();
         }
-        let resources = changes.iter().filter(|it| it.key != EDITION_KEY);
+        if let Some(change) = changes.iter().find(|it| it.key == CANARIES_KEY) {
+            let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
+            next.canaries = decoded.and_then(Result::ok).unwrap_or_default();
+        }
+        let resources = changes
+            .iter()
+            .filter(|it| ![EDITION_KEY, CANARIES_KEY].contains(&it.key));
         next.resources.apply(resources.map(KeyChange::stored));
         let is_new = !self.is_synced
+            || next.canaries != before.canaries
             || (next.mesh_id, next.revision) != (before.mesh_id, before.revision)
             || next.resources.changed_since(&before.resources).count() > 0;
         let is_published = is_new && next.revision.0 > 0;

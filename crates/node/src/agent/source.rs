@@ -1,10 +1,13 @@
 //! The [`ConfigSource`] of an agent: the config that the feed has delivered.
 
+use std::collections::BTreeSet;
+
 use model::{ConfigRevision, MeshId};
 use proxy_config::ConfigSet;
 use proxy_config::compiled::Edition;
 use tokio::sync::watch;
 
+use crate::base::state::active_config::Canaries;
 use crate::config::source::{ConfigSource, ConfigUpdate, LoadedConfig};
 
 /// An agent's part of one config revision.
@@ -14,6 +17,7 @@ pub(crate) struct ReceivedConfig {
     pub(super) revision: ConfigRevision,
     pub(super) resources: ConfigSet,
     pub(super) first_edition: Edition,
+    pub(super) canaries: BTreeSet<String>,
 }
 
 /// Yields each config that the replica publishes.
@@ -42,12 +46,14 @@ impl ConfigSource for FeedSource {
             revision,
             resources,
             first_edition: _,
+            canaries,
         } = self.configs.borrow_and_update().clone();
         ConfigUpdate {
             mesh_id,
             revision,
             // A revision is published again when a server could open a Secret only later.
             is_correction: std::mem::replace(&mut self.yielded, revision) == revision,
+            canaries: Canaries::Of(canaries),
             load: Box::new(move || LoadedConfig {
                 revision,
                 resources,

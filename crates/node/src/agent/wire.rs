@@ -22,6 +22,9 @@ pub(super) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
     value.filter(|_| edition != Edition::default())
 }
 
+/// The key of the entry with a roll-out's canary Services as a JSON array, if it has any.
+pub(super) const CANARIES_KEY: &str = "/skein/canaries";
+
 /// What an entry holds, according to its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Section<'a> {
@@ -38,6 +41,7 @@ impl<'a> Section<'a> {
         let sections = [
             (CONFIG_PREFIX, Self::Config),
             (EDITION_KEY, Self::Config),
+            (CANARIES_KEY, Self::Config),
             (ENDPOINT_PREFIX, Self::Endpoints),
             (MODULE_PREFIX, Self::Modules),
         ];

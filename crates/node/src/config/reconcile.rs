@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Interval, MissedTickBehavior};
 
-use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::active_config::{ActiveConfig, Canaries};
 use crate::base::state::hold::RESOURCE;
 use crate::base::state::phase::{Phase, PhaseHandle};
 use crate::config::edition;
@@ -120,6 +120,13 @@ impl Reconciler {
         }
         let is_new = self.is_new(&update) && withheld.panicked_at != Some(revision);
         if !is_new && !update.is_correction {
+            self.active.send_if_modified(|active| {
+                let differs = active.revision() == revision && active.canaries != update.canaries;
+                if differs {
+                    Arc::make_mut(active).canaries = update.canaries;
+                }
+                differs
+            });
             return;
         }
         let previous = self.active.borrow().clone();
@@ -155,6 +162,10 @@ impl Reconciler {
         withheld.content = content;
         // It may be newer than the announced revision.
         let revision = config.revision;
+        let canaries = match revision == update.revision {
+            true => update.canaries,
+            false => Canaries::Unknown,
+        };
         let is_other = (mesh_id, revision) != (previous.mesh_id, previous.revision());
         if is_other && self.restrictions().admits(mesh_id, revision) {
             self.record_probation(move |it| it.begin(mesh_id, revision, digest))
@@ -165,6 +176,7 @@ impl Reconciler {
                 mesh_id,
                 revision,
                 is_correction: update.is_correction,
+                canaries,
                 load: Box::new(move || config),
             });
             return Ok(());
@@ -172,7 +184,7 @@ impl Reconciler {
         let compiled = self.compile(config, previous).await?;
         let compiled = compiled.with_first_edition(first_edition);
         (withheld.displaced).take_if(|it| it.mesh_id != mesh_id || it.revision() <= revision);
-        self.activate(compiled, mesh_id, false).await;
+        self.activate(compiled, mesh_id, false, canaries).await;
         Ok(())
     }
 
@@ -204,8 +216,13 @@ impl Reconciler {
                 let (mesh_id, revision) = (it.mesh_id, it.revision());
                 self.record_probation(move |it| it.resume(mesh_id, revision))
                     .await;
-                self.activate(it.compiled.clone(), mesh_id, it.is_from_disk)
-                    .await;
+                self.activate(
+                    it.compiled.clone(),
+                    mesh_id,
+                    it.is_from_disk,
+                    it.canaries.clone(),
+                )
+                .await;
             }
         }
         let active = self.active.borrow().clone();
@@ -238,7 +255,7 @@ impl Reconciler {
             self.report_panic(active, revision);
             return false;
         };
-        self.activate(compiled, mesh_id, true).await;
+        self.activate(compiled, mesh_id, true, Canaries::NONE).await;
         true
     }
 
@@ -259,7 +276,13 @@ impl Reconciler {
     }
 
     /// Swaps `compiled` into the proxy.
-    async fn activate(&self, compiled: Compiled, mesh_id: Option<MeshId>, is_from_disk: bool) {
+    async fn activate(
+        &self,
+        compiled: Compiled,
+        mesh_id: Option<MeshId>,
+        is_from_disk: bool,
+        canaries: Canaries,
+    ) {
         let previous = self.active.borrow().clone();
         let revision = compiled.config.config_revision;
         for error in &compiled.rejected {
@@ -276,6 +299,7 @@ impl Reconciler {
             compiled,
             mesh_id,
             is_from_disk,
+            canaries,
             hold: self.restrictions().hold(mesh_id, revision),
             listeners: previous.listeners.clone(),
             never_opened: previous.never_opened.clone(),

@@ -6,6 +6,8 @@ use model::{ConfigRevision, MeshId};
 use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, Validated};
 
+use crate::base::state::active_config::Canaries;
+
 /// A stream of committed config revisions.
 pub(crate) trait ConfigSource: Send {
     /// Waits until there may be a new revision. A source may skip revisions, repeat one, or yield
@@ -29,6 +31,8 @@ pub(crate) struct ConfigUpdate {
     pub(crate) revision: ConfigRevision,
     /// Earlier updates may have been wrong, so this one applies regardless of its revision.
     pub(crate) is_correction: bool,
+    /// They can change while the revision stays the same.
+    pub(crate) canaries: Canaries,
     /// Loads this revision or a newer one. It runs on the blocking pool.
     pub(crate) load: Box<dyn FnOnce() -> LoadedConfig + Send>,
 }

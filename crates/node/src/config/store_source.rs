@@ -10,6 +10,7 @@ use proxy_config::compiled::Edition;
 use store_mvcc::Image;
 use tokio::sync::watch;
 
+use crate::base::state::active_config::Canaries;
 use crate::base::state::images::{ImageStream, VerifiedImage};
 use crate::base::state::info::NodeInfo;
 use crate::base::state::store::StoreHandle;
@@ -84,10 +85,12 @@ impl ConfigSource for StoreSource {
         let (cache, node) = (self.cache.clone(), self.info.options.name.clone());
         let awaited = self.rollout.as_ref();
         let awaited = awaited.filter(|it| it.is_waiting(&node));
+        let staged = self.rollout.as_ref().filter(|_| awaited.is_none());
         ConfigUpdate {
             mesh_id: self.info.mesh_id(),
             revision: awaited.map_or_else(|| image.config_revision(), Current::previous_revision),
             is_correction: repaired,
+            canaries: Canaries::Of(staged.map(Current::canaries).unwrap_or_default()),
             load: Box::new(move || load(&cache, &image, &node)),
         }
     }

@@ -11,6 +11,7 @@ mod local;
 mod peer_port;
 mod replayer;
 mod reporters;
+mod restarts;
 mod traffic_log;
 pub(crate) mod wire;
 

@@ -22,6 +22,7 @@ use crate::base::state::info::NodeInfo;
 use crate::config::cache::{CachedConfig, ConfigCache};
 use crate::mesh::reports::Reporters;
 use crate::observe::status::handle::StatusHandle;
+use crate::rollouts::instances;
 use crate::rollouts::traffic::interval;
 
 /// The most nodes with the new version, and without it, whose reports one step fetches.
@@ -57,6 +58,8 @@ struct Track {
     /// The last report; `None` while the node is not in the sample.
     last: Option<Report>,
     has_reported: bool,
+    /// Whether it has had instances whose Settings change.
+    has_instances: bool,
 }
 
 /// The mesh at one moment.
@@ -65,6 +68,8 @@ pub(super) struct Sample {
     /// The nodes whose reports were requested.
     requested: BTreeSet<NodeName>,
     reports: BTreeMap<NodeName, Report>,
+    /// If Settings change, the instances of the other nodes.
+    instances: BTreeMap<NodeName, Report>,
 }
 
 /// A node according to gossip.
@@ -89,7 +94,18 @@ impl Observer {
         let nodes = gossiped(sources, rollout);
         let requested = self.choose(&nodes, rollout);
         let staged = |name: &NodeName| (name.clone(), ConfigRevision(rollout.first_revision(name)));
+        let settings = !rollout.change.settings.is_empty();
+        let instances_request = ReportRequest {
+            settings,
+            ..ReportRequest::default()
+        };
+        let live = nodes
+            .iter()
+            .filter(|it| settings && it.is_live())
+            .map(|it| &it.node.name);
+        let others = Vec::from_iter(live.filter(|it| !requested.contains(*it)).cloned());
         let request = ReportRequest {
+            settings,
             counters: true,
             availability: true,
             vitals: true,
@@ -104,15 +120,17 @@ impl Observer {
         };
         let has_reported = |name: &NodeName| self.nodes.get(name).is_some_and(|it| it.has_reported);
         let (known, new): (Vec<_>, Vec<_>) = requested.iter().cloned().partition(has_reported);
-        let (known, new) = tokio::join!(
+        let (known, new, others) = tokio::join!(
             sources.reporters.named(&known, &request),
-            sources.reporters.named(&new, &first_request)
+            sources.reporters.named(&new, &first_request),
+            sources.reporters.named(&others, &instances_request)
         );
         let reports = known.reports.into_iter().chain(new.reports).collect();
         Sample {
             nodes,
             requested,
             reports,
+            instances: others.reports,
         }
     }
 
@@ -133,7 +151,7 @@ impl Observer {
             let is_wanted = [
                 it.status.role() != v1::Role::Agent,
                 has_restarted,
-                is_affected,
+                is_affected || track.is_some_and(|track| track.has_instances),
                 in_stage.contains(name),
                 was_sampled,
             ];
@@ -178,9 +196,18 @@ impl Observer {
                 None => {
                     // The next report must not add what the node counts until then.
                     track.last = None;
-                    Some(track.summary(&gossiped, &versions))
+                    let summary = track.summary(&gossiped, &versions);
+                    match sample.instances.get(&name) {
+                        Some(report) => Some(rollout::Report {
+                            has_applied: versions.has_change(report.config_revision),
+                            instances: instances::affected(report, &rollout.change),
+                            ..summary
+                        }),
+                        None => (!track.has_instances).then_some(summary),
+                    }
                 }
             };
+            track.has_instances |= report.as_ref().is_some_and(|it| !it.instances.is_empty());
             nodes.push(Node {
                 report,
                 ..gossiped.node
@@ -272,6 +299,8 @@ impl Track {
             has_applied,
             failure: summary.failure.or_else(|| failure.map(str::to_owned)),
             clusters: clusters.collect(),
+            ejected: instances::ejected(&report),
+            instances: instances::affected(&report, versions.change),
             traffic: counted.map(|it| interval(&it, config)),
             history: history.unwrap_or_default(),
             listeners: listeners(&node.status, report.config_revision),

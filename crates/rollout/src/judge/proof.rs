@@ -24,6 +24,8 @@ pub(super) struct Proof<'a> {
     pub(super) rollout: &'a Rollout,
     pub(super) table: &'a Table<'a>,
     pub(super) nodes: &'a [Node],
+    /// What the instances show, if Settings change.
+    pub(super) instances: &'a str,
 }
 
 impl Proof<'_> {
@@ -40,7 +42,9 @@ impl Proof<'_> {
         let rows = self.table.flows.values().filter(|it| it.is_proof);
         let seen = Counts::sum(rows.map(|it| &it.staged.now));
         let phrases = self.checks().unwrap_or_default().iter().take(PHRASES_MAX);
-        let phrases = Vec::from_iter(phrases.map(|it| Plain(it).to_string())).join(", ");
+        let instances = Some(self.instances.to_owned()).filter(|it| !it.is_empty());
+        let phrases = phrases.map(|it| Plain(it).to_string()).chain(instances);
+        let phrases = Vec::from_iter(phrases).join(", ");
         let checks = match phrases.as_str() {
             "" => "the config applies",
             phrases => phrases,

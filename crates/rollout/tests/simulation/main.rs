@@ -9,6 +9,7 @@ mod false_reverts;
 mod mesh;
 mod planning;
 mod properties;
+mod settings;
 mod workload;
 
 fn seeds() -> std::ops::Range<u64> {

@@ -7,6 +7,7 @@ pub(crate) mod documents;
 mod edit;
 mod editor;
 mod history;
+mod instances;
 mod local;
 pub(crate) mod manifest;
 mod report;

@@ -10,7 +10,7 @@ use proxy_config::{Compiled, Kind, NodeClass, Selection};
 use crate::acme;
 use crate::agent::feed::catalog::Catalog;
 use crate::agent::feed::entry::{Entries, Entry};
-use crate::agent::wire::{self, EDITION_KEY, Section};
+use crate::agent::wire::{self, CANARIES_KEY, EDITION_KEY, Section};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -65,6 +65,14 @@ impl View {
             let entry = value.map(|value| Entry::plain(value.into(), 0));
             set(&mut self.entries, &EDITION_KEY.into(), entry);
         }
+        let staged = self
+            .catalog
+            .staged
+            .as_ref()
+            .filter(|_| self.catalog.is_ahead());
+        let canaries = staged.map(|it| it.canaries()).filter(|it| !it.is_empty());
+        let entry = canaries.map(|it| Entry::plain(serde_json::json!(it).to_string().into(), 0));
+        set(&mut self.entries, &CANARIES_KEY.into(), entry);
         let resources = self.selection.resources();
         let mut has_plugin_change = false;
         for id in resources.changed_since(before.selection.resources()) {

@@ -20,10 +20,31 @@ pub(crate) struct ActiveConfig {
     pub(crate) is_from_disk: bool,
     /// Why the node does not run a newer config.
     pub(crate) hold: Option<Hold>,
+    pub(crate) canaries: Canaries,
     /// The result of opening each listener.
     pub(crate) listeners: Vec<ListenerOutcome>,
     /// Those of the first listeners of this process that have never been open.
     pub(crate) never_opened: BTreeSet<ResourceName>,
+}
+
+/// The Services whose Settings a roll-out gives to only one instance on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Canaries {
+    /// The store has not confirmed the config yet, so any Service may be among them.
+    Unknown,
+    /// By `name` or `namespace/name`.
+    Of(BTreeSet<String>),
+}
+
+impl Canaries {
+    pub(crate) const NONE: Self = Self::Of(BTreeSet::new());
+
+    pub(crate) fn contains(&self, service: &ResourceName) -> bool {
+        match self {
+            Self::Unknown => true,
+            Self::Of(services) => services.contains(&service.to_string()),
+        }
+    }
 }
 
 impl ActiveConfig {
@@ -34,6 +55,7 @@ impl ActiveConfig {
             mesh_id,
             is_from_disk: true,
             hold: None,
+            canaries: Canaries::Unknown,
             listeners: Vec::new(),
             never_opened: BTreeSet::new(),
         }

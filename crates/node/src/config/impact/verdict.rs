@@ -35,6 +35,7 @@ impl Verdict {
     ) -> Self {
         let is_visible = |row: &ImpactRow| row.namespaces.iter().any(|it| may_read(it));
         let mut verdict = Self::of(replays.limited_to(is_visible), intent);
+        verdict.impact.instances = replays.instances(&may_read);
         // A change that is refused anyway is as good a probe as a dry run.
         if !intent.is_dry_run && !verdict.is_refused && !replays.failing().all(is_visible) {
             verdict.impact.fails_other_namespaces = true;

@@ -116,6 +116,7 @@ fn update(revision: u64, yaml: &str) -> ConfigUpdate {
         mesh_id: MESH,
         revision,
         is_correction: false,
+        canaries: Canaries::NONE,
         load: Box::new(move || LoadedConfig {
             revision,
             resources,

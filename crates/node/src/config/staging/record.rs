@@ -1,5 +1,6 @@
 //! The records of roll-outs: the active one, and the last finished ones.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -148,17 +149,27 @@ impl Current {
         !self.rollout.runs(node)
     }
 
+    /// The Services whose new Settings a staged node gives to only one instance.
+    pub(crate) fn canaries(&self) -> BTreeSet<String> {
+        self.rollout
+            .canaries()
+            .into_iter()
+            .map(str::to_owned)
+            .collect()
+    }
+
     /// A change that applies only while the record is still this one.
     pub(crate) fn unchanged(&self) -> Change {
         Change::new().expect(CURRENT, self.revision)
     }
 }
 
-/// Whether the same nodes are waiting under two records, of which either may be absent.
+/// Whether the same nodes and instances wait under two records, of which either may be absent.
 pub(crate) fn has_same_nodes(one: Option<&Current>, other: Option<&Current>) -> bool {
     match (one, other) {
         (Some(one), Some(other)) => {
-            let reach = |it: &Current| (it.previous_revision(), it.rollout.audience());
+            let reach =
+                |it: &Current| (it.previous_revision(), it.rollout.audience(), it.canaries());
             one.revision == other.revision || reach(one) == reach(other)
         }
         (one, other) => one.is_none() && other.is_none(),

@@ -31,7 +31,25 @@ const WIDENINGS: [fn(TrafficPart, &Reach) -> TrafficPart; 4] = [
 
 /// A change with only the fields that describe its scope.
 pub(super) fn describe(before: &ConfigSet, after: &ConfigSet) -> Change {
-    let mut scope = after.scope_since(before);
+    let scope = after.scope_since(before);
+    let settings = scope.settings.iter();
+    let settings = settings
+        .map(|(service, nodes)| (service.to_string(), nodes.iter().map(node_set).collect()));
+    // No wider scope could stand for these, so they are outside the limit.
+    Change {
+        settings: settings.collect(),
+        ..describe_traffic(scope, before, after)
+    }
+}
+
+fn node_set(set: &proxy_config::NodeSet) -> NodeSet {
+    NodeSet {
+        all: set.all.iter().map(selector).collect(),
+        except: set.except.as_ref().map(selector),
+    }
+}
+
+fn describe_traffic(mut scope: Scope, before: &ConfigSet, after: &ConfigSet) -> Change {
     for widen in WIDENINGS {
         scope = scope.widened(widen);
         if scope.parts.len() > SERIES_MAX {
@@ -80,11 +98,7 @@ fn affected(scope: &Scope, before: &ConfigSet, after: &ConfigSet) -> Vec<Affecte
             is_indirect: true,
         });
         known.is_indirect &= reach.is_indirect;
-        for set in &reach.nodes {
-            let set = NodeSet {
-                all: set.all.iter().map(selector).collect(),
-                except: set.except.as_ref().map(selector),
-            };
+        for set in reach.nodes.iter().map(node_set) {
             if !known.nodes.contains(&set) {
                 known.nodes.push(set);
             }

@@ -56,14 +56,17 @@ impl LocalReports {
     /// Builds the report on the blocking pool, because the work grows with the config.
     pub(super) async fn report(&self, request: &ReportRequest) -> Report {
         let (local, mut request) = (self.clone(), request.clone());
-        let impact = match request.proposal.take() {
-            Some(proposal) => Some(self.replayer.clone().replay(proposal).await),
-            None => None,
-        };
-        Report {
-            impact: impact.map(|it| it.map_err(|error| error.to_string())),
-            ..blocking::run(move || local.build(&request)).await
+        let proposal = request.proposal.take();
+        request.settings |= proposal.is_some();
+        let mut report = blocking::run(move || local.build(&request)).await;
+        if let Some(proposal) = proposal {
+            let replay = self
+                .replayer
+                .clone()
+                .replay(proposal, report.settings.clone());
+            report.impact = Some(replay.await.map_err(|error| error.to_string()));
         }
+        report
     }
 
     /// Responds to another node's request, with both in their wire form.

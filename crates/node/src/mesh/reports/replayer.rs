@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_report::report::{NodeImpact, Proposal};
+use mesh_report::report::{InstanceSettings, NodeImpact, Proposal};
 use proxy_config::compiled::TargetNode;
 use proxy_config::{Change, Compiled, compile};
 use proxy_server::ProxyServer;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
+use super::restarts;
 use crate::base::blocking;
 use crate::base::state::active_config::ActiveConfig;
 
@@ -58,7 +59,11 @@ impl Replayer {
         }
     }
 
-    pub(super) async fn replay(mut self, proposal: Proposal) -> Result<NodeImpact, ReplayError> {
+    pub(super) async fn replay(
+        mut self,
+        proposal: Proposal,
+        instances: Vec<InstanceSettings>,
+    ) -> Result<NodeImpact, ReplayError> {
         if self.active.borrow().hold.is_some() {
             return Err(ReplayError::Held);
         }
@@ -74,7 +79,12 @@ impl Replayer {
             let _permit = permit;
             let old = Arc::clone(&active.compiled.config);
             let new = blocking::run(move || proposed(&active.compiled, &proposal, &self.target));
-            Ok(self.proxy.impact(old, new.await?.config).await)
+            let new = new.await?.config;
+            let instances = restarts::predict(&instances, &old, &new);
+            Ok(NodeImpact {
+                instances,
+                ..self.proxy.impact(old, new).await
+            })
         });
         replaying.await.map_err(|_| ReplayError::Panicked)?
     }

@@ -33,6 +33,7 @@ fn counters(span_ms: u64) -> Counters {
 /// Observes `n1`, the first node of version 7, with a report or outside the sample.
 fn observe(observer: &mut Observer, report: Option<Report>) -> rollout::Report {
     let sample = Sample {
+        instances: BTreeMap::new(),
         nodes: vec![live("n1", 1)],
         requested: BTreeSet::new(),
         reports: BTreeMap::from_iter(report.map(|it| (name("n1"), it))),
@@ -99,6 +100,7 @@ fn a_large_mesh_is_sampled_with_its_staged_and_restarted_nodes() {
     assert!(requested.contains(&name("n1")) && !requested.contains(&name("z")));
 
     let sample = Sample {
+        instances: BTreeMap::new(),
         nodes: mesh(1),
         requested: requested.clone(),
         reports: BTreeMap::new(),

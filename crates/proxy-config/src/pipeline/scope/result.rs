@@ -14,6 +14,8 @@ const NODE_SETS_MAX: usize = 64;
 pub struct Scope {
     /// The narrowest parts that together hold all affected traffic.
     pub parts: BTreeMap<TrafficPart, Reach>,
+    /// The Services whose Settings change, each with the nodes on which they may differ.
+    pub settings: BTreeMap<ResourceName, Vec<NodeSet>>,
 }
 
 /// A part of a node's traffic.
@@ -64,7 +66,10 @@ impl Scope {
     /// This scope with each part replaced by a wider one.
     #[must_use]
     pub fn widened(self, widen: impl Fn(TrafficPart, &Reach) -> TrafficPart) -> Self {
-        let mut scope = Self::default();
+        let mut scope = Self {
+            settings: self.settings,
+            ..Self::default()
+        };
         for (part, reach) in self.parts {
             scope.insert(widen(part, &reach), &reach.nodes, reach.is_indirect);
         }
@@ -73,6 +78,11 @@ impl Scope {
 
     pub(super) fn add(&mut self, part: TrafficPart, nodes: &[NodeSet]) {
         self.insert(part, nodes, false);
+    }
+
+    pub(super) fn add_settings(&mut self, service: ResourceName, nodes: Vec<NodeSet>) {
+        let known = self.settings.entry(service).or_default();
+        nodes.into_iter().for_each(|it| include(known, it));
     }
 
     pub(super) fn add_indirect(&mut self, part: TrafficPart, nodes: &[NodeSet]) {

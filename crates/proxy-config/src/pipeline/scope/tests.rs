@@ -95,6 +95,38 @@ fn references_lead_to_the_traffic_and_its_nodes() {
 }
 
 #[test]
+fn settings_and_their_secrets_affect_the_service() {
+    let base = format!("{BASE}
+{{kind: Secret, name: db, values: {{key: one}}}}
+{{kind: Settings, name: s, service: pay, env: {{A: {{secret: db, key: key}}}}, overrides: [{{nodes: [n2], env: {{B: b}}}}]}}");
+    for (edited, expected) in [
+        (BASE.to_owned(), "pay n1n2n3"),
+        (base.replace("key: one", "key: two"), "pay n1n2n3"),
+        (base.replace("B: b", "B: c"), "pay n2"),
+        (
+            base.replace("service: pay", "service: cart"),
+            "cart n1n2n3, pay n1n2n3",
+        ),
+        (base.replace("127.0.0.1:2", "127.0.0.1:3"), ""),
+    ] {
+        for (before, after) in [(&base, &edited), (&edited, &base)] {
+            let services = config(after)
+                .scope_since(&config(before))
+                .settings
+                .into_iter();
+            let services = services.map(|(name, sets)| {
+                let reach = Reach {
+                    nodes: sets,
+                    is_indirect: false,
+                };
+                format!("{name} {}", nodes(&reach))
+            });
+            assert_eq!(Vec::from_iter(services).join(", "), expected);
+        }
+    }
+}
+
+#[test]
 fn an_edit_affects_only_what_it_changes() {
     for (old, new, expected) in [
         ("name: shop,", "name: shop, labels: {a: b},", ""),

@@ -51,12 +51,20 @@ impl ProxyMetrics {
             }
             let (endpoints, ejected) = (&endpoint_set.cluster.endpoints, ejections(shared));
             let healthy = endpoints.iter().filter(|endpoint| {
-                merged_health(&health, key, endpoint.address) != Health::Unhealthy
+                let health = health.health(key, endpoint.address);
+                proxy_balance::Availability::admits(&endpoint_set.cluster, health)
                     && !ejected.contains_key(&endpoint.address)
             });
+            let healthy = healthy.count();
+            // Where the probe selects a role, the other endpoints fail it on purpose.
+            let expected = match endpoint_set.cluster.fails_closed() {
+                true => endpoints.len().min(healthy.max(1)),
+                false => endpoints.len(),
+            };
             let availability = Availability {
-                endpoints: endpoints.len() as u32,
-                healthy: healthy.count() as u32,
+                endpoints: expected as u32,
+                healthy: healthy as u32,
+                ejected: ejected.len() as u32,
             };
             all.insert(key.to_string(), availability);
         }

@@ -63,6 +63,11 @@ pub(crate) struct Summary {
 }
 
 impl Change {
+    /// The resource before and after, as far as it exists.
+    pub(super) fn versions(&self) -> impl Iterator<Item = &Value> + Clone {
+        self.before.iter().chain(&self.after)
+    }
+
     /// Compares two versions in canonical JSON; `None` means that the resource does not exist.
     pub(crate) fn between(
         resource: v1::ResourceRef,
@@ -126,7 +131,11 @@ impl Change {
     /// Writes that line, followed by a diff of the resource's YAML.
     pub(crate) fn write_diff(&self, out: &mut dyn Write) -> io::Result<()> {
         self.write_line(out)?;
-        let yaml = |value: &Option<Value>| value.as_ref().map(manifest::yaml).unwrap_or_default();
+        let by_line = |mut value: Value| {
+            proxy_config::settings::split_escaped_lines(&mut value);
+            manifest::yaml(&value)
+        };
+        let yaml = |value: &Option<Value>| value.clone().map(by_line).unwrap_or_default();
         for line in changed_lines(&yaml(&self.before), &yaml(&self.after)) {
             writeln!(out, "    {line}")?;
         }

@@ -31,7 +31,7 @@ pub(crate) struct ApplyReport {
     pub(super) config_revision: u64,
     revision: i64,
     summary: Summary,
-    changes: Vec<Change>,
+    pub(super) changes: Vec<Change>,
     pub(crate) warnings: Vec<DiagnosticLine>,
     /// `None` if nothing changes, for a rollback, and if the node is older than 0.3.
     impact: Option<Impact>,

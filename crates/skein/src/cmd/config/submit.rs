@@ -147,7 +147,8 @@ impl ChangeFlags {
         if outcome.is_ok() {
             output.note(&rollout.summary());
             if let Some(timeout) = self.wait.timeout {
-                let applied = wait::wait(session, version, timeout, output).await?;
+                let applied =
+                    wait::wait(session, version, &report.changes, timeout, output).await?;
                 output.note(&applied.to_string());
                 report.set_applied(applied);
             }
@@ -225,7 +226,15 @@ pub(super) async fn wait_and_show(
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
     if let Some(timeout) = flag.timeout {
-        report.set_applied(wait::wait(session, report.config_revision, timeout, output).await?);
+        let applied = wait::wait(
+            session,
+            report.config_revision,
+            &report.changes,
+            timeout,
+            output,
+        )
+        .await?;
+        report.set_applied(applied);
     }
     output.show(&report)
 }

@@ -11,6 +11,8 @@ use serde::Serialize;
 use crate::client::options::duration;
 use crate::client::queue;
 use crate::client::session::Session;
+use crate::cmd::config::changes::Change;
+use crate::cmd::config::instances::InstanceWait;
 use crate::cmd::inspect::status::state_label;
 use crate::error::{CommandError, DiagnosticLine, ErrorKind};
 use crate::output::Output;
@@ -23,7 +25,8 @@ const WHOLE_CONFIG: &str = "config";
 /// The `--wait` option.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct WaitFlag {
-    /// Wait up to DURATION until every live node is SYNCED [default: 30s]
+    /// Wait up to DURATION until every live node is SYNCED, and as long for each instance to take
+    /// its Settings [default: 30s]
     #[arg(
         id = "wait",
         long = "wait",
@@ -63,10 +66,12 @@ enum Progress {
     Rejected(Vec<DiagnosticLine>),
 }
 
-/// Waits until all live nodes are SYNCED at `config_revision` or later.
+/// Waits until all live nodes are SYNCED at `config_revision` or later, and then for the instances
+/// whose Settings are among `changes`.
 pub(crate) async fn wait(
     session: &Session,
     config_revision: u64,
+    changes: &[Change],
     timeout: Duration,
     output: &mut Output<'_>,
 ) -> Result<Applied, CommandError> {
@@ -78,6 +83,13 @@ pub(crate) async fn wait(
             .map(|status| progress(&status, config_revision))
         {
             Ok(Progress::Applied(nodes)) => {
+                let instances = InstanceWait {
+                    session,
+                    config_revision,
+                    live_nodes: &nodes,
+                    timeout,
+                };
+                instances.run(changes, output).await?;
                 let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 return Ok(Applied { nodes, waited_ms });
             }

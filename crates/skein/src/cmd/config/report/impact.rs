@@ -1,6 +1,6 @@
 //! The table of a change's impact on recent traffic.
 
-use mesh_report::impact::{Impact, MergedRow, NotJudged};
+use mesh_report::impact::{Impact, InstanceImpact, MergedRow, NotJudged};
 
 use crate::output::escape;
 
@@ -12,6 +12,7 @@ const NAMES_MAX: usize = 5;
 /// The heading, the rows, and what they leave out.
 pub(super) fn lines(impact: &Impact) -> Vec<String> {
     let mut body = rows(&impact.rows);
+    body.extend(impact.instances.iter().map(instances));
     if impact.omitted_rows > 0 {
         body.push(format!("and {} more rows", impact.omitted_rows));
     }
@@ -52,6 +53,23 @@ fn rows(rows: &[MergedRow]) -> Vec<String> {
         format!("{share:share_width$}  {traffic:width$}  {}", row.outcome)
     };
     rows.iter().map(line).collect()
+}
+
+fn instances(it: &InstanceImpact) -> String {
+    let (named, rest) = it.nodes.split_at(it.nodes.len().min(NAMES_MAX));
+    let nodes = match rest.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    };
+    let noun = if it.count == 1 {
+        "instance"
+    } else {
+        "instances"
+    };
+    format!(
+        "{} {noun} of Service {} on {nodes} will {}",
+        it.count, it.service, it.action
+    )
 }
 
 fn not_judged(NotJudged { reason, nodes }: &NotJudged) -> String {

@@ -1,0 +1,150 @@
+//! Roll-outs of Settings: one instance goes first, and a change that harms it reaches no other.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+use tempfile::NamedTempFile;
+
+use crate::harness::{Node, SecureMesh, Traffic, until};
+
+const CONFIG: &str = "{kind: Service, name: api}
+---
+{kind: Listener, name: web, bind: ':8080', protocol: http}
+---
+{kind: VirtualHost, name: api, domains: ['*'], routes: [{to: {service: api}}]}
+---
+{kind: Secret, name: mode, values: {mode: old}}
+---
+{kind: Settings, name: api, env: {MODE: {secret: mode, key: mode}}, min_healthy_time: 1s}";
+/// It exits when its input closes, so a killed test leaves no processes.
+const COMMAND: &str = r#"printf ' %s' "$MODE" >> "$0"; [ "$MODE" != crash ] || exit 3; read line"#;
+
+/// A command that records its mode at each start, and a server that responds according to it.
+struct Instance {
+    holder: Child,
+    starts: NamedTempFile,
+}
+
+impl Instance {
+    fn start(node: &Node) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port().to_string();
+        let starts = NamedTempFile::new().unwrap();
+        let path = starts.path().to_owned();
+        let mut command = node.run(&[
+            "api",
+            "--port",
+            &port,
+            "--any-process",
+            "--",
+            "sh",
+            "-c",
+            COMMAND,
+        ]);
+        command
+            .arg(&path)
+            .stdin(Stdio::piped())
+            .stderr(Stdio::null());
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let path = path.clone();
+                std::thread::spawn(move || serve(&stream, &path));
+            }
+        });
+        Self {
+            holder: command.spawn().unwrap(),
+            starts,
+        }
+    }
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        let _ = self.holder.kill();
+        let _ = self.holder.wait();
+    }
+}
+
+fn serve(mut stream: &TcpStream, starts: &Path) {
+    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    for _ in lines.filter(String::is_empty) {
+        let fails = std::fs::read_to_string(starts).is_ok_and(|it| it.ends_with("errors"));
+        let status = if fails { "500 Error" } else { "200 OK" };
+        let _ = stream
+            .write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 2\r\n\r\nok").as_bytes());
+    }
+}
+
+/// Waits until the instances, in any order, have started in these modes since the last call.
+fn expect_starts(instances: &[Instance], expected: [&str; 2]) {
+    until(&format!("the starts are {expected:?}"), || {
+        let mut starts = Vec::from_iter(
+            instances
+                .iter()
+                .map(|it| std::fs::read_to_string(&it.starts).unwrap()),
+        );
+        starts.sort();
+        starts.iter().map(|it| it.trim()).eq(expected)
+    });
+    for instance in instances {
+        instance.starts.as_file().set_len(0).unwrap();
+    }
+}
+
+#[test]
+fn bad_settings_stop_at_one_instance_of_an_agent_and_good_ones_reach_all() {
+    let mut mesh = SecureMesh::for_services(1);
+    let agent = mesh.add_agent(&[]);
+    mesh.apply(&format!("{CONFIG}\n---\n{{kind: RolloutPolicy, bake: 1s}}"));
+    let instances = [(); 2].map(|()| Instance::start(&mesh.nodes[agent]));
+    mesh.wait_instances("api", 2);
+    expect_starts(&instances, ["old", "old"]);
+    let set = |mode: &str, flag| {
+        mesh.try_apply(
+            &format!("{{kind: Secret, name: mode, values: {{mode: {mode}}}}}"),
+            &[flag],
+        )
+    };
+    let has = |text: &str, part: &str| assert!(text.contains(part), "no `{part}` in: {text}");
+
+    let traffic = Traffic::start(&[mesh.nodes[0].address(8080)], "api.test");
+    let (good, agent) = (set("new", "--rollout").ok(), &mesh.nodes[agent].name);
+    has(
+        &good.stdout,
+        &format!("2 instances of Service api on {agent} will restart"),
+    );
+    has(&good.stderr, &format!("(one instance: {agent}) passed"));
+    has(
+        &good.stderr,
+        "2 instances are healthy with the new settings",
+    );
+    expect_starts(&instances, ["new", "new"]);
+    assert_eq!(traffic.stop().failures, [""; 0]);
+
+    mesh.apply("{kind: RolloutPolicy, bake: 30s}");
+    has(
+        &set("crash", "--rollout").exits(1).stderr,
+        "failed with the new settings",
+    );
+    expect_starts(&instances, ["", "crash new"]);
+
+    let traffic = Traffic::start(&[mesh.nodes[0].address(8080)], "api.test");
+    has(
+        &set("errors", "--rollout").exits(1).stderr,
+        "calls to service `api`",
+    );
+    drop(traffic);
+    expect_starts(&instances, ["", "errors new"]);
+
+    has(
+        &set("crash", "--wait").exits(1).stderr,
+        &format!("on {agent} failed"),
+    );
+    has(
+        &set("new", "--wait").ok().stderr,
+        "api: 2 of 2 instances run the settings",
+    );
+    expect_starts(&instances, ["", "crash new"]);
+}
