@@ -23,8 +23,12 @@ use crate::protocol::MAX_DESCRIPTORS;
 
 /// A longer message ends the session.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024;
+/// The same limit for the node's messages, which carry 1 MiB of settings in base64, and their names.
+const MAX_NODE_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
+/// From here on, messages that may be lost are dropped.
+const CONGESTED_BYTES: usize = 128 * 1024;
 /// The session ends if more than this waits for a peer that has stopped reading.
-const MAX_UNSENT_BYTES: usize = 256 * 1024;
+const MAX_UNSENT_BYTES: usize = MAX_NODE_MESSAGE_BYTES;
 /// The same limit for descriptors.
 const MAX_UNSENT_DESCRIPTORS: usize = 8 * MAX_DESCRIPTORS;
 const READ_BYTES: usize = 4096;
@@ -35,7 +39,10 @@ const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(253));
 #[derive(Debug)]
 pub struct Channel {
     stream: UnixStream,
+    max_received_bytes: usize,
     received: Buffer,
+    /// So many of the received bytes are known to have no line end.
+    searched: usize,
     unsent: Buffer,
     /// Those of the message that was received last.
     descriptors: Vec<OwnedFd>,
@@ -54,10 +61,19 @@ impl Channel {
     pub fn new(stream: UnixStream) -> Self {
         Self {
             stream,
+            max_received_bytes: MAX_MESSAGE_BYTES,
             received: Buffer::default(),
+            searched: 0,
             unsent: Buffer::default(),
             descriptors: Vec::new(),
         }
+    }
+
+    /// The holder's end, which accepts longer messages.
+    pub fn to_node(stream: UnixStream) -> Self {
+        let mut channel = Self::new(stream);
+        channel.max_received_bytes = MAX_NODE_MESSAGE_BYTES;
+        channel
     }
 
     /// Queues a message, which [`Self::receive`] or [`Self::close`] writes.
@@ -89,27 +105,33 @@ impl Channel {
 
     /// Whether so much is queued that a message that may be lost should be dropped.
     pub fn is_congested(&self) -> bool {
-        self.unsent.bytes.len() > MAX_UNSENT_BYTES / 2
+        self.unsent.bytes.len() > CONGESTED_BYTES
     }
 
     /// Waits for the next message while writing the queued ones. It is cancel safe.
     pub async fn receive<M: DeserializeOwned>(&mut self) -> io::Result<M> {
         let Self {
             stream,
+            max_received_bytes: limit,
             received,
+            searched,
             unsent,
             descriptors,
         } = self;
         discard(std::mem::take(descriptors));
         loop {
             let length = received.bytes.len();
-            if let Some(message) = take_message(&mut received.bytes)? {
+            let new = &received.bytes[std::mem::take(searched)..];
+            if (length > *limit || new.contains(&b'\n'))
+                && let Some(message) = take_message(&mut received.bytes, *limit)?
+            {
                 *descriptors = received.advance(length - received.bytes.len());
                 if descriptors.len() > MAX_DESCRIPTORS {
                     return Err(too_many_descriptors());
                 }
                 return Ok(message);
             }
+            *searched = length;
             if received.descriptors.len() > MAX_DESCRIPTORS {
                 return Err(too_many_descriptors());
             }
@@ -158,6 +180,9 @@ impl Drop for Channel {
 impl Buffer {
     /// Removes the descriptors of the `length` bytes that have left the buffer.
     fn advance(&mut self, length: usize) -> Vec<OwnedFd> {
+        if self.bytes.is_empty() {
+            self.bytes.shrink_to(2 * READ_BYTES);
+        }
         let count = self
             .descriptors
             .partition_point(|(index, _)| *index < length);
@@ -223,10 +248,13 @@ fn too_many_descriptors() -> io::Error {
 }
 
 /// Removes the first message from `buffer`, if it is complete.
-pub(crate) fn take_message<M: DeserializeOwned>(buffer: &mut Vec<u8>) -> io::Result<Option<M>> {
+pub(crate) fn take_message<M: DeserializeOwned>(
+    buffer: &mut Vec<u8>,
+    limit: usize,
+) -> io::Result<Option<M>> {
     let end = buffer.iter().position(|byte| *byte == b'\n');
-    if end.unwrap_or(buffer.len()) > MAX_MESSAGE_BYTES {
-        let problem = format!("a message is longer than {MAX_MESSAGE_BYTES} bytes");
+    if end.unwrap_or(buffer.len()) > limit {
+        let problem = format!("a message is longer than {limit} bytes");
         return Err(io::Error::new(ErrorKind::InvalidData, problem));
     }
     let Some(end) = end else {
@@ -257,7 +285,7 @@ mod tests {
             let (mut buffer, mut received) = (Vec::new(), Vec::<String>::new());
             for chunk in bytes.as_bytes().chunks(size) {
                 buffer.extend(chunk);
-                received.extend(std::iter::from_fn(|| take_message(&mut buffer).unwrap()));
+                received.extend(std::iter::from_fn(|| take_message(&mut buffer, MAX_MESSAGE_BYTES).unwrap()));
             }
             prop_assert_eq!(received, sent);
         }
@@ -331,6 +359,25 @@ mod tests {
         b.receive::<String>().await.unwrap();
         drop(b);
         assert!(sent.iter().all(|it| socket_linger(it) == Ok(None)));
+    }
+
+    #[tokio::test]
+    async fn a_holder_receives_the_largest_settings() {
+        use crate::protocol::{NodeMessage, SettingBytes, Settings};
+
+        let (node, holder) = UnixStream::pair().unwrap();
+        let (mut node, mut holder) = (Channel::new(node), Channel::to_node(holder));
+        let settings = NodeMessage::Settings(Settings {
+            files: [("a".to_owned(), SettingBytes(vec![255; 1 << 20]))].into(),
+            ..Settings::default()
+        });
+        assert!(!format!("{settings:?}").contains("255"));
+        node.send(&settings).unwrap();
+        node.send(&NodeMessage::Drained).unwrap();
+        tokio::spawn(async move { node.receive::<u8>().await });
+        for expected in [settings, NodeMessage::Drained] {
+            assert_eq!(holder.receive::<NodeMessage>().await.unwrap(), expected);
+        }
     }
 
     #[tokio::test]

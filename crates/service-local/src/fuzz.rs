@@ -18,7 +18,7 @@ fn session(bytes: &[u8]) {
 
 fn round_trip<M: Serialize + DeserializeOwned + PartialEq>(bytes: &[u8]) {
     let mut buffer = bytes.to_vec();
-    while let Ok(Some(message)) = take_message::<M>(&mut buffer) {
+    while let Ok(Some(message)) = take_message::<M>(&mut buffer, bytes.len()) {
         let encoded = serde_json::to_vec(&message).expect("a decoded message can be encoded");
         assert!(serde_json::from_slice::<M>(&encoded).is_ok_and(|decoded| decoded == message));
     }

@@ -16,4 +16,4 @@ pub mod protocol;
 
 pub use address::SocketAddress;
 pub use channel::Channel;
-pub use process_tree::ProcessTree;
+pub use process_tree::{ProcessTree, children};

@@ -147,8 +147,8 @@ impl Credentials {
     }
 }
 
-/// The kernel lists each child under the thread that started it.
-fn children(pid: u32) -> Vec<u32> {
+/// The children of a process. The kernel lists each under the thread that started it.
+pub fn children(pid: u32) -> Vec<u32> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"));
     let mut children = Vec::new();
     for thread in threads.into_iter().flatten().flatten() {

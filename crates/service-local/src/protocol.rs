@@ -5,12 +5,16 @@
 //! the connection removes the instance. A holder outlives upgrades of its node, so both sides
 //! ignore fields and messages that they do not know.
 
+mod settings;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::settings::{OnChange, SettingBytes, Settings, SettingsPhase, SettingsState};
 
 /// The most descriptors that one message carries.
 pub const MAX_DESCRIPTORS: usize = 16;
@@ -75,6 +79,11 @@ pub enum RunMessage {
     },
     /// Asks the node to drain the instance. The session keeps its identity.
     Drain,
+    /// Asks the node to host the instance again, even if the drain has not finished.
+    Resume,
+    /// Sent in each session that has had [`NodeMessage::Settings`], and after each change. If the
+    /// command already runs, it also follows the request at once.
+    SettingsState(SettingsState),
     /// Ends the session, also that of a resumable workload. The node sends its last warnings, and
     /// closes the connection.
     Close,
@@ -101,6 +110,19 @@ pub enum NodeMessage {
     },
     /// Precedes the acceptance if the Service has `keys`.
     Keys(Keys),
+    /// Precedes the acceptance if [`Open::takes_settings`], and is sent after each change.
+    Settings(Settings),
+    /// The permit to restart the command.
+    Restart {
+        /// The holder ignores the permit unless it is waiting for this version.
+        version: Option<String>,
+    },
+    /// The result of the node's probe. It is sent in each session that takes settings, after
+    /// [`RunMessage::Resume`], and after each change.
+    InstanceHealth {
+        /// Whether the instance listens and passes its checks.
+        is_healthy: bool,
+    },
     /// The Service's `egress` list has changed.
     Egress {
         /// As in [`Self::Attached`].
@@ -172,6 +194,9 @@ pub struct Open {
     /// Its network namespace, unless it shares the machine's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workload: Option<Workload>,
+    /// The holder asks for the Service's Settings. Release 0.2 ignores this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_settings: bool,
 }
 
 impl Open {

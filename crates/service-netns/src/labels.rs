@@ -176,6 +176,7 @@ impl Fields {
                 service,
                 instance,
                 workload: None,
+                takes_settings: false,
             },
             offered_ports,
             open_ports: self.open_ports,

@@ -1,0 +1,97 @@
+//! The messages about a Service's Settings.
+//!
+//! The holder outlives its node, so it is the authority on what its command runs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// One version of a Service's Settings. The default is that of a Service without any.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// `None` if the Service has no Settings. The holder then keeps the previous `on_change` and
+    /// durations.
+    pub version: Option<String>,
+    /// The variables, by name.
+    pub env: BTreeMap<String, SettingBytes>,
+    /// The files, by relative path.
+    pub files: BTreeMap<String, SettingBytes>,
+    /// How a running command takes this version.
+    pub on_change: OnChange,
+    /// How long the instance may take to become healthy.
+    pub start_timeout: Duration,
+    /// How long it must then stay healthy.
+    pub min_healthy_time: Duration,
+}
+
+/// A value, which may be secret. It travels in base64.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SettingBytes(pub Vec<u8>);
+
+impl fmt::Debug for SettingBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("<redacted>")
+    }
+}
+
+impl Serialize for SettingBytes {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&BASE64_STANDARD.encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for SettingBytes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
+        let invalid = |_| serde::de::Error::custom("a value is not in base64");
+        bytes.map(Self).map_err(invalid)
+    }
+}
+
+/// How a running command takes a new version.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnChange {
+    /// It is restarted, once the node permits that.
+    #[default]
+    Restart,
+    /// Its files are replaced, and it gets this signal, such as `HUP`.
+    Signal(String),
+    /// Its files are replaced.
+    None,
+}
+
+/// Which version a command runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsState {
+    /// The last version that the command has taken in full.
+    pub running: Option<String>,
+    /// The version that the phase is about: the latest, or the one for which the command is being
+    /// stopped.
+    pub offered: Option<String>,
+    /// How far the command is with `offered`.
+    pub phase: SettingsPhase,
+}
+
+/// How far a command is with the version that it was offered.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum SettingsPhase {
+    /// It runs that version.
+    #[default]
+    Current,
+    /// It waits for the permit to restart.
+    WantsRestart,
+    /// It is being restarted or was signalled, and has not been healthy for `min_healthy_time`.
+    Trying,
+    /// It has the files, but takes the version in full only at its next start.
+    AwaitsStart,
+    /// It crashed or stayed unhealthy, or its machine refuses the version.
+    Failed {
+        /// Contains no value.
+        reason: String,
+    },
+}
