@@ -8,6 +8,7 @@
 //! | `sessions`, `statics` | Their sources: `skein run` and the config |
 //! | `registration`, `registrar` | Writing them to the store: the server's side and the node's |
 //! | `health`, `catalog`, `dns` | The instances of all nodes, and their names |
+//! | `settings` | The variables and files of instances, and their restarts |
 //! | `keys` | A service's access to the store |
 //! | `problems` | What keeps services from working, for metrics and `skein doctor` |
 //! | `host` | Assembling and starting these parts |
@@ -27,5 +28,6 @@ mod registrar;
 pub(crate) mod registration;
 mod servers;
 pub(crate) mod sessions;
+pub(crate) mod settings;
 mod static_owner;
 mod statics;

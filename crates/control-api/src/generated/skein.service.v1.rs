@@ -117,6 +117,180 @@ pub struct RegisterResponse {
         ::prost::alloc::string::String,
     >,
 }
+/// The state of one Service on the calling node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CoordinateRequest {
+    /// The Service.
+    #[prost(message, optional, tag = "1")]
+    pub service: ::core::option::Option<ServiceName>,
+    /// The labels of a server, including `zone`. Those of an agent come from its token instead.
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub node_labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Increases with each start of the node. With `sequence`, it exposes a request that was delayed.
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Increases with each request.
+    #[prost(uint64, tag = "4")]
+    pub sequence: u64,
+    /// The config revision that the node runs.
+    #[prost(uint64, tag = "5")]
+    pub config_revision: u64,
+    /// The version of the Settings in that config; empty if there are none.
+    #[prost(string, tag = "6")]
+    pub version: ::prost::alloc::string::String,
+    /// How long a restart may take.
+    #[prost(uint64, tag = "7")]
+    pub timeout_ms: u64,
+    /// Leave a free permit to the instances that are down.
+    #[prost(bool, tag = "8")]
+    pub yields: bool,
+    /// The instances that take Settings, including those that ended recently.
+    #[prost(message, repeated, tag = "9")]
+    pub instances: ::prost::alloc::vec::Vec<RestartInstance>,
+}
+/// An instance, as far as its restarts are concerned.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestartInstance {
+    /// Unique on its node, and the same after a restart of the node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Where it listens, which an instance that replaces it shares; empty if it does not.
+    #[prost(string, tag = "2")]
+    pub listen: ::prost::alloc::string::String,
+    /// The version that it was offered.
+    #[prost(string, tag = "3")]
+    pub version: ::prost::alloc::string::String,
+    /// How far it is with that.
+    #[prost(enumeration = "restart_instance::Phase", tag = "4")]
+    pub phase: i32,
+    /// Whether it serves calls.
+    #[prost(enumeration = "restart_instance::Health", tag = "5")]
+    pub health: i32,
+    /// It was working until it was restarted for this version.
+    #[prost(bool, tag = "6")]
+    pub was_restarted: bool,
+}
+/// Nested message and enum types in `RestartInstance`.
+pub mod restart_instance {
+    /// How far it is with `version`.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Phase {
+        /// It is restarting, or its state is not known.
+        Busy = 0,
+        /// It runs the version.
+        Current = 1,
+        /// It asks for the permit.
+        Waiting = 2,
+        /// It has failed on the version, and returns to the previous one.
+        Failed = 3,
+        /// It has failed on the version, and has ended.
+        Exited = 4,
+        /// It was stopped deliberately.
+        Stopped = 5,
+        /// It takes the version at its next start.
+        Deferred = 6,
+    }
+    impl Phase {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Busy => "PHASE_BUSY",
+                Self::Current => "PHASE_CURRENT",
+                Self::Waiting => "PHASE_WAITING",
+                Self::Failed => "PHASE_FAILED",
+                Self::Exited => "PHASE_EXITED",
+                Self::Stopped => "PHASE_STOPPED",
+                Self::Deferred => "PHASE_DEFERRED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PHASE_BUSY" => Some(Self::Busy),
+                "PHASE_CURRENT" => Some(Self::Current),
+                "PHASE_WAITING" => Some(Self::Waiting),
+                "PHASE_FAILED" => Some(Self::Failed),
+                "PHASE_EXITED" => Some(Self::Exited),
+                "PHASE_STOPPED" => Some(Self::Stopped),
+                "PHASE_DEFERRED" => Some(Self::Deferred),
+                _ => None,
+            }
+        }
+    }
+    /// Whether it serves calls.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Health {
+        /// It is neither up nor down yet.
+        Unknown = 0,
+        /// It is registered, and has been healthy for `min_healthy_time`.
+        Up = 1,
+        /// It is unhealthy.
+        Down = 2,
+    }
+    impl Health {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "HEALTH_UNKNOWN",
+                Self::Up => "HEALTH_UP",
+                Self::Down => "HEALTH_DOWN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "HEALTH_UNKNOWN" => Some(Self::Unknown),
+                "HEALTH_UP" => Some(Self::Up),
+                "HEALTH_DOWN" => Some(Self::Down),
+                _ => None,
+            }
+        }
+    }
+}
+/// What the node may do.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CoordinateResponse {
+    /// The id of the instance that may restart now; empty if none may.
+    #[prost(string, tag = "1")]
+    pub permitted: ::prost::alloc::string::String,
+    /// What the other instances are waiting for; empty if the permit is free.
+    #[prost(string, tag = "2")]
+    pub waiting: ::prost::alloc::string::String,
+    /// A failure has stopped the node's version.
+    #[prost(bool, tag = "3")]
+    pub is_stopped: bool,
+}
 /// Generated server implementations.
 pub mod issuance_server {
     #![allow(missing_docs)]
@@ -470,6 +644,188 @@ pub mod instances_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.service.v1.Instances", "Register"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod restarts_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// The permit with which the instances of a Service restart for new Settings, one at a time.
+    pub trait Restarts: Send + Sync + 'static {
+        /// Reports the calling node's instances of one Service, and thereby acquires or releases the
+        /// permit. It can be repeated, and writes only if the permit changes. Needs a quorum.
+        fn coordinate(
+            &self,
+            request: tonic::Request<super::CoordinateRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CoordinateResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Restarts`].
+    #[derive(Debug)]
+    pub struct RestartsServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> RestartsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for RestartsServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Restarts> rpc::Service for RestartsServer<T> {
+        const NAME: &'static str = "skein.service.v1.Restarts";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Coordinate" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.coordinate(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod restarts_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The permit with which the instances of a Service restart for new Settings, one at a time.
+    #[derive(Debug, Clone)]
+    pub struct RestartsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RestartsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RestartsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RestartsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RestartsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reports the calling node's instances of one Service, and thereby acquires or releases the
+        /// permit. It can be repeated, and writes only if the permit changes. Needs a quorum.
+        pub async fn coordinate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CoordinateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.service.v1.Restarts/Coordinate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.service.v1.Restarts", "Coordinate"));
             self.inner.unary(req, path, codec).await
         }
     }

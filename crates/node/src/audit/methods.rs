@@ -52,6 +52,7 @@ const ROUTINE: &[(&str, &[&str])] = &[
     ("Reporting", &["Attach"]),
     ("Issuance", &["Issue"]),
     ("Instances", &["Register"]),
+    ("Restarts", &["Coordinate"]),
 ];
 
 /// Whether a call is recorded only if it is denied.

@@ -33,6 +33,7 @@ use crate::runtime::file_limit;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::host::{HostSources, ServiceHost};
 use crate::services::sessions::Sessions;
+use crate::services::settings::LocalSettings;
 use crate::trust::secrets::data_keys::DataKeys;
 
 /// Clones share the same proxy.
@@ -66,6 +67,7 @@ impl DataPlane {
         let (sessions, service_tls) = (Sessions::new(), ServiceCertificates::default());
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
             workers: options.workers,
+            files_roots: options.files_roots.clone(),
             connections: file_limit::clients_max(),
             data_dir: Some(options.data_dir.clone()),
             private_keys: Arc::new(data_keys.clone()),
@@ -99,10 +101,12 @@ impl DataPlane {
             tracing::info!(%revision, listeners, "serving the last-known-good config");
         }
         let active = watch::Sender::new(Arc::new(active));
+        let (name, keys) = (options.name.clone(), data_keys.clone());
         let sources = HostSources {
             proxy: Arc::clone(&proxy),
             active: active.subscribe(),
             sessions,
+            settings: LocalSettings::new(name, active.subscribe(), keys, events.clone()),
             certificates: CertificateKeeper::restore(options, service_tls, active.subscribe()),
         };
         Ok(Self {

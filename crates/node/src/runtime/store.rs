@@ -18,6 +18,7 @@ use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Exit, Node};
 use crate::runtime::tasks;
 use crate::services::registration::RegistrationService;
+use crate::services::settings::RestartService;
 use crate::trust::secrets::envelope;
 
 /// A disk that is full again this soon after a restart has no usable space, whatever it reports.
@@ -129,7 +130,8 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                     authority: authority.clone(),
                     config: config.clone(),
                 };
-                let services = (identity.services(&authority, config, shutdown))
+                let services = (identity.services(&authority, config.clone(), shutdown))
+                    .with(RestartService::server(authority.clone(), config))
                     .with(IssuanceServer::new(tasks::issuer(node)))
                     .with(registration.into_server());
                 let reporting = node.reporters.agent_service(shutdown);

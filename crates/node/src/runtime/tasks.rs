@@ -300,6 +300,7 @@ fn start_service_tasks(node: &Node) {
     let reports = node.reporters.local();
     reports.add_part(Arc::new(host.certificates.clone()));
     reports.add_part(Arc::new(host.problems.clone()));
+    reports.add_part(Arc::new(host.settings.clone()));
     let tasks = host.tasks.clone();
     monitor(node, "service monitor", async move {
         tasks.first_failure().await
@@ -311,6 +312,8 @@ fn start_service_tasks(node: &Node) {
     let issuer = (!node.info.is_agent()).then(|| issuer(node));
     let keeper = host.certificates.clone().run(identity.clone(), issuer);
     node.tasks.spawn("service certificates", keeper);
+    let coordinator = host.coordinator(&node.info, identity.clone());
+    node.tasks.spawn("restart permits", coordinator.run());
     let (advertised, registrations) =
         (node.gossip.address().ip(), data_plane.registrations.clone());
     let registrar = host.register(&node.info.options, identity, advertised, registrations);

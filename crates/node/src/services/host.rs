@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use crate::base::options::NodeOptions;
 use crate::base::state::active_config::ActiveConfig;
+use crate::base::state::info::NodeInfo;
 use crate::mesh::discovery::registrations::Registrations;
 use crate::services::catalog::{Catalog, Listed};
 use crate::services::certificates::CertificateKeeper;
@@ -23,6 +24,7 @@ use crate::services::instances::LocalInstances;
 use crate::services::problems::Problems;
 use crate::services::registrar::Registrar;
 use crate::services::sessions::{SessionHandles, Sessions};
+use crate::services::settings::{Coordinator, LocalSettings};
 use crate::services::statics::StaticInstances;
 use crate::trust::identity::local::LocalIdentity;
 
@@ -34,6 +36,7 @@ pub(crate) struct HostSources {
     pub(crate) proxy: Arc<ProxyServer>,
     pub(crate) active: watch::Receiver<Arc<ActiveConfig>>,
     pub(crate) sessions: Sessions,
+    pub(crate) settings: LocalSettings,
     pub(crate) certificates: CertificateKeeper,
 }
 
@@ -42,6 +45,7 @@ pub(crate) struct ServiceHost {
     pub(crate) certificates: CertificateKeeper,
     pub(crate) catalog: Catalog,
     pub(crate) problems: Problems,
+    pub(crate) settings: LocalSettings,
     pub(crate) tasks: Tasks,
     instances: LocalInstances,
     conditions: watch::Sender<Conditions>,
@@ -56,6 +60,7 @@ impl ServiceHost {
             proxy,
             active,
             sessions,
+            settings,
             certificates,
         } = sources;
         dns::release_stored(dns_address(options));
@@ -75,7 +80,9 @@ impl ServiceHost {
                 sessions: sessions.clone(),
                 table: instances.table(),
                 dns: dns_errors,
+                settings: settings.clone(),
             },
+            settings,
             certificates,
             catalog,
             tasks: Tasks::default(),
@@ -143,6 +150,17 @@ impl ServiceHost {
         registrar.run()
     }
 
+    /// The task that obtains restart permits during one run of the control plane.
+    pub(crate) fn coordinator(&self, info: &NodeInfo, identity: LocalIdentity) -> Coordinator {
+        Coordinator {
+            settings: self.settings.clone(),
+            catalog: self.catalog.clone(),
+            identity,
+            labels: info.options.target().labels,
+            generation: info.generation,
+        }
+    }
+
     fn start_sessions(&self, options: &NodeOptions, sessions: Sessions) {
         let handles = SessionHandles {
             socket: options.services.socket.clone(),
@@ -150,6 +168,7 @@ impl ServiceHost {
             catalog: self.catalog.clone(),
             dns: dns_address(options),
             identity: self.identity.subscribe(),
+            settings: self.settings.clone(),
             certificates: self.certificates.clone(),
             instances: self.instances.clone(),
         };
@@ -163,6 +182,7 @@ impl ServiceHost {
         };
         let statics = statics.run(options.target(), self.catalog.active.clone());
         self.tasks.spawn("static instances", statics);
+        self.tasks.spawn("settings", self.settings.clone().run());
         let retries = retry_listeners(self.catalog.clone());
         self.tasks.spawn("service listener retries", retries);
         if let Some(address) = options.services.dns_address() {

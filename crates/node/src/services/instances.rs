@@ -206,6 +206,18 @@ impl Shared {
 }
 
 impl LocalInstance {
+    pub(crate) fn id(&self) -> Arc<str> {
+        Arc::clone(&self.row.id)
+    }
+
+    pub(crate) fn passes_probe(&self) -> bool {
+        let table = self.row.shared.table.borrow();
+        let entry = table
+            .get(&self.row.service)
+            .and_then(|it| it.get(&self.row.id));
+        entry.is_some_and(|it| it.phase == Phase::Healthy && it.spec.is_ready)
+    }
+
     pub(crate) fn states(&self) -> watch::Receiver<InstanceState> {
         self.state.clone()
     }

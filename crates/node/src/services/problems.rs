@@ -15,6 +15,7 @@ use crate::services::catalog::Catalog;
 use crate::services::instances::{Entry, InstanceState, Phase, Table};
 use crate::services::permission::Refusal;
 use crate::services::sessions::{Origin, Sessions, open_port};
+use crate::services::settings::LocalSettings;
 
 /// The most problems in one report.
 const REPORTED_MAX: usize = 16;
@@ -25,6 +26,7 @@ pub(crate) struct Problems {
     pub(super) has_builtin_ca: bool,
     pub(super) catalog: Catalog,
     pub(super) sessions: Sessions,
+    pub(super) settings: LocalSettings,
     pub(super) table: watch::Receiver<Table>,
     pub(super) dns: watch::Receiver<Option<String>>,
 }
@@ -33,6 +35,7 @@ impl Problems {
     /// Registers the metrics.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(self.clone()));
+        self.settings.register(registry);
     }
 
     /// What `skein docker` reports, such as wrong labels.
@@ -107,6 +110,7 @@ impl ReportPart for Problems {
             false => [
                 self.sockets(),
                 self.unregistered(),
+                self.settings.problems(),
                 self.of_containers(),
                 self.warnings(),
             ]
@@ -136,6 +140,12 @@ impl Collector for Problems {
         let help = "Service instances on this node whose registration has failed";
         let unregistered = self.unregistered().len();
         gauge("skein_service_instances_unregistered", help, unregistered)?;
+        let help = "Services whose instances on this node cannot take their latest Settings";
+        gauge(
+            "skein_service_settings_blocked",
+            help,
+            self.settings.problems().len(),
+        )?;
         let help = "Sockets for services that could not be bound";
         gauge("skein_service_socket_errors", help, self.sockets().len())
     }

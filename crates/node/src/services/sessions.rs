@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `session`, `request`, `peer`, `quota` | A session's life cycle, messages and limits |
 //! | `hosting` | Its instance |
+//! | `settings_feed` | Its Settings |
 //! | `workload`, `socket_reserve`, `resumption` | A session with a network namespace |
 //! | `callers`, `static_callers`, `listener_owner` | Who owns a socket of the machine's network |
 //! | `keys_port` | The connections of services to the store |
@@ -20,6 +21,7 @@ mod request;
 mod resolver_check;
 mod resumption;
 mod session;
+mod settings_feed;
 mod socket_reserve;
 mod static_callers;
 mod warnings;
@@ -43,7 +45,7 @@ use self::callers::CallerTable;
 pub(super) use self::hazards::open_port;
 use self::keys_port::{Connections, KeysPort};
 use self::quota::UserQuota;
-use self::session::Session;
+use self::session::{Client, Session};
 use self::static_callers::StaticCallers;
 pub(super) use self::warnings::{Origin, Warnings};
 use crate::base::state::active_config::ActiveConfig;
@@ -51,6 +53,7 @@ use crate::services::catalog::Catalog;
 use crate::services::certificates::CertificateKeeper;
 use crate::services::instances::LocalInstances;
 use crate::services::keys::relay::NodeIdentity;
+use crate::services::settings::LocalSettings;
 
 const MAX_SESSIONS_PER_USER: usize = 1024;
 /// Root's sessions do not count, so that other users cannot lock it out.
@@ -77,6 +80,7 @@ pub(crate) struct SessionHandles {
     pub(crate) certificates: CertificateKeeper,
     pub(crate) instances: LocalInstances,
     pub(crate) identity: NodeIdentity,
+    pub(crate) settings: LocalSettings,
 }
 
 impl Sessions {
@@ -114,6 +118,7 @@ impl Sessions {
             workloads: Arc::default(),
             certificates: handles.certificates,
             instances: handles.instances,
+            settings: handles.settings,
             callers: Arc::clone(&self.callers),
         };
         let serve = async {
@@ -190,7 +195,7 @@ async fn accept(listener: &UnixListener, session: &Session) {
             sleep(ACCEPT_RETRY_INTERVAL).await;
             continue;
         };
-        let Some(uid) = client_uid(&stream) else {
+        let Some(client @ Client { uid, .. }) = client_of(&stream) else {
             continue;
         };
         let channel = Channel::new(stream);
@@ -209,16 +214,19 @@ async fn accept(listener: &UnixListener, session: &Session) {
         }
         let session = session.clone();
         tasks.spawn(async move {
-            session.serve(channel, uid).await;
+            session.serve(channel, client).await;
             drop(permits);
         });
     }
 }
 
-/// The client's user. A connection from this process is refused: it is proxied traffic, which must
-/// not act as the node's user.
-fn client_uid(stream: &UnixStream) -> Option<u32> {
+/// A connection from this process is refused: it is proxied traffic, which must not act as the
+/// node's user.
+fn client_of(stream: &UnixStream) -> Option<Client> {
     let credentials = stream.peer_cred().ok()?;
-    let is_proxied = credentials.pid() == Some(std::process::id().cast_signed());
-    (!is_proxied).then(|| credentials.uid())
+    let (uid, pid) = (
+        credentials.uid(),
+        credentials.pid().unwrap_or(0).cast_unsigned(),
+    );
+    (pid != std::process::id()).then_some(Client { uid, pid })
 }

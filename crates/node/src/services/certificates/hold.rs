@@ -48,8 +48,12 @@ impl Hold {
 
     /// Whether the user may run the Service, and the proxy has a valid certificate for it.
     pub(crate) fn is_usable(&self) -> bool {
+        self.is_permitted() && self.table.is_usable(&self.id, unix_now())
+    }
+
+    /// Whether this node's config lets the user run the Service here.
+    pub(crate) fn is_permitted(&self) -> bool {
         self.table.permits(&self.service, &self.user).is_ok()
-            && self.table.is_usable(&self.id, unix_now())
     }
 
     /// Why the last attempt to obtain the certificate failed, if it did.

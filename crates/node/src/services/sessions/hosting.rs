@@ -20,6 +20,7 @@ use crate::services::instances::{
     InstanceSpec, InstanceState, LocalInstance, LocalInstances, OfferedPort, Workload,
 };
 use crate::services::permission::LocalUser;
+use crate::services::settings::{Condition, Subscription};
 
 /// How often a command that has just started is checked. The interval grows with the wait.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,6 +41,7 @@ pub(super) struct Hosting<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) warnings: &'a Warnings,
     pub(super) peer: &'a Peer,
+    pub(super) settings: Option<&'a Subscription>,
 }
 
 /// An instance in the node's table.
@@ -59,15 +61,30 @@ struct WatchedPort<'a> {
 }
 
 impl Hosting<'_> {
+    /// Hosts the instance, and starts over each time that the holder has restarted its command.
+    pub(super) async fn run(self) -> Infallible {
+        loop {
+            let resumes = self.peer.reported.borrow().resumes;
+            let mut resumed = pin!(self.peer.until(|it| it.resumes != resumes));
+            tokio::select! {
+                biased;
+                () = &mut resumed => {}
+                () = self.host_and_drain() => resumed.await,
+            }
+        }
+    }
+
     /// Hosts the instance until the holder asks for a drain, and then drains it.
-    pub(super) async fn run(self) {
+    async fn host_and_drain(&self) {
         let ports = offers(self.instance).into_iter();
-        let mut ports: Vec<_> = ports.map(|offer| WatchedPort::new(&self, offer)).collect();
+        let mut ports: Vec<_> = ports.map(|offer| WatchedPort::new(self, offer)).collect();
         let mut hosted = None;
         tokio::select! {
-            never = self.follow(&mut ports, &mut hosted) => match never {},
+            biased;
             () = self.peer.until(|it| it.wants_drain) => {}
+            never = self.follow(&mut ports, &mut hosted) => match never {},
         }
+        self.report(Condition::default(), &mut None).await;
         let Some(hosted) = hosted else {
             return self.peer.send(NodeMessage::Drained).await;
         };
@@ -110,12 +127,18 @@ impl Hosting<'_> {
     ) -> Infallible {
         let source = self.warnings.source(Origin::Node);
         let (mut reports, mut sent) = (self.peer.reported.clone(), None);
-        let mut waiting_since = None;
+        let (mut waiting_since, mut reported) = (None, None);
         loop {
             for port in &mut *ports {
                 port.check().await;
             }
             let status = self.update(hosted, ports);
+            let condition = Condition {
+                instance: hosted.as_ref().map(|it| it.instance.id()),
+                is_healthy: hosted.iter().any(|it| it.instance.passes_probe()),
+                is_registered: status.is_ok(),
+            };
+            self.report(condition, &mut reported).await;
             let is_complete = status.is_ok() && ports.iter().all(|it| it.socket().is_ok());
             waiting_since = (!is_complete).then(|| waiting_since.unwrap_or_else(Instant::now));
             let waited = waiting_since.map(|it| it.elapsed());
@@ -136,6 +159,20 @@ impl Hosting<'_> {
                 () = sleep(interval.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)) => {}
                 Ok(()) = reports.changed() => {}
             }
+        }
+    }
+
+    /// Reports what has changed since `last`, if the session takes Settings.
+    async fn report(&self, condition: Condition, last: &mut Option<Condition>) {
+        let Some(settings) = self.settings.filter(|_| last.as_ref() != Some(&condition)) else {
+            return;
+        };
+        let is_healthy = condition.is_healthy;
+        settings.set_condition(condition.clone());
+        if last.replace(condition).map(|it| it.is_healthy) != Some(is_healthy) {
+            self.peer
+                .send(NodeMessage::InstanceHealth { is_healthy })
+                .await;
         }
     }
 

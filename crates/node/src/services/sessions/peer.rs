@@ -6,13 +6,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use service_local::Channel;
 use service_local::owner::Owner;
-use service_local::protocol::{MAX_DESCRIPTORS, NodeMessage, RunMessage};
+use service_local::protocol::{
+    MAX_DESCRIPTORS, NodeMessage, RunMessage, Settings, SettingsPhase, SettingsState,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
+
+use super::warnings::one_line;
 
 /// A process that takes longer to respond, as a suspended one does, is skipped until it has.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,6 +44,11 @@ pub(super) struct Peer {
 #[derive(Debug, Default)]
 pub(super) struct Reported {
     pub(super) wants_drain: bool,
+    /// How often it has asked to be hosted again after a drain.
+    pub(super) resumes: u64,
+    pub(super) settings: Option<SettingsState>,
+    /// The connection has ended without [`RunMessage::Close`].
+    pub(super) is_lost: bool,
     pub(super) listening: Vec<SocketAddr>,
     pub(super) problems: Vec<String>,
     pub(super) health: Option<Result<(), String>>,
@@ -69,14 +79,17 @@ pub(super) struct Driver {
     /// By whether they are for IPv6.
     socket_requests: BTreeMap<bool, oneshot::Sender<Vec<OwnedFd>>>,
     warned: BTreeMap<String, Instant>,
-    /// These two are repeated for a holder that resumes the session.
+    /// These are repeated for a holder that resumes the session.
+    settings: Option<Arc<Settings>>,
     attached: Option<NodeMessage>,
     status: Option<NodeMessage>,
+    health: Option<NodeMessage>,
 }
 
 #[derive(Debug)]
 enum Outgoing {
     Message(NodeMessage),
+    Settings(Arc<Settings>),
     Search(Search),
     Sockets {
         ipv6: bool,
@@ -109,8 +122,10 @@ impl Peer {
             next_id: 0,
             socket_requests: BTreeMap::new(),
             warned: BTreeMap::new(),
+            settings: None,
             attached: None,
             status: None,
+            health: None,
         };
         let peer = Self {
             queue: sender,
@@ -122,6 +137,11 @@ impl Peer {
     /// Sends a message, unless the session has ended.
     pub(super) async fn send(&self, message: NodeMessage) {
         let _ = self.queue.send(Outgoing::Message(message)).await;
+    }
+
+    /// Sends settings, unless they are the last that were sent.
+    pub(super) async fn send_settings(&self, settings: Arc<Settings>) {
+        let _ = self.queue.send(Outgoing::Settings(settings)).await;
     }
 
     /// Sends a warning, unless the queue is full.
@@ -194,6 +214,12 @@ impl Driver {
     /// Exchanges messages until the holder ends the session, or the connection fails. It is cancel
     /// safe.
     pub(super) async fn run(&mut self, channel: &mut Channel) -> io::Result<()> {
+        let result = self.exchange(channel).await;
+        self.reported.send_modify(|it| it.is_lost = result.is_err());
+        result
+    }
+
+    async fn exchange(&mut self, channel: &mut Channel) -> io::Result<()> {
         loop {
             tokio::select! {
                 Some(outgoing) = self.queue.recv() => match self.message_for(outgoing) {
@@ -223,9 +249,11 @@ impl Driver {
             return Err(io::Error::other("the instance has been drained"));
         }
         self.socket_requests.clear();
-        self.attached
-            .iter()
-            .chain(&self.status)
+        self.reported.send_modify(|it| it.is_lost = false);
+        let settings = self.settings.as_deref().cloned().map(NodeMessage::Settings);
+        [&settings, &self.attached, &self.status, &self.health]
+            .into_iter()
+            .flatten()
             .try_for_each(|it| channel.send(it))
     }
 
@@ -269,6 +297,16 @@ impl Driver {
                 self.reported.send_modify(|it| it.problems = problems)
             }
             RunMessage::Drain => self.reported.send_modify(|it| it.wants_drain = true),
+            RunMessage::Resume => self.reported.send_modify(|it| {
+                it.wants_drain = false;
+                it.resumes += 1;
+            }),
+            RunMessage::SettingsState(mut state) => {
+                if let SettingsPhase::Failed { reason } = &mut state.phase {
+                    *reason = one_line(reason);
+                }
+                self.reported.send_modify(|it| it.settings = Some(state));
+            }
             RunMessage::Open(_)
             | RunMessage::OpenExtended(_)
             | RunMessage::Reclaim { .. }
@@ -281,6 +319,11 @@ impl Driver {
     fn message_for(&mut self, outgoing: Outgoing) -> Option<NodeMessage> {
         match outgoing {
             Outgoing::Message(message) => self.record(&message).then_some(message),
+            Outgoing::Settings(settings) => {
+                let sent = self.settings.replace(Arc::clone(&settings));
+                let is_new = sent.is_none_or(|it| it.version != settings.version);
+                is_new.then(|| NodeMessage::Settings(Settings::clone(&settings)))
+            }
             Outgoing::Sockets { ipv6, response } => {
                 self.socket_requests.insert(ipv6, response);
                 Some(NodeMessage::NeedSockets {
@@ -316,6 +359,7 @@ impl Driver {
             NodeMessage::Waiting { .. } | NodeMessage::Registered => {
                 self.status = Some(sent.clone())
             }
+            NodeMessage::InstanceHealth { .. } => self.health = Some(sent.clone()),
             NodeMessage::Warning { message } => {
                 self.warned
                     .retain(|_, time| time.elapsed() < WARNING_INTERVAL);

@@ -154,6 +154,7 @@ mod tests {
             namespace: "default".into(),
             service: service.into(),
             instance: None,
+            takes_settings: false,
             workload: Some(Workload {
                 id: "a".into(),
                 is_resumable,

@@ -19,6 +19,7 @@ use super::keys_port::KeysPort;
 use super::peer::Peer;
 use super::request;
 use super::resumption::{Key, Workloads};
+use super::settings_feed::SettingsFeed;
 use super::socket_reserve::SocketReserve;
 use super::warnings::Origin;
 use super::workload::WorkloadFeed;
@@ -29,6 +30,7 @@ use crate::services::certificates::{CertificateKeeper, Hold};
 use crate::services::instances::{LocalInstances, Workload};
 use crate::services::keys::account;
 use crate::services::permission::{self, LocalUser};
+use crate::services::settings::{LocalSettings, Member, Subscription};
 
 /// How long a client may take to send its request.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +48,15 @@ pub(super) struct Session {
     pub(super) callers: Arc<CallerTable>,
     pub(super) workloads: Arc<Workloads>,
     pub(super) keys: Arc<KeysPort>,
+    pub(super) settings: LocalSettings,
+}
+
+/// The process at the other end of a session, as the kernel reports it.
+#[derive(Clone, Copy)]
+pub(super) struct Client {
+    pub(super) uid: u32,
+    /// 0 if it is outside the node's PID namespace.
+    pub(super) pid: u32,
 }
 
 /// A user's claim to a service's identity.
@@ -53,6 +64,7 @@ struct Grant {
     open: Open,
     service: ResourceName,
     user: LocalUser,
+    pid: u32,
     hold: Hold,
     /// Each connection that has the identity holds a receiver.
     revoked: watch::Sender<bool>,
@@ -98,15 +110,14 @@ impl Grant {
 }
 
 impl Session {
-    /// Serves the client, whose user the kernel has reported as `uid`.
-    pub(super) async fn serve(self, mut channel: Channel, uid: u32) {
-        let opening = self.callers.opening();
+    pub(super) async fn serve(self, mut channel: Channel, client: Client) {
+        let (opening, uid) = (self.callers.opening(), client.uid);
         let Ok(Ok(request)) = timeout(OPEN_TIMEOUT, channel.receive()).await else {
             return;
         };
         match request {
             RunMessage::Open(open) | RunMessage::OpenExtended(open) => {
-                Box::pin(self.open(channel, uid, open, opening)).await;
+                Box::pin(self.open(channel, client, open, opening)).await;
             }
             RunMessage::Reclaim { id } => {
                 let descriptors = self.workloads.descriptors(&Key { uid, id });
@@ -135,12 +146,15 @@ impl Session {
         }
     }
 
-    async fn open(&self, mut channel: Channel, uid: u32, open: Open, opening: Opening) {
-        if let Some(session) = self.workloads.resumable(uid, &open, channel.descriptors()) {
+    async fn open(&self, mut channel: Channel, client: Client, open: Open, opening: Opening) {
+        if let Some(session) = self
+            .workloads
+            .resumable(client.uid, &open, channel.descriptors())
+        {
             // If it is just ending, the holder finds its connection closed, and tries again.
             return drop(session.try_send(channel));
         }
-        let grant = self.grant(open, uid).await;
+        let grant = self.grant(open, client).await;
         let valid = request::validate(&grant.service, &grant.open, channel.descriptors());
         let valid = valid.map_err(|problem| Refusal::new(RefusalKind::Denied, problem));
         if let Err(refusal) = grant.while_permitted(async { valid }).await {
@@ -162,7 +176,7 @@ impl Session {
         }
     }
 
-    async fn grant(&self, open: Open, uid: u32) -> Grant {
+    async fn grant(&self, open: Open, Client { uid, pid }: Client) -> Grant {
         let service = ResourceName {
             namespace: open.namespace.as_str().into(),
             name: open.service.as_str().into(),
@@ -175,6 +189,7 @@ impl Session {
             open,
             service,
             user,
+            pid,
             revoked: watch::Sender::new(false),
         }
     }
@@ -188,6 +203,7 @@ impl Session {
             let stopping = || Refusal::new(RefusalKind::Unavailable, "the node is shutting down");
             let proxy = self.proxy_port(&peer).await.ok_or_else(stopping)?;
             self.announce_keys(grant, &peer).await;
+            let settings = self.settings_feed(grant, &peer).await;
             peer.send(NodeMessage::Accepted { proxy }).await;
             membership = Some(self.callers.add_session(
                 grant.user.uid,
@@ -195,7 +211,7 @@ impl Session {
                 peer.clone(),
             ));
             drop(opening);
-            Ok(self.host(grant, &peer, None).await)
+            Ok(self.host(grant, &peer, None, settings).await)
         };
         let refusal = tokio::select! {
             _ = driver.run(&mut channel) => None,
@@ -249,13 +265,14 @@ impl Session {
                 peer: &peer,
             };
             self.announce_keys(grant, &peer).await;
+            let settings = self.settings_feed(grant, &peer).await;
             let egress = feed.accept().await;
             let (sockets, refill) = SocketReserve::new(&peer);
             tokio::select! {
                 () = feed.serve_lookups(lookups) => Ok(()),
                 () = feed.follow_egress(egress) => Ok(()),
                 never = refill => match never {},
-                never = self.host(grant, &peer, Some(sockets)) => match never {},
+                never = self.host(grant, &peer, Some(sockets), settings) => match never {},
             }
         };
         tokio::select! {
@@ -264,12 +281,28 @@ impl Session {
         }
     }
 
+    async fn settings_feed<'a>(
+        &self,
+        grant: &'a Grant,
+        peer: &'a Peer,
+    ) -> Option<SettingsFeed<'a>> {
+        let Grant {
+            open,
+            service,
+            hold,
+            ..
+        } = grant;
+        let member = open.takes_settings.then(|| Member::new(open, grant.pid))?;
+        Some(SettingsFeed::start(&self.settings, service, member, hold, peer).await)
+    }
+
     /// Serves a session that has been accepted.
     async fn host(
         &self,
         grant: &Grant,
         peer: &Peer,
         sockets: Option<Arc<SocketReserve>>,
+        settings: Option<SettingsFeed<'_>>,
     ) -> Infallible {
         let (source, mut reported) = (
             self.callers.warnings.source(Origin::Node),
@@ -280,11 +313,24 @@ impl Session {
                 source.set(&reported.borrow().problems);
             }
         };
-        tokio::join!(list_problems, self.host_instance(grant, peer, sockets));
+        let follow_settings = async {
+            if let Some(feed) = &settings {
+                feed.follow().await;
+            }
+        };
+        let subscription = settings.as_ref().map(|it| &it.subscription);
+        let hosting = self.host_instance(grant, peer, sockets, subscription);
+        tokio::join!(list_problems, follow_settings, hosting);
         std::future::pending().await
     }
 
-    async fn host_instance(&self, grant: &Grant, peer: &Peer, sockets: Option<Arc<SocketReserve>>) {
+    async fn host_instance(
+        &self,
+        grant: &Grant,
+        peer: &Peer,
+        sockets: Option<Arc<SocketReserve>>,
+        settings: Option<&Subscription>,
+    ) {
         if let Some(instance) = &grant.open.instance {
             // A Unix socket is reached through the file system, also in a workload.
             let sockets = sockets.filter(|_| matches!(instance.listen, Listen::Port(_)));
@@ -301,6 +347,7 @@ impl Session {
                 catalog: &self.catalog,
                 warnings: &self.callers.warnings,
                 peer,
+                settings,
             };
             hosting.run().await;
         } else {

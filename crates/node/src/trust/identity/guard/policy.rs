@@ -214,6 +214,7 @@ mod tests {
             ("/skein.report.v1.Reporting/Attach", "g"),
             ("/skein.service.v1.Issuance/Issue", "sg"),
             ("/skein.service.v1.Instances/Register", "sg"),
+            ("/skein.service.v1.Restarts/Coordinate", "sg"),
             ("/version", "ntfsavmg"),
             ("/v3/watch", "tfsav"),
             ("/v3/kv/txn", "tfsav"),

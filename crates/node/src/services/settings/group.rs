@@ -1,0 +1,274 @@
+//! The members of one Service on this node, and the version that each of them is offered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use control_api::service::restart_instance::Phase;
+use control_api::service::{CoordinateRequest, CoordinateResponse};
+use service_local::protocol::Settings;
+
+use super::member::Member;
+use super::permit::has_failed;
+use super::restarts::REPORTED_MAX;
+
+/// How long a member is remembered after its session has ended.
+const ENDED_LIFETIME: Duration = Duration::from_secs(600);
+/// Beyond this many ended members the oldest are forgotten, and crashed ones last.
+const ENDED_MAX: usize = 64;
+/// What a restart may take to drain and stop the command, besides the times in the Settings.
+const STOP_TIME: Duration = Duration::from_secs(60);
+
+/// Which running commands are offered the latest version.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Audience {
+    #[default]
+    All,
+    /// One, in the first stage of a roll-out.
+    Canary,
+    /// Only those that have it already.
+    Unchanged,
+}
+
+/// The members of one Service.
+#[derive(Default)]
+pub(super) struct Group {
+    /// By a number that grows with each session.
+    pub(super) members: BTreeMap<u64, Member>,
+    pub(super) config_revision: u64,
+    /// The version in that config; empty if the Service has no Settings.
+    pub(super) version: String,
+    /// The values of that version, or why its Secrets cannot be opened.
+    pub(super) latest: Option<Result<Arc<Settings>, String>>,
+    pub(super) audience: Audience,
+    /// The servers' last response for this version.
+    pub(super) response: CoordinateResponse,
+    /// What new commands get while a canary tries the latest.
+    previous: Option<Arc<Settings>>,
+    /// These two outlast the deletion of the Settings, as they do in the holder.
+    start_timeout: Duration,
+    min_healthy_time: Duration,
+}
+
+impl Group {
+    pub(super) fn set_latest(&mut self, version: &str, latest: Result<Arc<Settings>, String>) {
+        if let Some(settings) = latest.as_ref().ok().filter(|it| it.version.is_some()) {
+            (self.start_timeout, self.min_healthy_time) =
+                (settings.start_timeout, settings.min_healthy_time);
+        }
+        if let Some(Ok(previous)) = self.latest.replace(latest) {
+            self.previous = Some(previous);
+        }
+        if self.version != version {
+            (self.version, self.response) = (version.to_owned(), CoordinateResponse::default());
+            for member in self.members.values_mut() {
+                member.is_outdated = member.ended.is_some();
+            }
+        }
+    }
+
+    pub(super) fn error(&self) -> Option<&String> {
+        self.latest.as_ref()?.as_ref().err()
+    }
+
+    /// Makes the offers that are due. An offer of the latest version is never withdrawn.
+    pub(super) fn distribute(&mut self) {
+        let is_for_all = self.audience == Audience::All;
+        self.previous.take_if(|_| is_for_all);
+        let Some(Ok(latest)) = &self.latest else {
+            return;
+        };
+        let has_latest = |it: &Member| it.offered().as_ref() == Some(&self.version);
+        let candidates = self
+            .members
+            .iter()
+            .filter(|(_, it)| it.is_listed() && (it.ended.is_none() || has_latest(it)));
+        let canary = candidates.min_by_key(|(_, it)| {
+            (
+                !has_latest(it),
+                it.listen.is_empty(),
+                !it.condition.is_healthy,
+            )
+        });
+        let canary = canary
+            .map(|(key, _)| *key)
+            .filter(|_| self.audience == Audience::Canary);
+        for (key, member) in self.members.iter_mut().filter(|(_, it)| it.ended.is_none()) {
+            if is_for_all || canary == Some(*key) || has_latest(member) {
+                member.set_offer(latest);
+            } else if member.offered().is_none() {
+                member.set_offer(self.previous.as_ref().unwrap_or(latest));
+            }
+        }
+    }
+
+    pub(super) fn forget_ended(&mut self) {
+        let ended = self
+            .members
+            .iter()
+            .filter_map(|(key, it)| Some((it.is_listed(), it.ended?, *key)));
+        for (index, (_, time, key)) in BTreeSet::from_iter(ended).into_iter().rev().enumerate() {
+            if index >= ENDED_MAX || time.elapsed() >= ENDED_LIFETIME {
+                self.members.remove(&key);
+            }
+        }
+    }
+
+    /// Why `member` is not taking the latest version.
+    pub(super) fn waiting(&self, member: &Member) -> Option<String> {
+        if member.ended.is_none() && member.offered().as_ref() != Some(&self.version) {
+            let reason = match self.audience {
+                Audience::Unchanged => "the node has restarted, and its config may be out of date",
+                _ => "another instance tries the version first",
+            };
+            return Some(self.error().map_or(reason, String::as_str).to_owned());
+        }
+        let reason = &self.response.waiting;
+        (member.phase() == Phase::Waiting && !reason.is_empty()).then(|| reason.clone())
+    }
+
+    /// The fields of a request that describe the group.
+    pub(super) fn request(&self) -> CoordinateRequest {
+        let instances = self
+            .members
+            .values()
+            .map(|it| it.to_api(self.min_healthy_time));
+        let mut instances: Vec<_> = instances.collect();
+        if instances.len() > REPORTED_MAX {
+            // The one with the permit is among those that have restarted last or are next.
+            let next = instances.iter().position(|it| it.phase() == Phase::Waiting);
+            instances.drain(
+                ..next
+                    .unwrap_or(instances.len())
+                    .saturating_sub(REPORTED_MAX / 2),
+            );
+            instances.truncate(REPORTED_MAX);
+        }
+        let timeout = STOP_TIME + self.start_timeout + self.min_healthy_time;
+        CoordinateRequest {
+            config_revision: self.config_revision,
+            version: self.version.clone(),
+            timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+            instances,
+            ..CoordinateRequest::default()
+        }
+    }
+
+    /// Takes the response to `request`. The next request returns a permit that comes too late.
+    pub(super) fn accept(&mut self, request: &CoordinateRequest, response: &CoordinateResponse) {
+        if request.version != self.version {
+            return;
+        }
+        self.response = response.clone();
+        let permitted = self
+            .members
+            .values_mut()
+            .find(|it| it.id == response.permitted);
+        if let Some(member) = permitted.filter(|it| it.phase() == Phase::Waiting) {
+            member.permit();
+        }
+        // Reported again, a failure would return after a replacement has resolved it.
+        for failed in request
+            .instances
+            .iter()
+            .filter(|it| it.was_restarted && has_failed(it))
+        {
+            for member in self.members.values_mut().filter(|it| it.id == failed.id) {
+                member.was_restarted = false;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use service_local::protocol::{SettingsPhase, SettingsState};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    impl Group {
+        fn change(&mut self, version: &str, audience: Audience) {
+            let settings = Settings {
+                version: Some(version.into()),
+                ..Settings::default()
+            };
+            self.set_latest(version, Ok(Arc::new(settings)));
+            self.audience = audience;
+        }
+
+        fn member(&mut self, pid: u32) -> &mut Member {
+            let open = serde_json::from_str(r#"{"namespace":"a","service":"b"}"#).unwrap();
+            self.members
+                .entry(pid.into())
+                .or_insert_with(|| Member::new(&open, pid))
+        }
+
+        fn report(&mut self, pid: u32, offered: &str, phase: SettingsPhase) {
+            self.member(pid).set_state(SettingsState {
+                running: None,
+                offered: Some(offered.into()),
+                phase,
+            });
+        }
+
+        fn offers(&mut self) -> String {
+            self.distribute();
+            self.members.values().filter_map(Member::offered).collect()
+        }
+    }
+
+    #[test]
+    fn a_canary_that_crashed_has_no_successor() {
+        let mut group = Group::default();
+        group.change("a", Audience::All);
+        group.member(1);
+        group.member(2);
+        assert_eq!(group.offers(), "aa");
+        group.report(1, "a", SettingsPhase::Current);
+        group.report(2, "a", SettingsPhase::Current);
+        group.change("b", Audience::Canary);
+        assert_eq!(group.offers(), "ba");
+        group.report(
+            1,
+            "b",
+            SettingsPhase::Failed {
+                reason: String::new(),
+            },
+        );
+        group.member(1).ended = Some(Instant::now());
+        group.member(3);
+        assert_eq!(group.offers(), "baa");
+
+        group.change("a", Audience::All);
+        group.change("b", Audience::Canary);
+        assert_eq!(group.offers(), "bba");
+        group.audience = Audience::All;
+        assert_eq!(group.offers(), "bbb");
+    }
+
+    #[test]
+    fn a_restarted_node_keeps_its_canary() {
+        let mut group = Group::default();
+        group.change("b", Audience::Unchanged);
+        group.report(1, "a", SettingsPhase::Current);
+        assert_eq!(group.offers(), "a");
+        group.report(2, "b", SettingsPhase::Trying);
+        group.audience = Audience::Canary;
+        assert_eq!(group.offers(), "ab");
+    }
+
+    #[test]
+    fn without_its_secrets_a_version_reaches_no_command() {
+        let mut group = Group::default();
+        group.change("a", Audience::All);
+        group.member(1);
+        group.distribute();
+        group.set_latest("b", Err("no key".into()));
+        group.member(2);
+        assert_eq!(group.offers(), "a");
+        assert_eq!(group.waiting(&group.members[&2]).unwrap(), "no key");
+        group.change("b", Audience::All);
+        assert_eq!(group.offers(), "bb");
+    }
+}

@@ -1,0 +1,246 @@
+//! Decides which instance of a Service may restart. It does no I/O.
+//!
+//! A node reports the state of its instances, never an event, so any call repairs what a lost
+//! response or a restart has left behind. The permit has no lease: silence counts as a failure.
+
+use control_api::service::restart_instance::{Health, Phase};
+use control_api::service::{CoordinateRequest, CoordinateResponse, RestartInstance};
+use serde::{Deserialize, Serialize};
+
+/// The failed versions that are remembered, for nodes that run an earlier config.
+const FAILURES_MAX: usize = 4;
+
+/// The restarts of one Service. The default is not stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Permit {
+    /// It lasts until its instance is up again, on any version, or has ended, or is overdue.
+    restart: Option<Attempt>,
+    /// At most one for each version, oldest first.
+    failures: Vec<Attempt>,
+}
+
+/// The restart of one instance for one version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Attempt {
+    node: String,
+    instance: String,
+    listen: String,
+    /// The instances with the same `listen` that had the version already, and so do not replace it.
+    siblings: Vec<String>,
+    version: String,
+    /// The config revision of its node.
+    revision: u64,
+    /// A later revision with another version. From there on, this one may be tried again.
+    superseded_at: Option<u64>,
+    /// The generation and the sequence number of the request.
+    order: [u64; 2],
+    deadline_ms: u64,
+    /// Its failure then stops nothing. Otherwise one broken machine would block every fix.
+    was_down: bool,
+    has_failed: bool,
+}
+
+/// A request from a node that may run the Service.
+pub(super) struct Call<'a> {
+    pub(super) node: &'a str,
+    pub(super) request: &'a CoordinateRequest,
+    pub(super) now_ms: u64,
+}
+
+impl Permit {
+    /// Counts an overdue restart as failed. Every reader does so, so it need not be stored.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        if let Some(overdue) = self.restart.take_if(|it| it.deadline_ms <= now_ms) {
+            self.fail(overdue);
+        }
+    }
+
+    /// Drops what concerns a node that may no longer run the Service.
+    pub(super) fn forget(&mut self, node: &str) {
+        self.restart.take_if(|it| it.node == node);
+        self.failures.retain(|it| it.node != node);
+    }
+
+    pub(super) fn decide(&mut self, call: &Call<'_>) -> CoordinateResponse {
+        let request = call.request;
+        let is_delayed =
+            (self.restart.iter()).any(|it| it.node == call.node && it.order > call.order());
+        let mut permitted = None;
+        if !is_delayed {
+            for attempt in self.restart.iter_mut().chain(&mut self.failures) {
+                if attempt.version != request.version && attempt.revision < request.config_revision
+                {
+                    attempt.superseded_at.get_or_insert(request.config_revision);
+                }
+            }
+            self.follow_restart(call);
+            self.follow_failures(call);
+            permitted = self.grant(call);
+        }
+        let failure = self.failure(&request.version, request.config_revision);
+        let waiting = match (failure, &self.restart) {
+            (Some(failed), _) => format!(
+                "{} {}; roll back or fix the Settings, or start that instance again",
+                failed.subject(),
+                if failed.has_failed {
+                    "failed on this version"
+                } else {
+                    "did not come back from its restart"
+                }
+            ),
+            (None, Some(restart)) => format!("{} is restarting", restart.subject()),
+            (None, None) => String::new(),
+        };
+        CoordinateResponse {
+            permitted: permitted.unwrap_or_default(),
+            waiting,
+            is_stopped: failure.is_some(),
+        }
+    }
+
+    fn follow_restart(&mut self, call: &Call<'_>) {
+        let Some(restart) = &mut self.restart else {
+            return;
+        };
+        // After its node has restarted, an instance is missing until it reconnects.
+        let Some(instance) = restart.find(call) else {
+            return;
+        };
+        if has_failed(instance) && instance.version == restart.version && !restart.has_failed {
+            // It needs time to return to the previous version.
+            (restart.has_failed, restart.deadline_ms) = (true, call.deadline_ms());
+            let failed = restart.clone();
+            self.fail(failed);
+        }
+        let is_over = match instance.phase() {
+            Phase::Busy => false,
+            Phase::Exited | Phase::Stopped => true,
+            _ => instance.health() == Health::Up,
+        };
+        self.restart.take_if(|_| is_over);
+    }
+
+    fn follow_failures(&mut self, call: &Call<'_>) {
+        self.failures.retain(|it| !it.is_resolved(call));
+        // An instance can fail after it has released the permit.
+        for instance in call.instances() {
+            if instance.was_restarted
+                && has_failed(instance)
+                && instance.version == call.request.version
+            {
+                self.fail(Attempt {
+                    has_failed: true,
+                    ..Attempt::new(call, instance)
+                });
+            }
+        }
+    }
+
+    /// The id of the instance that may restart.
+    fn grant(&mut self, call: &Call<'_>) -> Option<String> {
+        let request = call.request;
+        let failure = self.failure(&request.version, request.config_revision);
+        let is_down = |it: &RestartInstance| it.health() == Health::Down;
+        let is_eligible = |it: &&RestartInstance| {
+            let is_own = |attempt: &Attempt| attempt.node == call.node && attempt.instance == it.id;
+            it.phase() == Phase::Waiting
+                && it.version == request.version
+                && self.restart.iter().chain(failure).all(is_own)
+                && (!request.yields || is_down(it) || self.restart.is_some())
+        };
+        let chosen = call
+            .instances()
+            .filter(is_eligible)
+            .min_by_key(|it| !is_down(it))?;
+        // An instance that is still starting from its last restart is not broken.
+        let is_starting = self.restart.iter().any(|it| !it.was_down && !it.has_failed);
+        self.restart = Some(Attempt {
+            was_down: is_down(chosen) && !is_starting,
+            ..Attempt::new(call, chosen)
+        });
+        Some(chosen.id.clone())
+    }
+
+    /// The failure that stops `version` on a node that runs the config `revision`.
+    fn failure(&self, version: &str, revision: u64) -> Option<&Attempt> {
+        let failure = self.failures.iter().find(|it| it.version == version);
+        failure.filter(|it| it.superseded_at.is_none_or(|at| revision < at))
+    }
+
+    fn fail(&mut self, attempt: Attempt) {
+        if attempt.was_down || self.failure(&attempt.version, attempt.revision).is_some() {
+            return;
+        }
+        self.failures.retain(|it| it.version != attempt.version);
+        if self.failures.len() >= FAILURES_MAX {
+            self.failures.remove(0);
+        }
+        self.failures.push(attempt);
+    }
+}
+
+impl Attempt {
+    fn new(call: &Call<'_>, instance: &RestartInstance) -> Self {
+        let siblings = call
+            .instances()
+            .filter(|it| it.listen == instance.listen && runs(it, &instance.version));
+        Self {
+            node: call.node.to_owned(),
+            instance: instance.id.clone(),
+            listen: instance.listen.clone(),
+            siblings: siblings.map(|it| it.id.clone()).collect(),
+            version: instance.version.clone(),
+            revision: call.request.config_revision,
+            superseded_at: None,
+            order: call.order(),
+            deadline_ms: call.deadline_ms(),
+            was_down: false,
+            has_failed: false,
+        }
+    }
+
+    fn find<'a>(&self, call: &Call<'a>) -> Option<&'a RestartInstance> {
+        call.instances()
+            .find(|it| call.node == self.node && it.id == self.instance)
+    }
+
+    /// Whether the instance was stopped deliberately, or it or its replacement is up on the version.
+    fn is_resolved(&self, call: &Call<'_>) -> bool {
+        let is_up = |it: &RestartInstance| runs(it, &self.version) && it.health() == Health::Up;
+        let replaces =
+            |it: &RestartInstance| it.listen == self.listen && !self.siblings.contains(&it.id);
+        match self.find(call).filter(|it| it.phase() != Phase::Exited) {
+            Some(own) => own.phase() == Phase::Stopped || is_up(own),
+            None => call.node == self.node && call.instances().any(|it| replaces(it) && is_up(it)),
+        }
+    }
+
+    fn subject(&self) -> String {
+        format!("an instance on {} ({})", self.node, self.instance)
+    }
+}
+
+impl<'a> Call<'a> {
+    fn instances(&self) -> std::slice::Iter<'a, RestartInstance> {
+        self.request.instances.iter()
+    }
+
+    fn order(&self) -> [u64; 2] {
+        [self.request.generation, self.request.sequence]
+    }
+
+    fn deadline_ms(&self) -> u64 {
+        self.now_ms.saturating_add(self.request.timeout_ms)
+    }
+}
+
+pub(super) fn has_failed(instance: &RestartInstance) -> bool {
+    matches!(instance.phase(), Phase::Failed | Phase::Exited)
+}
+
+fn runs(instance: &RestartInstance, version: &str) -> bool {
+    instance.phase() == Phase::Current && instance.version == version
+}
+
+#[cfg(test)]
+mod tests;
