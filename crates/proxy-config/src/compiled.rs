@@ -26,9 +26,10 @@ pub use crate::kind::service::static_instance::StaticInstance;
 pub use crate::kind::service::user::UnixUser;
 pub use crate::kind::service::{ProbeMode, Service};
 pub use crate::kind::split::{Split, SplitTarget};
-pub use crate::kind::virtual_host::action::Action;
+pub use crate::kind::virtual_host::action::{Action, FilesAction};
+pub use crate::kind::virtual_host::limits::RouteLimits;
 pub use crate::kind::virtual_host::mirror::Mirror;
-pub use crate::kind::virtual_host::route::{Route, RouteLimits};
+pub use crate::kind::virtual_host::route::Route;
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};
 pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::pipeline::compile::CompiledConfig;
@@ -39,12 +40,14 @@ pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;
 pub use crate::policy::edition::Edition;
+pub use crate::policy::files::Files;
 pub use crate::policy::forwarded::{
     ForwardingPolicy, ORIGIN_HEADERS, UntrustedHeaders, is_forwarded_header, resembles,
 };
-pub use crate::policy::hash::{HashOn, HashPolicy, NewCookie};
+pub use crate::policy::hash::{CookieAttribute, HashOn, HashPolicy, NewCookie};
 pub use crate::policy::headers::template::{HeaderTemplate, Variable};
 pub use crate::policy::headers::{HeaderChange, HeaderChanges};
+pub use crate::policy::health_check::steps::ProbeStep;
 pub use crate::policy::health_check::{HealthCheck, HealthCheckKind};
 pub use crate::policy::http2::Http2Options;
 pub use crate::policy::limits::{Limits, TunnelLimits};

@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The non-empty items of all lines of a header, without surrounding white space. A comma in a
 /// quoted string also ends an item.
-pub(crate) fn list_items<'a>(
+pub fn list_items<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
 ) -> impl Iterator<Item = &'a [u8]> + use<'a> {

@@ -14,4 +14,4 @@ pub(crate) mod worker;
 pub(crate) use active_listener::{ActiveListener, ListenerRole, OutboundKind, OutboundListener};
 pub(crate) use listener::WorkerListener;
 pub(crate) use routing::{Routing, Snapshot};
-pub(crate) use worker::{ConnectionPermit, Parked, Worker};
+pub(crate) use worker::{ConnectionPermit, NodeHandles, Parked, Worker};

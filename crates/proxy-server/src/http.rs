@@ -6,10 +6,12 @@
 //! - [`request`]: the context, deadlines and record of one request.
 //! - [`filter`]: the filter chain and the built-in filters.
 //! - [`forward`]: attempts, retries, hedging, mirroring and tunnels.
+//! - [`files`]: responses from static files.
 //! - [`trace`]: the span of a request.
 //! - [`pipeline`]: runs the above in order.
 //! - [`inbound`]: takes the place of the pipeline for calls that arrive at the service port.
 
+mod files;
 pub(crate) mod filter;
 pub(crate) mod forward;
 pub(crate) mod inbound;

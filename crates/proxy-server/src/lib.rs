@@ -17,6 +17,7 @@
 //! | `cluster` | the cluster manager, connection pools, circuit breakers, outlier detection |
 //! | `certificates` | loading and reloading the TLS certificates of listeners and clusters |
 //! | [`health_check`] | active health checks |
+//! | `files` | finding and reading static files, off the workers |
 //! | `filters` | the running instances of the configured filters |
 //! | `context` | the per-worker state that connections and requests run against |
 //! | `http` | the request pipeline: routing, filters, forwarding, local replies |
@@ -29,6 +30,7 @@ mod certificates;
 mod cluster;
 mod context;
 mod downstream;
+mod files;
 mod filters;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

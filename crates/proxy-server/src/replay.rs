@@ -1,6 +1,7 @@
 //! Runs the traffic sample through two configs, and reports the difference.
 //!
-//! It does no I/O, and parses, routes and authorizes with the functions that serve real traffic.
+//! It parses, routes and authorizes with the functions that serve real traffic, and leaves all I/O
+//! to [`NodeState`].
 //! Each module imports only those before it in this list:
 //!
 //! - [`trace`]: what one config does with one shape.

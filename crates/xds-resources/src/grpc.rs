@@ -134,6 +134,7 @@ fn translate_route(
         (Err(refusal), ..) | (_, Err(refusal), _) => Err(refusal.clone()),
         _ if !is_unprotected(listener, route, cx) => Ok(refusing()),
         (.., Action::Forward(split)) => forward(route, split, at, cx),
+        (.., Action::Files(_)) => Err(Refusal::new("files", "gRPC does not serve files")),
         (.., Action::Redirect(_) | Action::Respond(_)) => Ok(refusing()),
     };
     let action = action.unwrap_or_else(|refusal| {

@@ -58,6 +58,7 @@ pub(crate) fn translate(
             json!({"redirect": rewrite::redirect(redirect, &conditions.path)?})
         }
         Action::Respond(response) => respond(response, &mut mutations),
+        Action::Files(_) => return Err(Refusal::new("files", "Envoy does not serve files")),
     };
     if let (Some(bytes), Some(_)) = (limits.body, route.action.split()) {
         if !upgrades.is_empty() {
@@ -197,6 +198,10 @@ pub(crate) fn hash_policy(policy: &HashPolicy) -> Value {
             "name": name,
             "ttl": new.as_ref().map(|cookie| duration(cookie.ttl)),
             "path": new.as_ref().map(|cookie| &cookie.path),
+            "attributes": new.as_ref().filter(|it| !it.attributes.is_empty()).map(|cookie| {
+                let attributes = cookie.attributes.iter();
+                Value::from_iter(attributes.map(|it| json!({"name": it.name, "value": it.value})))
+            }),
         }}),
         HashOn::SourceIp => json!({"connection_properties": {"source_ip": true}}),
         HashOn::QueryParameter(name) => json!({"query_parameter": {"name": name}}),

@@ -69,6 +69,8 @@ pub struct NodeOptions {
     pub labels: BTreeMap<String, String>,
     /// Proxy worker threads.
     pub workers: usize,
+    /// The directories below which routes may serve files.
+    pub files_roots: Vec<PathBuf>,
     /// Threads of the control runtime, which runs the store.
     pub control_threads: usize,
     /// The IP address for listeners that specify only a port, such as `bind: ":8080"`.
@@ -172,6 +174,11 @@ pub enum OptionsError {
     /// `--workers` is out of range.
     #[error("--workers {0}: use 1 to {WORKERS_MAX}; the default is one per core")]
     Workers(usize),
+    /// `--files-root` is relative, the whole machine, or in the data directory.
+    #[error(
+        "--files-root {0:?}: use an absolute path such as /srv/www; not /, and not in the data directory"
+    )]
+    FilesRoot(PathBuf),
     /// `--control-threads` is out of range.
     #[error(
         "--control-threads {0}: use 1 to {WORKERS_MAX}; the default is half the cores, at most \
@@ -229,6 +236,7 @@ impl NodeOptions {
             zone: None,
             labels: BTreeMap::new(),
             workers: cores(),
+            files_roots: Vec::new(),
             control_threads: (cores() / 2).clamp(1, CONTROL_THREADS_DEFAULT_MAX),
             proxy_ip: Ipv4Addr::UNSPECIFIED.into(),
             dns_servers: Vec::new(),
@@ -283,6 +291,12 @@ impl NodeOptions {
         }
         if !(1..=WORKERS_MAX).contains(&self.control_threads) {
             return Err(OptionsError::ControlThreads(self.control_threads));
+        }
+        for root in &self.files_roots {
+            if root.is_relative() || root.file_name().is_none() || root.starts_with(&self.data_dir)
+            {
+                return Err(OptionsError::FilesRoot(root.clone()));
+            }
         }
         if let Some(schedule) = &self.snapshots {
             if schedule.interval < Duration::from_secs(1) || schedule.keep == 0 {

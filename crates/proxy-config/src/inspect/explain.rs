@@ -20,6 +20,7 @@ use crate::kind::cluster::Cluster;
 use crate::kind::cluster::endpoint::Endpoint;
 use crate::kind::filter::RouteFilters;
 use crate::kind::listener::{HttpListener, Listener, Protocol};
+use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
@@ -142,10 +143,7 @@ impl Explanation {
             path: &path,
             query,
         };
-        let mut text = route.action.describe(&url);
-        if *route.rewrite != Rewrite::default() {
-            text = with_rewrite(&text, http, route, request, &url);
-        }
+        let mut text = describe_action(http, route, request, &url);
         if let Some(rejection) = upgrade_rejection(route, request) {
             text = format!("respond {rejection}");
         }
@@ -214,6 +212,24 @@ fn with_rewrite(
     match route.rewrite.path.apply(url.path) {
         Ok(path) => format!("{action}, as {path} for host {host}{change}{response}"),
         Err(error) => format!("respond 500: {error}"),
+    }
+}
+
+fn describe_action(
+    http: &HttpListener,
+    route: &Route,
+    request: &ExplainRequest,
+    url: &RequestUrl<'_>,
+) -> String {
+    let normalized = RequestPath::from_normalized(url.path.normalized.clone());
+    let text = match (&route.action, route.rewrite.path.apply(&normalized)) {
+        (Action::Files(_), Err(error)) => return format!("respond 500: {error}"),
+        (Action::Files(action), Ok(path)) => action.describe(&request.method, &path),
+        (action, _) => action.describe(url),
+    };
+    match route.action.split().is_some() && *route.rewrite != Rewrite::default() {
+        true => with_rewrite(&text, http, route, request, url),
+        false => text,
     }
 }
 

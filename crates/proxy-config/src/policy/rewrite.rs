@@ -85,6 +85,16 @@ pub struct RegexRewriteSpec {
 }
 
 impl RewriteSpec {
+    /// Rejects the fields that have no effect without an upstream.
+    pub(crate) fn validate_for_files(&self, at: Validator<'_>) {
+        let sets_host =
+            self.host.is_some() || self.host_from_header.is_some() || self.host_from_endpoint;
+        at.reject_if(
+            sets_host || self.response.is_some(),
+            "only a path rewrite applies to files; remove the other fields, or set `to`",
+        );
+    }
+
     pub(crate) fn validate(&self, matches: &MatchSpec, at: Validator<'_>) {
         let Self {
             path,

@@ -9,7 +9,7 @@ const WEIGHT_MAX: Weight = 1000;
 
 /// The encoding that the client rates highest, or `None` to leave the response as it is. `accepted`
 /// has the items of `Accept-Encoding`, and the order of `offered` breaks ties.
-pub(crate) fn choose_encoding<'a>(
+pub fn choose_encoding<'a>(
     accepted: impl Iterator<Item = &'a [u8]>,
     offered: &[Encoding],
 ) -> Option<Encoding> {

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use proxy_trace::{SpanBuffer, SpanQueue};
@@ -21,6 +22,8 @@ use crate::context::listener::WorkerListener;
 use crate::context::pacing::RequestPacer;
 use crate::context::parking::ParkingTicket;
 use crate::context::routing::Routing;
+use crate::files::cache::WorkerFiles;
+use crate::files::node::NodeFiles;
 use crate::filters::WorkerFilters;
 use crate::net::clock::WallClock;
 use crate::sample::Sampler;
@@ -36,6 +39,16 @@ use crate::stats::routes::WorkerRouteStats;
 /// buffers.
 const UNPARKED_MAX: usize = 128;
 
+/// The state that all workers share.
+#[derive(Debug, Clone)]
+pub(crate) struct NodeHandles {
+    pub(crate) stats: NodeStats,
+    pub(crate) spans: SpanQueue,
+    pub(crate) managed_certificates: ManagedCertificates,
+    pub(crate) service_certificates: ServiceCertificates,
+    pub(crate) files: Arc<NodeFiles>,
+}
+
 /// The state that a worker's tasks share.
 #[derive(Debug)]
 pub(crate) struct Worker {
@@ -49,6 +62,7 @@ pub(crate) struct Worker {
     pub(crate) hosted_instances: HostedInstances,
     pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
+    pub(crate) files: WorkerFiles,
     pub(crate) managed_certificates: ManagedCertificates,
     pub(crate) service_certificates: ServiceCertificates,
     routing: RefCell<Rc<Routing>>,
@@ -113,14 +127,14 @@ impl Drop for Parked<'_> {
 
 impl Worker {
     /// A worker without listeners that serves at most `connections_max` downstream connections.
-    pub(crate) fn new(
-        index: usize,
-        connections_max: usize,
-        stats: NodeStats,
-        spans: SpanQueue,
-        managed_certificates: ManagedCertificates,
-        service_certificates: ServiceCertificates,
-    ) -> Self {
+    pub(crate) fn new(index: usize, connections_max: usize, node: NodeHandles) -> Self {
+        let NodeHandles {
+            stats,
+            spans,
+            managed_certificates,
+            service_certificates,
+            files,
+        } = node;
         Self {
             index,
             log: AccessLogs::new(stats.logs),
@@ -132,6 +146,7 @@ impl Worker {
             hosted_instances: stats.instances,
             spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
+            files: WorkerFiles::new(files),
             managed_certificates,
             service_certificates,
             routing: RefCell::default(),

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use socket2::SockRef;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
@@ -290,6 +291,22 @@ impl Writer {
             self.pending.shrink_to(PENDING_BYTES_MAX);
         }
         Ok(())
+    }
+
+    /// Flushes, waits for capacity, and duplicates the socket, so that another thread can write to it.
+    /// `None` with TLS, or if there are no descriptors left.
+    pub(crate) async fn writable_socket(&mut self) -> io::Result<Option<OwnedFd>> {
+        self.flush().await?;
+        let WriteHalf::Tcp(half) = &self.half else {
+            return Ok(None);
+        };
+        let socket: &TcpStream = half.as_ref();
+        // Tokio's cached readiness does not reflect the other thread's writes.
+        let duplicate = || match unsent::is_blocked(socket) {
+            true => Err(io::ErrorKind::WouldBlock.into()),
+            false => Ok(socket.as_fd().try_clone_to_owned().ok()),
+        };
+        socket.async_io(Interest::WRITABLE, duplicate).await
     }
 
     /// Encrypts and writes the pending bytes, followed by `data`.

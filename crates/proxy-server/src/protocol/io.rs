@@ -5,6 +5,7 @@
 //! module.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -60,6 +61,15 @@ pub(crate) trait BodySink {
 
     /// Sends buffered data.
     async fn flush(&mut self) -> io::Result<()>;
+
+    /// A duplicate of the socket, once it is flushed and writable. `None` if body data needs framing
+    /// or encryption.
+    async fn writable_socket(&mut self) -> io::Result<Option<OwnedFd>> {
+        Ok(None)
+    }
+
+    /// Counts data that was written to [`BodySink::writable_socket`].
+    fn count_sent(&mut self, _bytes: u64) {}
 
     /// Ends the body.
     async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()>;

@@ -11,6 +11,7 @@ use proxy_config::compiled::{Cluster, HeaderChange, Labels, Protocol, Split, Spl
 
 use super::trace::{Certificate, End, Failure, Scope, Trace};
 use super::upstream::{Served, Upstreams, first, resource, untested_port, untested_service};
+use crate::files::roots::Via;
 
 /// Smaller shares are rounding errors.
 const SHARE_MIN: f64 = 1e-9;
@@ -148,6 +149,18 @@ impl Comparison<'_> {
                 let text = format!("Service/{} has {untested}", new.name);
                 Some(Difference::unknown(Scope::Request, text))
             }
+            (End::File { files: old, .. }, End::File { files, .. })
+                if self.old.upstream_path == self.new.upstream_path && old == files =>
+            {
+                None
+            }
+            (_, End::File { files, via }) => Some(match via {
+                None => Difference::unknown(Scope::Request, format!("{files}, if the file exists")),
+                Some(Via::Fallback) => {
+                    Difference::changes(Outcome::Served, format!("the fallback of {files}"))
+                }
+                Some(_) => Difference::changes(Outcome::Served, files.to_string()),
+            }),
             (End::Respond(old), End::Respond(new)) if old == new => None,
             (_, End::Respond(status)) => Some(Difference::changes(
                 Outcome::Served,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Method;
 use mesh_report::report::Outcome;
 use proxy_config::compiled::{
-    Action, ClientSettings, HttpListener, Protocol, RequestUrl, Route, Router,
+    Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router,
 };
 use proxy_config::filter::FilterConfig;
 use proxy_config::{Domain, ExplainRequest, RequestView, split_host};
@@ -13,6 +13,8 @@ use proxy_config::{Domain, ExplainRequest, RequestView, split_host};
 use super::filters;
 use super::request::{ReplayedRequest, rebuild_head};
 use super::trace::{End, Failure, Scope, Trace, UndecidedRoute};
+use crate::files::error::FileError;
+use crate::files::name::FileName;
 use crate::http::forward::upgrade;
 use crate::http::reply::ReplyReason;
 use crate::http::request::forwarded::X_FORWARDED_PROTO;
@@ -114,7 +116,7 @@ fn serve_once<'a>(
     }
     match filters::pass(trace, route.filters.chain(routes.filters), Some(&request))? {
         Some(reply) => Ok(reply),
-        None => act(trace, route, &target, headers.first_scheme()),
+        None => act(trace, route, sampled, &target, headers.first_scheme()),
     }
 }
 
@@ -152,6 +154,7 @@ fn find_route<'a>(
 fn act<'a>(
     trace: &mut Trace<'a>,
     route: &Route,
+    sampled: &Request,
     target: &Target<'_>,
     scheme: &str,
 ) -> Result<End<'a>, Failure> {
@@ -165,6 +168,19 @@ fn act<'a>(
                 .map_err(invalid)?
                 .into();
             Ok(End::Forward(split.clone()))
+        }
+        Action::Files(action) => {
+            let (path, rewrite) = (&target.path, &route.rewrite.path);
+            trace.upstream_path = rewrite.apply(path).map_err(invalid)?.into();
+            Ok(match find_file(trace, action, sampled)? {
+                End::File { via: Some(via), .. } if via.needs_slash(&path.normalized, rewrite) => {
+                    End::Redirect {
+                        status: 301,
+                        location: format!("{scheme}://{}{}/", target.host, path.normalized),
+                    }
+                }
+                end => end,
+            })
         }
         Action::Respond(response) => match response.status {
             status @ 400.. => Err(Failure::status(status, "direct response")),
@@ -189,6 +205,28 @@ fn act<'a>(
             })
         }
     }
+}
+
+fn find_file<'a>(
+    trace: &Trace<'a>,
+    action: &FilesAction,
+    sampled: &Request,
+) -> Result<End<'a>, Failure> {
+    let files = action.files.clone();
+    let name = FileName::of_request(&sampled.method, &trace.upstream_path);
+    let via = match (
+        name.and_then(|name| trace.node.file(&files, name)),
+        &action.to,
+    ) {
+        (Ok(via), _) => Some(via),
+        (Err(error), Some(split)) if error.falls_back() => return Ok(End::Forward(split.clone())),
+        (Err(FileError::NotFound), _) if sampled.is_path_cut => None,
+        (Err(FileError::Timeout), _) => None,
+        (Err(error), _) => {
+            return Err(Failure::status(error.status().as_u16(), &error.to_string()));
+        }
+    };
+    Ok(End::File { files, via })
 }
 
 /// Follows redirects as a client would. `None` if they leave this node, or cannot be followed.

@@ -225,6 +225,7 @@ fn before(old: &Trace<'_>, served: &Served, difference: &Difference) -> String {
             format!("Listener/{}", listener.name)
         }
         (_, End::Forward(_), Some(cluster)) => resource(cluster, served.subset.as_ref()),
+        (_, End::File { files, .. }, _) => files.to_string(),
         (_, End::Respond(status), _) => format!("direct response {status}"),
         (_, End::Redirect { status, .. }, _) => format!("redirect {status}"),
         _ => String::new(),

@@ -7,10 +7,14 @@ use std::time::SystemTime;
 use mesh_report::report::Effect;
 use model::ConfigRevision;
 use proptest::prelude::*;
+use proxy_config::compiled::Files;
 use proxy_config::compiled::{Cluster, Listener, TargetNode};
 use proxy_config::{compile, parse_documents};
 
 use super::*;
+use crate::files::error::FileError;
+use crate::files::name::FileName;
+use crate::files::roots::Via;
 use crate::sample::Group;
 use crate::sample::shape::{Payload, Request, Tls};
 
@@ -25,6 +29,10 @@ const BASE: &str = "\
 struct Node(Arc<CompiledConfig>);
 
 impl NodeState for Node {
+    fn file(&self, _: &Arc<Files>, _: FileName) -> Result<Via, FileError> {
+        Err(FileError::NotFound)
+    }
+
     fn now(&self) -> SystemTime {
         SystemTime::UNIX_EPOCH
     }

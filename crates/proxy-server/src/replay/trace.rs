@@ -6,10 +6,13 @@ use std::time::SystemTime;
 
 use mesh_report::report::{FlowKey, Outcome};
 use proxy_config::compiled::{
-    Cluster, CompiledConfig, Listener, Route, Service, ServicePort, Split,
+    Cluster, CompiledConfig, Files, Listener, Route, Service, ServicePort, Split,
 };
 use proxy_config::filter::FilterConfig;
 
+use crate::files::error::FileError;
+use crate::files::name::FileName;
+use crate::files::roots::Via;
 use crate::sample::shape::Shape;
 use crate::stats::flows::FlowParts;
 
@@ -22,6 +25,9 @@ pub(crate) trait NodeState {
 
     /// The running cluster with this key, including its discovered endpoints.
     fn cluster(&self, key: &str) -> Option<Arc<Cluster>>;
+
+    /// How this node's disk would serve `name`.
+    fn file(&self, files: &Arc<Files>, name: FileName) -> Result<Via, FileError>;
 }
 
 /// A listener's certificate, as a client would judge it.
@@ -72,6 +78,11 @@ pub(super) enum End<'a> {
     Fail(Failure),
     Forward(Split),
     Respond(u16),
+    File {
+        files: Arc<Files>,
+        /// `None` if the disk or the sample cannot show whether the file exists.
+        via: Option<Via>,
+    },
     Redirect {
         status: u16,
         location: String,

@@ -56,7 +56,7 @@ impl<'a> Upstreams<'a> {
         match &old.end {
             _ if old.aborted.as_ref().is_some_and(|(share, _)| *share >= 1.0) => Vec::new(),
             End::Fail(_) | End::OtherProtocol | End::NotSent => Vec::new(),
-            End::Respond(_) | End::Redirect { .. } => whole(None),
+            End::Respond(_) | End::File { .. } | End::Redirect { .. } => whole(None),
             End::Deliver(_, port) => whole(Some(port.local.clone())),
             End::Forward(split) => (split.shares())
                 .filter(|(target, _)| self.has_endpoints(target) != Some(false))

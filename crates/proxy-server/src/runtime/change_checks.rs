@@ -1,11 +1,12 @@
 //! A staged node's own checks of a config change, which need no traffic.
 //!
-//! `listeners` and `clusters` compare the two configs and list the checks, and this module runs
-//! them. No check passes through a worker, so none is counted, sampled or logged.
+//! `listeners`, `clusters` and `files` compare the two configs and list the checks, and this module
+//! runs them. No check passes through a worker, so none is counted, sampled or logged.
 
 mod check;
 mod clusters;
 mod dial;
+mod files;
 mod listeners;
 #[cfg(test)]
 mod tests;
@@ -105,6 +106,7 @@ impl ChangeChecker {
     /// Reads certificate files.
     fn plan(&self, before: &CompiledConfig, after: &CompiledConfig) -> Vec<Check> {
         let mut checks = listeners::checks(before, after, &*self.keys);
+        checks.extend(files::checks(before, after));
         checks.extend(clusters::checks(before, after));
         checks.extend(clusters::instance_checks(before, after, &self.node));
         checks.sort_by_cached_key(Check::rank);
@@ -171,6 +173,7 @@ impl ChangeChecker {
                     spawn_blocking(move || listeners::run_handshake(&handshake, &managed));
                 running.await.map_err(Failure::new)?
             }
+            Test::Files(files) => self.proxy.files.check(files).await.map_err(Failure::new),
             Test::Exists(cluster, choice) => self.endpoints(cluster, choice).map(drop),
             Test::Connects(dialed) => {
                 let endpoints = self.endpoints(&dialed.cluster, &dialed.choice)?;
@@ -196,7 +199,7 @@ fn record(results: &mut ChangeChecks, check: Check, result: Result<(), Problem>)
         (Ok(()), Test::Listening(_)) => return results.listeners += 1,
         (Ok(()), Test::Handshake(_)) => return results.names += 1,
         (Ok(()), Test::Connects(_)) => return results.endpoints += 1,
-        (Ok(()), Test::Exists(..) | Test::Impossible(_)) => return,
+        (Ok(()), Test::Exists(..) | Test::Files(_) | Test::Impossible(_)) => return,
         (Err(Problem::Regression(cause)), _) => (&mut results.failed, cause),
         (Err(Problem::Unverified(cause)), _) => {
             results.unverified_count += 1;

@@ -138,6 +138,11 @@ const LISTENER_COUNTERS: &[Definition<ListenerCounters>] = &[
         "Requests handled by a direct response route",
         |c| &c.direct_responses,
     ),
+    (
+        "http_rq_files",
+        "Requests handled by a files route without an upstream",
+        |c| &c.files,
+    ),
     ("http_downstream_cx_rx_bytes", "Body bytes received", |c| {
         &c.bytes_received
     }),

@@ -23,8 +23,10 @@ pub struct ProxyOptions {
     pub connections: usize,
     /// The output of the access logs that have no file.
     pub access_log: Box<dyn io::Write + Send>,
-    /// The node's data directory, in which no access log may be written.
+    /// The node's data directory, in which no access log may be written and no file is served.
     pub data_dir: Option<PathBuf>,
+    /// The directories below which routes may serve files.
+    pub files_roots: Vec<PathBuf>,
     /// How often certificate files are checked for changes.
     pub reload_interval: Duration,
     /// Where to listen for calls between services; `None` disables them.
@@ -46,6 +48,7 @@ impl Default for ProxyOptions {
             connections: CONNECTIONS_MAX,
             access_log: Box::new(io::stdout()),
             data_dir: None,
+            files_roots: Vec::new(),
             reload_interval: tls::RELOAD_INTERVAL,
             services: None,
             private_keys: Arc::new(PlaintextKeys),

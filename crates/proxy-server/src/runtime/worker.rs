@@ -9,21 +9,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use proxy_trace::SpanQueue;
-use tls::service::ServiceCertificates;
 use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::certificates::managed::ManagedCertificates;
 use crate::cluster::ClusterUpdates;
-use crate::context::Worker;
 use crate::context::pacing::ADMIT_INTERVAL;
+use crate::context::{NodeHandles, Worker};
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
 use crate::runtime::liveness::Heartbeat;
-use crate::stats::NodeStats;
 
 /// How often a worker closes expired idle connections and flushes its access log and spans.
 const TICK: Duration = Duration::from_millis(500);
@@ -34,10 +30,7 @@ pub(crate) struct WorkerThread {
     pub(crate) index: usize,
     /// This worker's share of the downstream connection limit.
     pub(crate) connections_max: usize,
-    pub(crate) stats: NodeStats,
-    pub(crate) spans: SpanQueue,
-    pub(crate) managed_certificates: ManagedCertificates,
-    pub(crate) service_certificates: ServiceCertificates,
+    pub(crate) node: NodeHandles,
     pub(crate) commands: mpsc::Receiver<Command>,
     /// Announces new endpoint sets.
     pub(crate) cluster_updates: ClusterUpdates,
@@ -75,22 +68,12 @@ impl WorkerThread {
         let Self {
             index,
             connections_max,
-            stats,
-            spans,
-            managed_certificates,
-            service_certificates,
+            node,
             mut commands,
             mut cluster_updates,
             heartbeat,
         } = self;
-        let worker = Worker::new(
-            index,
-            connections_max,
-            stats,
-            spans,
-            managed_certificates,
-            service_certificates,
-        );
+        let worker = Worker::new(index, connections_max, node);
         let worker = Rc::new(worker);
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });

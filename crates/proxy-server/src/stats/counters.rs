@@ -80,6 +80,8 @@ pub(crate) struct ListenerCounters {
     pub(crate) redirects: Counter,
     /// Requests handled by a `respond` route.
     pub(crate) direct_responses: Counter,
+    /// Requests that a `files` route did not forward.
+    pub(crate) files: Counter,
     /// By status class, from 1xx.
     pub(crate) responses: [Counter; 5],
     pub(crate) bytes_received: Counter,
@@ -151,6 +153,7 @@ pub(crate) struct ClusterCounters {
     pub(crate) resets_received: Counter,
     pub(crate) resets_sent: Counter,
     pub(crate) none_healthy: Counter,
+    pub(crate) closed_unhealthy: Counter,
     /// Mirrored requests sent to this cluster; `mirror_overflows` counts the dropped ones.
     pub(crate) mirrors: Counter,
     pub(crate) mirror_overflows: Counter,

@@ -9,7 +9,8 @@ use crate::inspect::explain::live::{HashInput, LiveState};
 use crate::inspect::explain::target::{ExplainedTarget, explain_targets};
 use crate::kind::listener::HttpListener;
 use crate::kind::split::Split;
-use crate::kind::virtual_host::route::{Route, RouteLimits};
+use crate::kind::virtual_host::limits::RouteLimits;
+use crate::kind::virtual_host::route::Route;
 use crate::policy::hash::HashOn;
 use crate::policy::headers::ExplainedHeaders;
 use crate::policy::retry::ExplainedRetry;
@@ -91,8 +92,8 @@ impl ExplainedRoute {
             route: Some(*index),
             timeout: to.and(timeout).map(Time),
             timeout_ends_at_head: to.is_some() && timeout_ends_at_head,
-            idle_timeout: to.and(idle_timeout).map(Time),
-            max_stream_duration: to.and(max_stream_duration).map(Time),
+            idle_timeout: idle_timeout.map(Time),
+            max_stream_duration: max_stream_duration.map(Time),
             grpc_timeout_max: to.and(grpc_timeout_max).map(Time),
             max_request_body: to.and(body),
             retry: to.map(|_| ExplainedRetry::new(retry)),
@@ -139,11 +140,13 @@ impl ExplainedRoute {
 impl fmt::Display for ExplainedRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.headers.fmt(f)?;
-        if self.targets.is_empty() {
+        let has_limits = self.idle_timeout.or(self.max_stream_duration).is_some();
+        if self.targets.is_empty() && !has_limits {
             return Ok(());
         }
         let idle = if self.is_connection() { "idle " } else { "" };
         match self.timeout {
+            _ if self.targets.is_empty() => {}
             Some(timeout) if self.timeout_ends_at_head => {
                 writeln!(f, "timeout {timeout} for the response head")?;
             }

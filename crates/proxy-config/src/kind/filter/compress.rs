@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::FilterSettings;
 use crate::kind::context::CompileContext;
 use crate::validation::Validator;
+pub use crate::value::encoding::Encoding;
 use crate::value::is_default;
 use crate::value::units::Size;
 pub use media_range::MediaRange;
@@ -89,39 +90,6 @@ pub struct CompressLevelsSpec {
     /// Default: `3`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zstd: Option<u8>,
-}
-
-/// A content encoding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Encoding {
-    /// Zstandard (RFC 8878).
-    Zstd,
-    /// Brotli (RFC 7932).
-    #[serde(rename = "br", alias = "brotli")]
-    Brotli,
-    /// gzip (RFC 1952).
-    Gzip,
-}
-
-impl Encoding {
-    /// All encodings, in the order of their discriminants, which is the default preference.
-    pub const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
-
-    /// The name in `Accept-Encoding` and `Content-Encoding`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Zstd => "zstd",
-            Self::Brotli => "br",
-            Self::Gzip => "gzip",
-        }
-    }
-}
-
-impl fmt::Display for Encoding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
 }
 
 impl FilterSettings for CompressSpec {

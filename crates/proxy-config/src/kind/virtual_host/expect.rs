@@ -147,7 +147,7 @@ impl Expectation {
                     Action::Redirect(redirect) => redirect
                         .location(&request_url)
                         .is_ok_and(|location| is_same_url(&location, url)),
-                    Action::Forward(_) | Action::Respond(_) => false,
+                    Action::Forward(_) | Action::Respond(_) | Action::Files(_) => false,
                 });
                 (matches, url.clone())
             }

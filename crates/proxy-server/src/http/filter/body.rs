@@ -41,6 +41,11 @@ struct FilterState {
 }
 
 impl BodyFilters {
+    /// Whether the body passes unchanged, and none of it has been read in advance.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     pub(super) fn push(&mut self, filter: Option<BodyStage>) {
         if let Some(filter) = filter {
             let state = self.0.get_or_insert_default();

@@ -316,13 +316,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             },
             framing => framing,
         };
-        let must_close = framing == Framing::UntilClose
-            || !context.upload.is_complete()
-            || context.connection.listener.is_draining();
-        self.record.connection = match must_close {
-            true => ConnectionOption::Close,
-            false => ConnectionOption::requested_by(context.received),
-        };
+        self.record.connection = context.connection_after(framing);
         let client = &mut *self.client;
         let mut sink = {
             let options = ResponseOptions {
@@ -433,7 +427,7 @@ fn upload_failed(error: UploadError) -> ExchangeEnd {
 }
 
 /// The flag and details of a timeout that expired during the response body.
-fn describe_body_timeout(cause: Timeout) -> (ResponseFlag, &'static str) {
+pub(crate) fn describe_body_timeout(cause: Timeout) -> (ResponseFlag, &'static str) {
     let like = |reason: ReplyReason| (reason.flag(), reason.details());
     match cause {
         Timeout::Drain => like(ReplyReason::Drained),

@@ -9,7 +9,7 @@ use crate::protocol::io::ResponseError;
 /// How a request ended.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// An upstream's response was relayed, completely or in part.
+    /// An upstream's response or a file was relayed, completely or in part.
     Relayed,
     /// No response has started, and this one is to be sent.
     Reply(Box<LocalReply>),

@@ -11,7 +11,7 @@ use crate::protocol::message::{BodyError, Step};
 
 /// Why relaying a body failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RelayError {
+pub(crate) enum RelayError {
     /// The upstream's connection failed, or its body is malformed.
     Upstream,
     /// The upstream reset the stream.
@@ -31,7 +31,7 @@ impl From<BodyError> for RelayError {
 
 /// Copies a response body. The queued response head is sent together with its first bytes. Returns
 /// the `grpc-status` of the trailers, if any.
-pub(super) async fn relay(
+pub(crate) async fn relay(
     upstream: &mut impl BodySource,
     client: &mut impl BodySink,
     progress: &Progress,

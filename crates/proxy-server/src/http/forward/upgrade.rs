@@ -45,7 +45,8 @@ pub(crate) fn negotiate<'a>(
     let is_http2 = head.version == Version::HTTP_2;
     let is_websocket = protocols(&head.headers).any(|name| name.eq_ignore_ascii_case(WEBSOCKET));
     let forwards = route.action.split().is_some();
-    let responds_2xx = route.action.status().is_some_and(|status| status < 300);
+    let responds_2xx =
+        route.action.status().is_some_and(|status| status < 300) || route.action.files().is_some();
     if (forwards && (is_http2 || is_websocket)) || (is_http2 && responds_2xx) {
         return Err(ReplyReason::UpgradeDisabled);
     }

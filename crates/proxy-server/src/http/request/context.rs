@@ -23,7 +23,7 @@ use super::upload_state::UploadState;
 use crate::cluster::Upstream;
 use crate::context::{Routing, Worker};
 use crate::protocol::grpc;
-use crate::protocol::hop_by_hop::named_by_connection;
+use crate::protocol::hop_by_hop::{ConnectionOption, named_by_connection};
 use crate::protocol::message::{Framing, RequestHead};
 use crate::stats::flows::{Phase, RequestKey};
 
@@ -180,6 +180,18 @@ impl<'a> RequestContext<'a> {
         self.framing != Framing::Empty && self.received.version != Version::HTTP_10 && {
             let value = self.received.headers.get(header::EXPECT);
             value.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+        }
+    }
+
+    /// What a response with this framing announces about the client's connection.
+    #[inline]
+    pub(crate) fn connection_after(&self, framing: Framing) -> ConnectionOption {
+        let must_close = framing == Framing::UntilClose
+            || !self.upload.is_complete()
+            || self.connection.listener.is_draining();
+        match must_close {
+            true => ConnectionOption::Close,
+            false => ConnectionOption::requested_by(self.received),
         }
     }
 

@@ -209,7 +209,8 @@ impl RequestRecord<'_> {
         match self.route.map(|route| &route.action) {
             Some(Action::Redirect(_)) => counters.redirects.increment(),
             Some(Action::Respond(_)) => counters.direct_responses.increment(),
-            Some(Action::Forward(_)) | None => {}
+            Some(Action::Files(_)) if self.upstream.is_none() => counters.files.increment(),
+            Some(Action::Forward(_) | Action::Files(_)) | None => {}
         }
         for flag in self.flags() {
             counters.flags[flag.index()].increment();

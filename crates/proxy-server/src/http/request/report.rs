@@ -62,7 +62,7 @@ pub(crate) fn track<'a>(
     requests.track(flow, record.started)
 }
 
-/// Awaits the request filters, and reports the request as waiting if they do not finish at once.
+/// Awaits the request filters or a file, and reports the request as waiting if that takes time.
 pub(crate) async fn track_filters<F: Future>(
     record: &RequestRecord<'_>,
     connection: &ConnectionInfo,
@@ -186,6 +186,7 @@ fn cause(record: &RequestRecord<'_>) -> String {
     match (record.route.map(|it| &it.action), record.upstream_status) {
         (Some(Action::Respond(_)), _) => "sent by the route's respond action".to_owned(),
         (Some(Action::Redirect(_)), _) => "sent by the route's redirect action".to_owned(),
+        (Some(Action::Files(_)), 0) => "sent by the route's files action".to_owned(),
         (_, original @ 1..) if original != record.status => {
             format!("a filter replaced the upstream's status {original}")
         }

@@ -22,9 +22,13 @@ pub(super) fn has_unsent(socket: &TcpStream) -> bool {
 /// Like [`has_unsent`], but leaves the option set, so that the socket becomes writable once
 /// everything is sent.
 fn watch_unsent(socket: &TcpStream) -> bool {
+    SockRef::from(socket).set_tcp_notsent_lowat(1).is_ok() && is_blocked(socket)
+}
+
+/// Whether the kernel reports the socket as not writable.
+pub(super) fn is_blocked(socket: &TcpStream) -> bool {
     let mut writable = [PollFd::new(socket, PollFlags::OUT)];
-    SockRef::from(socket).set_tcp_notsent_lowat(1).is_ok()
-        && poll(&mut writable, Some(&Timespec::default())) == Ok(0)
+    poll(&mut writable, Some(&Timespec::default())) == Ok(0)
 }
 
 /// Ready once the socket has no unsent bytes.

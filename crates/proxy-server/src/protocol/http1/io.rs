@@ -3,6 +3,7 @@
 //! Chooses read sizes and frames outgoing bodies.
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -187,6 +188,18 @@ impl BodySink for Http1BodyWriter<'_> {
 
     async fn flush(&mut self) -> io::Result<()> {
         self.writer.flush().await
+    }
+
+    async fn writable_socket(&mut self) -> io::Result<Option<OwnedFd>> {
+        match self.framing {
+            Framing::Length(_) => self.writer.writable_socket().await,
+            _ => Ok(None),
+        }
+    }
+
+    fn count_sent(&mut self, bytes: u64) {
+        self.writer.written += bytes;
+        self.writer.body_bytes += bytes;
     }
 
     async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()> {

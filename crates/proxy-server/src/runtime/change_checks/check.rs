@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use mesh_report::report::CheckFinding;
 use proxy_config::Address;
-use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, HealthCheck, Labels, Listener};
+use proxy_config::compiled::{
+    Cluster, DiscoveryTarget, Endpoint, Files, HealthCheck, Labels, Listener,
+};
 use tls::ServerContext;
 
 pub(super) struct Check {
@@ -19,6 +21,8 @@ pub(super) enum Test {
     Listening(Arc<Listener>),
     Handshake(Handshake),
     Connects(Dial),
+    /// The node can serve the root and the fallback.
+    Files(Arc<Files>),
     /// The cluster has such an endpoint, which cannot be dialed.
     Exists(Arc<Cluster>, Choice),
     /// Always fails with this reason.

@@ -377,3 +377,18 @@ async fn checks_beyond_the_limit_are_reported() {
     assert!(results.unverified[0].message.contains("beyond the limits"));
     assert!(results.unverified_count as usize >= many.len() - CHECKS_MAX);
 }
+
+#[tokio::test]
+async fn only_a_new_root_that_cannot_be_served_fails_the_change() {
+    let [old, new] = ["/a", "/b"].map(|it| host("a", &format!("files: {{root: {it}}}")));
+    let tuned = host("a", "files: {root: /a, extensions: [html]}");
+    assert_cases(&[
+        (
+            &[WEB, &old],
+            &[&new],
+            Err("/b of VirtualHost/shop: the root"),
+        ),
+        (&[WEB, &old], &[&tuned], Ok("")),
+    ])
+    .await;
+}

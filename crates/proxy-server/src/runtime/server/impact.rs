@@ -1,20 +1,25 @@
 //! Collects the workers' traffic samples, and replays them with this node's state.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use mesh_report::report::NodeImpact;
-use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Listener};
+use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Files, Listener};
 use tls::{Leaf, PemSource};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::ProxyServer;
 use crate::certificates::managed::ManagedCertificates;
 use crate::cluster::SharedClusters;
+use crate::files::error::FileError;
+use crate::files::name::FileName;
+use crate::files::node::NodeFiles;
+use crate::files::roots::Via;
 use crate::replay::{Certificate, NodeState, replay};
 use crate::runtime::command::Command;
 use crate::sample::merge;
@@ -34,6 +39,8 @@ impl ProxyServer {
             clusters: self.metrics.sources().clusters.clone(),
             managed: self.managed_certificates.clone(),
             listeners: RefCell::default(),
+            files: self.files.clone(),
+            is_disk_stalled: Cell::new(false),
         };
         let replaying = spawn_blocking(move || Some(replay(&merge(samples)?, &old, &new, &node)));
         replaying.await.ok().flatten().unwrap_or_default()
@@ -46,6 +53,9 @@ struct LiveNode {
     managed: ManagedCertificates,
     /// By the address of the compiled listener.
     listeners: RefCell<HashMap<usize, ListenerCertificates>>,
+    files: Arc<NodeFiles>,
+    /// A lookup has timed out, so no more are made.
+    is_disk_stalled: Cell<bool>,
 }
 
 struct ListenerCertificates {
@@ -68,6 +78,15 @@ impl NodeState for LiveNode {
                 .cluster
                 .clone(),
         )
+    }
+
+    fn file(&self, files: &Arc<Files>, name: FileName) -> Result<Via, FileError> {
+        if self.is_disk_stalled.get() {
+            return Err(FileError::Timeout);
+        }
+        let found = Handle::current().block_on(self.files.probe(files.clone(), name));
+        self.is_disk_stalled.set(found == Err(FileError::Timeout));
+        found
     }
 
     fn certificate(&self, listener: &Listener, name: Option<&str>, local: IpAddr) -> Certificate {

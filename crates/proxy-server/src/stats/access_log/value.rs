@@ -100,7 +100,12 @@ impl<'a> Entry<'a> {
             F::VirtualHost => resource_name(&route()?.virtual_host),
             F::Route => number(route()?.index as u64),
             F::RouteName => text(route()?.name.as_deref()?),
-            F::Action => text(route()?.action.local_reply_kind()?),
+            F::Action => text(
+                route()
+                    .filter(|_| self.cluster.is_none())?
+                    .action
+                    .local_reply_kind()?,
+            ),
             F::Cluster => resource_name(self.cluster?),
             F::Upstream => text(self.upstream?),
             F::Attempts | F::Tries => number(self.upstream.and(http)?.attempts),
@@ -233,6 +238,8 @@ impl<'a> Entry<'a> {
 fn code_details<'a>(http: &HttpEntry<'_>) -> Option<Value<'a>> {
     Some(match http.details {
         "" if http.status == 0 => return None,
+        "" if http.attempts > 0 => text("via_upstream"),
+        "" if http.route?.action.files().is_some() => text("file"),
         "" if http.route?.action.local_reply_kind().is_some() => text("direct_response"),
         "" => text("via_upstream"),
         details => one_word(details),

@@ -106,6 +106,11 @@ pub(crate) struct Node {
     #[arg(skip)]
     pub(super) labels: BTreeMap<String, String>,
 
+    /// Directories below which routes may serve files [default: none]
+    #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
+    #[serde(deserialize_with = "list")]
+    pub(super) files_root: Vec<PathBuf>,
+
     /// Number of proxy worker threads [default: one per core]
     #[arg(long, value_name = "N")]
     pub(super) workers: Option<usize>,
@@ -395,6 +400,7 @@ impl Node {
             label: Vec::new(),
             labels,
             workers: self.workers.or(file.workers),
+            files_root: list_or(self.files_root, file.files_root),
             control_threads: self.control_threads.or(file.control_threads),
             remove_dead_after: self.remove_dead_after.or(file.remove_dead_after),
             corruption_check_interval: self

@@ -1,0 +1,23 @@
+//! The timeouts and size limits of a compiled route.
+
+use std::time::Duration;
+
+/// A route's timeouts and size limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct RouteLimits {
+    /// The timeout from the last byte of the request to the end of the response, including retries;
+    /// `None` disables it.
+    pub timeout: Option<Duration>,
+    /// `timeout` is the built-in one, which ends with the response head so that streams are not
+    /// cut.
+    pub timeout_ends_at_head: bool,
+    /// The stream idle timeout; zero disables it, and `None` falls back to the listener's.
+    pub idle_timeout: Option<Duration>,
+    /// The timeout from the request head to the end of the response; `None` disables it.
+    pub max_stream_duration: Option<Duration>,
+    /// The cap on a call's `grpc-timeout`, which replaces `timeout`. Zero means no cap, and `None`
+    /// caps it at `timeout`.
+    pub grpc_timeout_max: Option<Duration>,
+    /// The maximum size of a request body in bytes; `None` means no limit.
+    pub body: Option<u64>,
+}

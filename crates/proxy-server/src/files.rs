@@ -1,0 +1,20 @@
+//! Finds and reads the files of `files` routes. `http::files` turns them into responses.
+//!
+//! A call that may wait for a disk runs in the [`pool`], never on a worker. Each module imports
+//! only those before it in this list:
+//!
+//! - [`error`], [`name`]: why no file is served; the file name for a request's path.
+//! - [`roots`]: confines a name to the directories that the node allows.
+//! - [`pool`]: the threads.
+//! - [`open_file`], [`digest`]: reading one version of a file; its entity tag.
+//! - [`node`]: runs the above for a request.
+//! - [`cache`]: a worker's most recent small files.
+
+pub(crate) mod cache;
+mod digest;
+pub(crate) mod error;
+pub(crate) mod name;
+pub(crate) mod node;
+pub(crate) mod open_file;
+mod pool;
+pub(crate) mod roots;

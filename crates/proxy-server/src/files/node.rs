@@ -1,0 +1,191 @@
+//! What a node's workers share to serve files, and the lookup of a request's file.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use http::HeaderValue;
+use proxy_config::compiled::Files;
+use proxy_config::filter::compress::Encoding;
+use smallvec::SmallVec;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use super::digest::Digests;
+use super::error::FileError;
+use super::name::{FileName, content_type, variant_suffix};
+use super::open_file::{CHUNK_BYTES, OpenFile, Version};
+use super::pool::Queue;
+use super::roots::{AllowedRoots, Found, Root, Via};
+
+/// How long a request waits for its file to be opened.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for the checks of a config change.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most files that responses keep open. Further requests get a 503.
+const OPEN_FILES_MAX: usize = 16_384;
+
+/// What a request asks of a route.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct FileRequest {
+    pub(crate) name: FileName,
+    /// The variants that the client accepts, best first.
+    pub(crate) encodings: SmallVec<[Encoding; 3]>,
+}
+
+/// A file, or its precompressed variant (RFC 9110, 3.2).
+#[derive(Debug)]
+pub(crate) struct Representation {
+    pub(crate) via: Via,
+    pub(crate) size: u64,
+    pub(crate) content_type: HeaderValue,
+    pub(crate) encoding: Option<Encoding>,
+    pub(crate) etag: Option<HeaderValue>,
+    pub(crate) modified: Option<SystemTime>,
+    /// `modified`, formatted.
+    pub(crate) last_modified: Option<HeaderValue>,
+    pub(crate) content: Content,
+    pub(super) is_settled: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum Content {
+    Read(Bytes),
+    Open(Arc<OpenFile>),
+}
+
+#[derive(Debug)]
+pub(crate) struct NodeFiles {
+    allowed: AllowedRoots,
+    /// By root.
+    queues: Mutex<HashMap<Arc<str>, Queue>>,
+    digests: Arc<Digests>,
+    descriptors: Arc<Semaphore>,
+}
+
+impl NodeFiles {
+    /// Files use the descriptor that is reserved for the upstream of each of the `connections`.
+    pub(crate) fn new(
+        directories: Vec<PathBuf>,
+        data_dir: Option<PathBuf>,
+        connections: usize,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            allowed: AllowedRoots {
+                directories,
+                data_dir,
+            },
+            queues: Mutex::default(),
+            digests: Digests::new(),
+            descriptors: Arc::new(Semaphore::new(connections.min(OPEN_FILES_MAX))),
+        })
+    }
+
+    pub(super) async fn open(
+        self: &Arc<Self>,
+        files: Arc<Files>,
+        request: FileRequest,
+    ) -> Result<Representation, FileError> {
+        let this = self.clone();
+        let path = files.root.clone();
+        let load = move |root: Root| match this.load(&root, &files, &request) {
+            Err(FileError::Changed) => this.load(&root, &files, &request),
+            result => result,
+        };
+        self.with_root(path, OPEN_TIMEOUT, load).await
+    }
+
+    /// How `name` would be served. It reads no content.
+    pub(crate) async fn probe(
+        self: &Arc<Self>,
+        files: Arc<Files>,
+        name: FileName,
+    ) -> Result<Via, FileError> {
+        let path = files.root.clone();
+        let find = move |root: Root| {
+            let found = root.find(&files, &name)?;
+            found.file.open().map(|_| found.via)
+        };
+        self.with_root(path, CHECK_TIMEOUT, find).await
+    }
+
+    /// Checks that the root and the fallback can be served.
+    pub(crate) async fn check(self: &Arc<Self>, files: &Files) -> Result<(), FileError> {
+        let fallback = files.fallback.clone();
+        let open = move |root: Root| match fallback {
+            Some(path) => root
+                .file(path.trim_start_matches('/').as_bytes())?
+                .open()
+                .map(drop),
+            None => Ok(()),
+        };
+        self.with_root(files.root.clone(), CHECK_TIMEOUT, open)
+            .await
+    }
+
+    async fn with_root<T: Send + 'static>(
+        self: &Arc<Self>,
+        root: Arc<str>,
+        limit: Duration,
+        job: impl FnOnce(Root) -> Result<T, FileError> + Send + 'static,
+    ) -> Result<T, FileError> {
+        if self.allowed.directories.is_empty() {
+            return Err(FileError::RootForbidden);
+        }
+        let (this, queue) = (self.clone(), self.queue(&root));
+        let running = queue.run(move || job(this.allowed.open(&root)?));
+        timeout(limit, running)
+            .await
+            .map_err(|_| FileError::Timeout)?
+    }
+
+    fn queue(&self, root: &Arc<str>) -> Queue {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        if !queues.contains_key(root) {
+            queues.retain(|_, queue| queue.is_in_use());
+        }
+        queues.entry(root.clone()).or_default().clone()
+    }
+
+    fn load(
+        &self,
+        root: &Root,
+        files: &Files,
+        request: &FileRequest,
+    ) -> Result<Representation, FileError> {
+        let Found { file, name, via } = root.find(files, &request.name)?;
+        let original = file.open()?;
+        let variant = request.encodings.iter().find_map(|encoding| {
+            let name = [&name, variant_suffix(*encoding).as_bytes()].concat();
+            Some((root.file(&name).ok()?.open().ok()?, Some(*encoding)))
+        });
+        let (file, encoding) = variant.unwrap_or((original, None));
+        let version = Version::new(&file.metadata()?);
+        let (etag, content) = if version.size <= CHUNK_BYTES {
+            let etag = self.digests.tag(&file, version)?;
+            (
+                Some(etag),
+                Content::Read(version.read(&file, &(0..version.size))?),
+            )
+        } else {
+            let permit = self.descriptors.clone().try_acquire_owned();
+            let permit = permit.map_err(|_| FileError::Overload)?;
+            let file = OpenFile::new(file, permit, version, self.queue(&files.root));
+            (self.digests.tag_if_quick(&file)?, Content::Open(file))
+        };
+        let modified = version.modified();
+        Ok(Representation {
+            via,
+            size: version.size,
+            content_type: content_type(files, &name),
+            encoding,
+            etag,
+            modified,
+            last_modified: modified.and_then(|it| httpdate::fmt_http_date(it).try_into().ok()),
+            content,
+            is_settled: version.is_settled,
+        })
+    }
+}

@@ -1,0 +1,146 @@
+//! Reads one version of a file, and fails if the file is overwritten meanwhile.
+
+use std::fs::{File, Metadata};
+use std::io::IoSliceMut;
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::error::FileError;
+use super::pool::{self, Queue};
+
+/// The most that a response holds in memory.
+pub(crate) const CHUNK_BYTES: u64 = 64 * 1024;
+/// The most that one job sends, so that others get its thread.
+const SEND_BYTES_MAX: u64 = 8 << 20;
+/// Two writes within this time may get the same timestamp, on the coarsest file systems.
+const TIMESTAMP_RESOLUTION_SECS: u64 = 2;
+
+/// Identifies a file's content on this node. Unlike the mtime, the ctime cannot be set back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Version {
+    device: u64,
+    inode: u64,
+    links: u64,
+    pub(super) size: u64,
+    mtime: (i64, i64),
+    ctime: (i64, i64),
+    /// The next write is certain to change the ctime.
+    pub(super) is_settled: bool,
+}
+
+impl Version {
+    pub(super) fn new(metadata: &Metadata) -> Self {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            links: metadata.nlink(),
+            size: metadata.len(),
+            mtime: (metadata.mtime(), metadata.mtime_nsec()),
+            ctime: (metadata.ctime(), metadata.ctime_nsec()),
+            is_settled: now.abs_diff(metadata.ctime().unsigned_abs()) > TIMESTAMP_RESOLUTION_SECS,
+        }
+    }
+
+    /// `None` in the future, and for the 0 or 1 that reproducible builds give every version.
+    pub(super) fn modified(&self) -> Option<SystemTime> {
+        let seconds = u64::try_from(self.mtime.0).ok().filter(|it| *it > 1)?;
+        let time = UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
+        time.filter(|it| *it <= SystemTime::now())
+    }
+
+    /// Reads the first chunk of `range`. Blocks.
+    pub(super) fn read(&self, file: &File, range: &Range<u64>) -> Result<Bytes, FileError> {
+        let mut chunk = vec![0; (range.end - range.start).min(CHUNK_BYTES) as usize];
+        file.read_exact_at(&mut chunk, range.start)?;
+        self.verify(file)?;
+        Ok(chunk.into())
+    }
+
+    fn verify(&self, file: &File) -> Result<(), FileError> {
+        let now = Self::new(&file.metadata()?);
+        // Replacing or deleting the file changes its ctime too, but not what is open here.
+        let is_intact = (now.size, now.mtime) == (self.size, self.mtime)
+            && (now.ctime == self.ctime || now.links != self.links);
+        is_intact.then_some(()).ok_or(FileError::Changed)
+    }
+}
+
+/// A file that is too large to be read at once.
+#[derive(Debug)]
+pub(crate) struct OpenFile {
+    /// With the permit for its descriptor.
+    open: Option<(File, OwnedSemaphorePermit)>,
+    pub(super) version: Version,
+    queue: Queue,
+}
+
+impl OpenFile {
+    pub(super) fn new(
+        file: File,
+        permit: OwnedSemaphorePermit,
+        version: Version,
+        queue: Queue,
+    ) -> Arc<Self> {
+        let open = Some((file, permit));
+        Arc::new(Self {
+            open,
+            version,
+            queue,
+        })
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.open.as_ref().expect("only `drop` takes it").0
+    }
+
+    /// Reads the start of `range`, on this thread if it is in the page cache. The last chunk always
+    /// goes to the pool, so that no response completes without a check of the version.
+    pub(crate) async fn read(self: &Arc<Self>, range: Range<u64>) -> Result<Bytes, FileError> {
+        if range.end - range.start > CHUNK_BYTES {
+            let mut chunk = vec![0; CHUNK_BYTES as usize];
+            let buffers = &mut [IoSliceMut::new(&mut chunk)];
+            if let Ok(count @ 1..) =
+                preadv2(self.file(), buffers, range.start, ReadWriteFlags::NOWAIT)
+            {
+                chunk.truncate(count);
+                return Ok(chunk.into());
+            }
+        }
+        let this = self.clone();
+        self.queue
+            .run(move || this.version.read(this.file(), &range))
+            .await
+    }
+
+    /// Sends as much of `range` as the socket takes, without copying it. After `None`, ordinary
+    /// reads and writes must take over, which show whether the file or the socket has failed.
+    pub(crate) async fn send(self: &Arc<Self>, socket: OwnedFd, range: Range<u64>) -> Option<u64> {
+        let this = self.clone();
+        let sending = self.queue.run(move || {
+            this.version.verify(this.file())?;
+            let (mut offset, count) = (range.start, (range.end - range.start).min(SEND_BYTES_MAX));
+            match rustix::fs::sendfile(socket, this.file(), Some(&mut offset), count as usize) {
+                Ok(0) => Err(FileError::Changed),
+                Err(Errno::AGAIN) => Ok(0),
+                sent => Ok(sent? as u64),
+            }
+        });
+        sending.await.ok()
+    }
+}
+
+impl Drop for OpenFile {
+    /// Closing blocks on a network file system, and when it frees a deleted file.
+    fn drop(&mut self) {
+        let open = self.open.take();
+        pool::spawn(move || drop(open));
+    }
+}
