@@ -3,6 +3,8 @@
 //! Both are limited in size and match in linear time. For the route index, this module also
 //! extracts the literal prefix and the literal substrings that every match must have.
 
+mod unicode;
+
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::str::FromStr;
@@ -60,6 +62,15 @@ pub(crate) fn compile_regex(text: &str) -> Result<Regex, ValueError> {
         let message =
             format!("the regular expression is longer than {PATTERN_BYTES_MAX} bytes; shorten it");
         return Err(ValueError::new(message));
+    }
+    let has_word_boundary = |hir: Hir| hir.properties().look_set().contains_word_unicode();
+    if text.contains("(?")
+        && (unicode::needs_tables(text) || parse_hir(text).is_some_and(has_word_boundary))
+    {
+        return Err(ValueError::new(format!(
+            "{text:?} is not a regular expression: Unicode classes, case folding and word \
+             boundaries are not available; remove the flag `u`"
+        )));
     }
     build_regex(text).map_err(|error| {
         ValueError::new(match error {
