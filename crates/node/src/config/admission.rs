@@ -376,9 +376,10 @@ fn put_into(
         // Skein 0.1 accepted fields that have no effect, so reject them only in a changed resource.
         // A rollback restores what was accepted before.
         let changed = resource(&set).filter(|after| before.as_ref() != Some(after));
-        let ignored = changed.map(|it| it.ignored_fields()).unwrap_or_default();
-        if !ignored.is_empty() && !delivery.is_rollback() {
-            return Err(refusal_for(&ignored));
+        let new = changed.filter(|_| !delivery.is_rollback());
+        let errors = new.map(|it| [it.ignored_fields(), it.file_errors()].concat());
+        if let Some(errors) = errors.filter(|it| !it.is_empty()) {
+            return Err(refusal_for(&errors));
         }
     }
     Ok(set)

@@ -9,7 +9,7 @@ use super::Kind;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::value::address::Address;
 use crate::value::host::Authority;
-use crate::value::name::Reference;
+use crate::value::name::{Name, Reference};
 
 /// Checks a resource (first) against another (second), and returns `problem; remedy` if it fails.
 pub(crate) type PairCheck<'a> = Box<dyn Fn(&Resource, &Resource) -> Option<String> + 'a>;
@@ -86,4 +86,5 @@ pub(crate) enum ClaimKey {
     Port(u16),
     Domain(Authority),
     Instance(Address),
+    SettingsOf(Name),
 }

@@ -87,8 +87,8 @@ pub struct Metadata {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub owner: Option<Name>,
-    /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin` and
-    /// `RolloutPolicy`. For a `Service`, the nodes that may run it.
+    /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin`,
+    /// `Settings` and `RolloutPolicy`. For a `Service`, the nodes that may run it.
     ///
     /// Default: all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -49,9 +49,12 @@ impl SelectorTerms {
     /// Moves to `config`, at a cost proportional to the change.
     pub fn advance(&mut self, config: &ConfigSet) {
         let before = std::mem::replace(&mut self.source, config.clone());
-        for id in config.changed_since(&before) {
+        for id in changed_or_moved(&before, config) {
             for (set, step) in [(&before, Step::Remove), (config, Step::Add)] {
-                match set.resource(&id).and_then(|resource| resource.nodes()) {
+                match set
+                    .resource(&id)
+                    .and_then(|resource| recipients(resource, set))
+                {
                     Some(NodeSelector::Names(names)) => {
                         self.names.count(names.iter().cloned(), step);
                     }
@@ -78,8 +81,8 @@ impl SelectorTerms {
 }
 
 impl NodeClass {
-    fn is_selected_by(&self, resource: &Resource) -> bool {
-        match resource.nodes() {
+    fn is_selected_by(&self, nodes: Option<&NodeSelector>) -> bool {
+        match nodes {
             None => true,
             Some(NodeSelector::Names(names)) => {
                 self.name.as_ref().is_some_and(|name| names.contains(name))
@@ -127,7 +130,7 @@ impl Selection {
     pub fn advance(&mut self, config: &ConfigSet) {
         let before = std::mem::replace(&mut self.source, config.clone());
         let references_before = self.references.clone();
-        let mut changed: BTreeSet<ResourceId> = config.changed_since(&before).collect();
+        let mut changed = changed_or_moved(&before, config);
         if self.update_http_listeners(&changed) || before.has_services() != config.has_services() {
             changed.extend(config.of_kind(Kind::VirtualHost).map(|host| host.id()));
         }
@@ -153,7 +156,7 @@ impl Selection {
             }
             let is_selected = self.source.resource(id).is_some_and(|listener| {
                 matches!(&listener.spec, Spec::Listener(spec) if spec.is_http())
-                    && self.class.is_selected_by(listener)
+                    && self.class.is_selected_by(listener.nodes())
             });
             is_changed |= match is_selected {
                 true => self.http_listeners.insert(id.name.clone()),
@@ -175,10 +178,18 @@ impl Selection {
         }
         self.count_uses(id, Step::Remove);
         match self.source.resource(id).cloned() {
-            Some(resource) if self.class.is_selected_by(&resource) => self.select(&resource),
+            Some(resource) if self.is_needed(&resource) => self.select(&resource),
             _ => drop(self.selected.remove(id)),
         }
         self.count_uses(id, Step::Add);
+    }
+
+    /// Services are updated before Settings, whose Secrets go nowhere while the Service is unknown.
+    fn is_needed(&self, resource: &Resource) -> bool {
+        (resource.kind() != Kind::Settings || service_of(resource, &self.selected).is_some())
+            && self
+                .class
+                .is_selected_by(recipients(resource, &self.selected))
     }
 
     fn select(&mut self, resource: &Resource) {
@@ -229,6 +240,39 @@ impl Selection {
             self.services.count([id.name.clone()], step);
         }
     }
+}
+
+/// The nodes that need a resource. Settings go to those that may run their Service.
+fn recipients<'a>(resource: &'a Resource, set: &'a ConfigSet) -> Option<&'a NodeSelector> {
+    match service_of(resource, set) {
+        Some(service) => service.metadata.nodes.as_ref(),
+        None => resource.nodes(),
+    }
+}
+
+fn service_of<'a>(settings: &Resource, set: &'a ConfigSet) -> Option<&'a Resource> {
+    let (kind, name) = (Kind::Service, settings.settings_service()?);
+    set.resource(&ResourceId { kind, name }).map(|it| &**it)
+}
+
+/// The changed resources, and the Settings of each Service that may now run on other nodes.
+fn changed_or_moved(before: &ConfigSet, after: &ConfigSet) -> BTreeSet<ResourceId> {
+    let mut changed: BTreeSet<ResourceId> = after.changed_since(before).collect();
+    let has_moved = |id: &&ResourceId| {
+        let [old, new] = [before, after].map(|set| set.resource(id).map(|it| &it.metadata.nodes));
+        old != new
+    };
+    let services = changed.iter().filter(|id| id.kind == Kind::Service);
+    let moved: BTreeSet<_> = services
+        .filter(has_moved)
+        .map(|id| id.name.clone())
+        .collect();
+    if !moved.is_empty() {
+        let all = after.of_kind(Kind::Settings);
+        let theirs = all.filter(|it| it.settings_service().is_some_and(|it| moved.contains(&it)));
+        changed.extend(theirs.map(|it| it.id()));
+    }
+    changed
 }
 
 /// Whether a kind has no selector, and is needed only where another resource refers to it.

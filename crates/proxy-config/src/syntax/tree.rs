@@ -122,10 +122,16 @@ impl Node {
     /// The position of the node at `path` (such as `routes[2].match`), or of its deepest existing
     /// ancestor.
     pub(crate) fn locate(&self, path: &str) -> Position {
-        let steps = path.split(['.', '[', ']']).filter(|step| !step.is_empty());
-        let mut at = self;
-        for step in steps {
+        let (mut at, mut rest) = (self, path);
+        while !rest.is_empty() {
+            // The last key may contain dots, as a file name does.
+            if let Some(node) = at.field(rest) {
+                return node.position;
+            }
+            let step;
+            (step, rest) = rest.split_once(['.', '[', ']']).unwrap_or((rest, ""));
             let next = match &at.value {
+                _ if step.is_empty() => continue,
                 Value::List(items) => step.parse().ok().and_then(|index: usize| items.get(index)),
                 _ => at.field(step),
             };

@@ -522,6 +522,7 @@ fn the_schema_knows_every_field_of_every_kind() {
             "RolloutPolicy",
             "Segment",
             "Authorization",
+            "Settings",
         ]
     );
     for kind in kinds {

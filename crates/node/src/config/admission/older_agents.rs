@@ -1,7 +1,8 @@
 //! Holds back new fields of Services and Authorizations while an older agent is running.
 //!
 //! The cluster version counts only servers. An older agent would keep the previous version of such
-//! a resource, and so send a new port's calls to the default port, or miss a deny rule.
+//! a resource, and so send a new port's calls to the default port, or miss a deny rule. New
+//! Settings are held back too, because its instances would start without them.
 
 use mesh_gossip::{Liveness, Peers};
 use model::Version;
@@ -37,7 +38,11 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
                 .get(&put.key)
                 .is_none_or(|it| newer_than(version, &key, &it.value).is_empty())
         };
-        if matches!(kind, Some(Kind::Service | Kind::Authorization)) && is_known() {
+        if matches!(
+            kind,
+            Some(Kind::Service | Kind::Authorization | Kind::Settings)
+        ) && is_known()
+        {
             errors.extend(newer_than(version, &key, &put.value));
         }
     }

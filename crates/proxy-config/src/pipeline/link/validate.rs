@@ -29,8 +29,13 @@ pub(super) fn validate_links(
             diagnostic: resource.diagnostic(path, text),
         });
     };
+    // A Secret can make an unchanged Settings too large.
+    let mut changed_secret = None;
     for dependency in resource.spec.references(resource.namespace()) {
         let only_target_changed = !is_changed && changes.contains(&dependency.target);
+        if only_target_changed && dependency.target.kind == Kind::Secret {
+            changed_secret = Some(dependency.target.clone());
+        }
         let culprit = if only_target_changed {
             &dependency.target
         } else {
@@ -70,7 +75,10 @@ pub(super) fn validate_links(
     }
     let report = Report::collect(|at| resource.spec.verify(&linked.context(resource), at));
     for error in report.errors {
-        reject(&id, &error.path, &error.text);
+        let secret = changed_secret
+            .as_ref()
+            .filter(|_| id.kind == Kind::Settings);
+        reject(secret.unwrap_or(&id), &error.path, &error.text);
     }
     rejections
 }

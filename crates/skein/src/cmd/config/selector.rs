@@ -13,7 +13,7 @@ use crate::error::CommandError;
 #[derive(Debug, clap::Args)]
 pub(super) struct Selector {
     /// Resource kind (Listener, VirtualHost, Cluster, Service, Authorization, Segment, Secret,
-    /// Plugin, Defaults or RolloutPolicy; case-insensitive), or KIND/NAME
+    /// Settings, Plugin, Defaults or RolloutPolicy; case-insensitive), or KIND/NAME
     pub(super) kind: Label,
     /// Resource name
     pub(super) name: Option<String>,

@@ -42,6 +42,11 @@ pub(super) fn unmatched(resource: &Resource, nodes: &[KnownNode]) -> Vec<Diagnos
                 check(&format!("instances[{index}].node"), selector.as_ref());
             }
         }
+        Spec::Settings(spec) => {
+            for (index, it) in spec.overrides.iter().enumerate() {
+                check(&format!("overrides[{index}].nodes"), Some(&it.nodes));
+            }
+        }
         _ => {}
     }
     warnings

@@ -1,0 +1,122 @@
+//! The values of a Settings as they are written: text, references to Secrets, and schemas.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value as Json;
+
+use crate::syntax::decode::json::any_value;
+use crate::value::secret::SecretValueRef;
+
+/// The value of a variable, or the content of a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub enum SettingSpec {
+    /// The text itself.
+    Text(Arc<str>),
+    /// A value of a Secret.
+    Secret(SecretValueRef),
+}
+
+impl SettingSpec {
+    pub(super) fn text(&self) -> Option<&str> {
+        match self {
+            Self::Text(text) => Some(text),
+            Self::Secret(_) => None,
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for SettingSpec {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        struct TextOrSecret;
+
+        impl<'de> Visitor<'de> for TextOrSecret {
+            type Value = SettingSpec;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("text or `{ secret: NAME, key: KEY }`")
+            }
+
+            fn visit_str<E>(self, text: &str) -> Result<SettingSpec, E> {
+                Ok(SettingSpec::Text(text.into()))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<SettingSpec, A::Error> {
+                // The usual mistake is a JSON or YAML file that is not quoted.
+                let secret = SecretValueRef::deserialize(MapAccessDeserializer::new(input));
+                secret.map(SettingSpec::Secret).map_err(|_| {
+                    A::Error::custom(
+                        "this map is not a valid reference to a Secret; write `{ secret: NAME, \
+                         key: KEY }`, or put text in quotes or in a block after `|`",
+                    )
+                })
+            }
+        }
+
+        input.deserialize_any(TextOrSecret)
+    }
+}
+
+impl JsonSchema for SettingSpec {
+    fn schema_name() -> Cow<'static, str> {
+        "SettingSpec".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "Text, or a value of a Secret in the same namespace.",
+            "anyOf": [
+                { "type": ["string", "number", "boolean"] },
+                generator.subschema_for::<SecretValueRef>(),
+            ],
+        })
+    }
+}
+
+/// A JSON Schema, or a string that holds one as JSON or YAML.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
+pub struct FileSchema(pub(super) Json);
+
+impl<'de> Deserialize<'de> for FileSchema {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let mut schema = any_value(input)?.unwrap_or_default();
+        normalize_numbers(&mut schema);
+        Ok(Self(schema))
+    }
+}
+
+/// A stored `1.0` is read as `1`, and must still equal what was applied.
+fn normalize_numbers(value: &mut Json) {
+    match value {
+        Json::Array(items) => items.iter_mut().for_each(normalize_numbers),
+        Json::Object(fields) => fields.values_mut().for_each(normalize_numbers),
+        Json::Number(number) if number.is_f64() => {
+            if let Some(stored) = number.as_f64().and_then(|it| it.to_string().parse().ok()) {
+                *number = stored;
+            }
+        }
+        _ => {}
+    }
+}
+
+impl JsonSchema for FileSchema {
+    fn schema_name() -> Cow<'static, str> {
+        "FileSchema".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "A JSON Schema, written in place or as JSON or YAML text. The draft is \
+                2020-12 unless `$schema` names 4, 6, 7 or 2019-09. A `$ref` must stay inside the \
+                schema, and patterns have no look-around or back-references.",
+            "type": ["object", "string", "boolean"],
+        })
+    }
+}
