@@ -13,7 +13,7 @@ use service_local::Channel;
 use service_local::protocol::{MAX_DESCRIPTORS, NodeMessage, RunMessage};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
 
 use crate::dns::{Directory, Question, Responder};
@@ -42,6 +42,7 @@ pub struct Attachment {
     asked: HashMap<u64, oneshot::Sender<Answer>>,
     last_id: u64,
     listening: watch::Receiver<Vec<SocketAddr>>,
+    found: watch::Sender<Vec<SocketAddr>>,
     batches: JoinSet<(RunMessage, Vec<OwnedFd>)>,
 }
 
@@ -74,7 +75,7 @@ impl Attachment {
         }
         // A resumed session must not begin by reporting that nothing listens.
         let (found, listening) = watch::channel(find_listeners(&namespace, &offered_ports).await?);
-        let search = watch_listeners(namespace.clone(), offered_ports, found);
+        let search = watch_listeners(namespace.clone(), offered_ports, found.clone());
         workload.tasks.spawn(search.in_current_span());
         Ok(Self {
             namespace,
@@ -84,6 +85,7 @@ impl Attachment {
             asked: HashMap::new(),
             last_id: 0,
             listening,
+            found,
             batches: JoinSet::new(),
         })
     }
@@ -124,6 +126,11 @@ impl Attachment {
         self.directory.set_connected(false);
         self.asked.clear();
         self.batches = JoinSet::new();
+    }
+
+    /// Must be called when the command has been restarted, before the next look-up would show it.
+    pub fn forget_listeners(&self) {
+        self.found.send_replace(Vec::new());
     }
 
     /// Resets the calls that wait for the node, which has refused the workload. They would
@@ -214,12 +221,12 @@ async fn watch_listeners(
 ) {
     while !ports.is_empty() {
         let is_complete = found.borrow().len() == ports.len();
-        sleep(if is_complete {
+        let interval = if is_complete {
             RECHECK_INTERVAL
         } else {
             SEARCH_INTERVAL
-        })
-        .await;
+        };
+        let _ = timeout(interval, found.subscribe().changed()).await;
         match find_listeners(&namespace, &ports).await {
             Ok(addresses) if addresses == *found.borrow() => {}
             Ok(addresses) => drop(found.send_replace(addresses)),

@@ -8,10 +8,13 @@ mod engine;
 mod health;
 mod problems;
 mod process;
+mod settings;
+mod volumes;
 mod watcher;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::rc::Rc;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use service_local::SocketAddress;
@@ -23,6 +26,7 @@ use tokio::task::LocalSet;
 use self::container::Handles;
 use self::engine::Engine;
 use self::problems::Problems;
+use self::volumes::Volumes;
 use super::run::session::Node;
 use crate::client::runner::run_local;
 use crate::error::CommandError;
@@ -59,6 +63,9 @@ pub(crate) struct Docker {
     /// Accept labels that come from an image, whose author can then choose any identity
     #[arg(long, env = "SKEIN_TRUST_IMAGE_LABELS")]
     trust_image_labels: bool,
+    /// Write the files of Settings to PATH/NAMESPACE/SERVICE, for containers that mount it
+    #[arg(long, value_name = "PATH", env = "SKEIN_DOCKER_SETTINGS_DIR")]
+    settings_dir: Option<PathBuf>,
     #[command(flatten)]
     node: Node,
     /// Log format: text or json
@@ -93,7 +100,16 @@ impl Docker {
     async fn watch(self) -> Result<(), CommandError> {
         let _claim = claim(&self.engine).await?;
         let mut signals = lifecycle::TerminateSignals::listen().map_err(failed_to_start)?;
+        let volumes = self.settings_dir.map(|path| {
+            let invalid = |error| format!("--settings-dir {}: {error}", path.display());
+            Volumes::open(&path).map(Rc::new).map_err(invalid)
+        });
+        let volumes = volumes.transpose().map_err(CommandError::usage)?;
+        if let Some(volumes) = volumes.clone() {
+            tokio::task::spawn_local(volumes.refresh(self.node.clone()));
+        }
         let handles = Handles {
+            volumes,
             engine: Engine::new(self.engine),
             node: self.node,
             problems: Problems::default(),

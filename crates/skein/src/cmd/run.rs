@@ -8,37 +8,43 @@ mod environment;
 pub(super) mod exec;
 mod flags;
 mod isolation;
+mod leftovers;
 mod probe;
 mod progress;
 pub(crate) mod session;
+pub(super) mod settings;
 pub(super) mod signals;
 mod supervisor;
 mod user;
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
+use std::rc::Rc;
 
 use clap::Parser;
 use proxy_config::compiled::SERVICE_DOMAIN;
 use service_local::ProcessTree;
 use service_local::protocol::Open;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
-use self::child::Child;
 use self::exec::Launcher;
 use self::flags::OnlyRun;
 pub(crate) use self::flags::Run;
 use self::isolation::Isolation;
-use self::probe::Probe;
 use self::progress::Progress;
 use self::session::{Accepted, Identity, Session};
+use self::settings::directory::{Directory, Readers};
+use self::settings::{Follower, Subject, Target};
 use self::signals::Signals;
-use self::supervisor::{Drain, Supervisor};
+use self::supervisor::{Supervisor, interrupted};
 use self::user::Account;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
+
+const ROOT_WARNING: &str = "the command runs as root and takes Settings, whose writers may \
+    thereby control this machine; pass --user, --settings-env or --no-settings";
 
 /// Runs a valid `skein run`, or a child of it, without building the parser of all other commands,
 /// whose memory would stay resident. Returns `None` for any other command line.
@@ -83,52 +89,69 @@ impl Run {
             self.switch_user()?;
             (None, Identity::Descendants(tree))
         };
-        let output = || Output::standard(self.output);
         let session = Session::new(node, open.clone(), identity);
-        let mut progress = Progress::new(session, open.service.clone(), output());
-        let accepted = progress.start(self.start_timeout).await?;
+        let output = Output::standard(self.output);
+        let mut progress = Progress::new(session, open.service.clone(), output);
+        let is_exposed = nix::unistd::geteuid().is_root() && self.settings_env.is_none();
+        progress.settings_warning = is_exposed.then_some(ROOT_WARNING);
+        let (accepted, first) = progress.start(self.start_timeout).await?;
 
-        let launcher = Launcher {
-            variables: self.variables(&open, &accepted, &mut progress),
-            namespace: isolation.as_ref().map(|it| it.namespace.clone()),
+        let mut variables = self.variables(&open, &accepted, &mut progress);
+        let signals = Signals::intercept(is_instance).map_err(failed_to_start)?;
+        let directory = self.settings_directory()?;
+        variables.extend(
+            directory
+                .as_ref()
+                .map(|it| ("SKEIN_SETTINGS_DIR", it.path().into())),
+        );
+        let target = Target {
+            subject: Subject {
+                is_instance,
+                is_container: false,
+            },
+            directory: directory.map(|it| Rc::new(RefCell::new(it))),
+            allowed_variables: self.settings_env.clone(),
         };
-        let mut supervisor = Supervisor {
-            signals: Signals::intercept(is_instance).map_err(failed_to_start)?,
-            child: Child::spawn(&launcher, &self.command, is_instance).map_err(failed_to_start)?,
-            output: output(),
-        };
-        if self.isolate {
-            isolation::raise_descriptor_limit();
+        let mut settings = Follower::new(target, &first, None);
+        drop(first);
+        if let Some(failure) = settings.failure() {
+            settings.report(&mut progress.session);
+            progress.session.close();
+            return Err(CommandError::new(ErrorKind::Refused, failure));
         }
-        let probe = self.probe_command.as_deref().map(|script| Probe {
-            script,
-            interval: self.probe_interval,
-            launcher: &launcher,
-            child: supervisor.child.other.clone(),
-        });
-        let (drain, health) = (Drain::default(), watch::Sender::new(None));
-        let status = tokio::select! {
-            never = progress.maintain(&drain, health.subscribe()) => match never {},
-            never = async {
-                match &probe {
-                    Some(probe) => probe.run(&health).await,
-                    None => std::future::pending().await,
-                }
-            } => match never {},
-            status = async {
-                if is_instance {
-                    supervisor.wait_with_drain(&drain, self.drain_timeout).await
-                } else {
-                    lifecycle::supervisor::ready();
-                    supervisor.wait().await
-                }
-            } => status,
+        let launcher = Launcher {
+            variables,
+            namespace: isolation.as_ref().map(|it| it.namespace.clone()),
+            settings: settings.variables(),
+            open_files: self
+                .isolate
+                .then(isolation::raise_descriptor_limit)
+                .flatten(),
         };
+        let supervisor = Supervisor::start(self, &mut progress, &signals, &mut settings, launcher)
+            .map_err(failed_to_start)?;
+        if !is_instance {
+            lifecycle::supervisor::ready();
+        }
+        let status = Box::pin(supervisor.wait()).await;
         match isolation {
-            Some(isolation) => self.finish(isolation, &mut progress, &supervisor).await,
+            Some(isolation) => self.finish(isolation, progress, &signals).await,
             None => progress.close().await,
         }
         status.map_err(|error| CommandError::failed(format!("lost track of the command: {error}")))
+    }
+
+    /// It exists even without Settings, because a running command could not learn of it later.
+    fn settings_directory(&self) -> Result<Option<Directory>, CommandError> {
+        match &self.settings_dir {
+            Some(path) => Directory::open(path, Readers::Command)
+                .map(Some)
+                .map_err(|error| {
+                    CommandError::failed(format!("--settings-dir {}: {error}", path.display()))
+                }),
+            None if self.no_settings => Ok(None),
+            None => Ok(Directory::temporary()),
+        }
     }
 
     /// The command's variables. Warns of the traffic that they misdirect.
@@ -196,17 +219,17 @@ impl Run {
     }
 
     /// Ends the processes that an isolated command has left, and delivers what they all sent.
-    async fn finish(&self, isolation: Isolation, progress: &mut Progress, supervisor: &Supervisor) {
+    async fn finish(&self, isolation: Isolation, mut progress: Progress, signals: &Signals) {
         progress.session.drain();
         tokio::select! {
             () = isolation.reaper.finish(self.drain_timeout) => {}
-            () = supervisor.interrupted() => {}
+            () = interrupted(signals) => {}
             () = async { loop { progress.session.next().await; } } => {}
         }
         let is_delivered = tokio::select! {
             biased;
             flushed = timeout(self.drain_timeout, progress.flush()) => flushed.is_ok(),
-            () = supervisor.interrupted() => false,
+            () = interrupted(signals) => false,
         };
         if !is_delivered {
             progress.warn(
@@ -214,6 +237,7 @@ impl Run {
                  accepted it",
             );
         }
+        progress.session.close();
         telemetry::flush_log();
     }
 }

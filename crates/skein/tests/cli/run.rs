@@ -1,5 +1,7 @@
 //! `skein run` with real commands and a fake node: signals, exit codes and reconnecting.
 
+mod settings;
+
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};

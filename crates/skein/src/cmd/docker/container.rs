@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use service_local::protocol::{NodeMessage, RunMessage, Workload};
@@ -19,6 +20,8 @@ use super::engine::{Container, Engine, EngineError};
 use super::health::{Condition, Signals};
 use super::problems::{Problem, Problems};
 use super::process::{Process, has_handler};
+use super::settings::Delivery;
+use super::volumes::Volumes;
 use crate::cmd::run::session::{Event, Identity, Node, Session, SessionError};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -34,6 +37,7 @@ pub(super) struct Handles {
     pub(super) node: Node,
     pub(super) problems: Problems,
     pub(super) trusts_image_labels: bool,
+    pub(super) volumes: Option<Rc<Volumes>>,
 }
 
 /// What the watcher has seen of a container. Each update prompts an inspection.
@@ -150,11 +154,27 @@ impl Task {
         );
         self.problem.clear();
 
+        let mount_problem = self.handles.problems.of(&format!("{} mount", self.id));
+        let mut delivery = self.handles.volumes.as_ref().and_then(|volumes| {
+            let report = |error| {
+                mount_problem.set(&format!(
+                    "container {} gets no settings: {error}",
+                    self.name
+                ))
+            };
+            Delivery::new(volumes, container, process, &open)
+                .map_err(report)
+                .ok()?
+        });
+        open.takes_settings = delivery.is_some();
         let identity = Identity::Namespace(Box::new(attachment));
         let mut session = Session::new(self.handles.node.clone(), open, identity);
         tokio::select! {
-            never = self.serve(&mut session, container, &namespace) => match never {},
+            never = self.serve(&mut session, container, &namespace, &mut delivery) => match never {},
             () = process.exited() => {}
+        }
+        if let Some(delivery) = delivery {
+            delivery.exited(&mut session);
         }
         session.set_health(Condition::Stopping.problem().map(str::to_owned));
         let finish = async move {
@@ -253,6 +273,7 @@ impl Task {
         session: &mut Session,
         container: &Container,
         namespace: &Namespace,
+        delivery: &mut Option<Delivery<'_>>,
     ) -> Infallible {
         let (sender, mut condition) = watch::channel(container.condition);
         let mut inspections = pin!(self.follow_condition(container, sender));
@@ -276,8 +297,16 @@ impl Task {
                 );
                 session.set_health(current.problem().map(str::to_owned));
             }
+            if let Some(delivery) = delivery {
+                delivery.is_stopping |= phase.is_some();
+                delivery.advance(session);
+            }
             tokio::select! {
+                () = Delivery::due(delivery.as_ref()) => {}
                 event = session.next() => {
+                    if let Some(delivery) = delivery {
+                        delivery.observe(&event);
+                    }
                     if marker.is_none() && matches!(event, Event::Accepted(_)) {
                         marker = mark_ready(namespace);
                     }
@@ -323,7 +352,7 @@ impl Task {
             Event::Failed(error @ (SessionError::Refused(_) | SessionError::Unsupported)) => {
                 self.report(&error);
             }
-            Event::Failed(_) | Event::Drained => {}
+            _ => {}
         }
     }
 

@@ -55,6 +55,14 @@ pub(super) struct Container {
     pub(super) namespace_file: Option<PathBuf>,
     pub(super) resolv_conf: PathBuf,
     pub(super) dns_servers: Vec<IpAddr>,
+    pub(super) mounts: Vec<Mount>,
+}
+
+/// A path of the machine that a container has mounted.
+#[derive(Debug)]
+pub(super) struct Mount {
+    pub(super) source: PathBuf,
+    pub(super) is_writable: bool,
 }
 
 /// One start of a container, whose id stays the same across restarts.
@@ -199,6 +207,10 @@ impl Container {
         let stop_signal = config.stop_signal.as_deref().and_then(signal_number);
         let namespace_file = response.network_settings.and_then(|it| it.sandbox_key);
         let dns_servers = host.dns.iter().flatten().filter_map(|it| it.parse().ok());
+        let mounts = response.mounts.into_iter().flatten().map(|it| Mount {
+            source: it.source.unwrap_or_default().into(),
+            is_writable: it.rw != Some(false),
+        });
         Some(Self {
             name: response.name?.trim_start_matches('/').to_owned(),
             image: response.image.unwrap_or_default(),
@@ -216,6 +228,7 @@ impl Container {
                 ),
             },
             dns_servers: dns_servers.collect(),
+            mounts: mounts.collect(),
             network_mode: host.network_mode.unwrap_or_default(),
             namespace_file: namespace_file.filter(|it| !it.is_empty()).map(Into::into),
             resolv_conf: response.resolv_conf_path.unwrap_or_default().into(),

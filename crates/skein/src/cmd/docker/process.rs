@@ -6,14 +6,18 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use nix::sys::signal::Signal;
 use rustix::io::Errno;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 use service_netns::Namespace;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+use crate::cmd::run::settings::Reloadable;
+
 /// Handles that keep their meaning when the pid is reused.
 pub(super) struct Process {
+    pid: i32,
     pidfd: AsyncFd<OwnedFd>,
     network: File,
 }
@@ -29,6 +33,7 @@ impl Process {
             )]
             let pidfd = AsyncFd::with_interest(pidfd, Interest::READABLE)?;
             Ok(Self {
+                pid,
                 pidfd,
                 network: File::open(format!("/proc/{pid}/ns/net"))?,
             })
@@ -63,8 +68,28 @@ impl Process {
         Ok(fs::metadata(file).is_ok_and(|it| it.dev() != network.dev() || is_same(&it, &network)))
     }
 
+    /// Whether it is an entry point that holds the application back until it is attached.
+    pub(super) fn awaits_ready_marker(&self) -> bool {
+        let line = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        String::from_utf8_lossy(&line).contains("@skein-ready")
+    }
+
     pub(super) fn enter_network(&self) -> io::Result<Namespace> {
         Namespace::enter(self.network.try_clone()?.into())
+    }
+}
+
+impl Reloadable for Process {
+    fn handles(&self, signal: Signal) -> bool {
+        has_handler(self.pid, signal as i32)
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        let signal = rustix::process::Signal::from_named_raw(signal as i32).ok_or(Errno::INVAL)?;
+        match pidfd_send_signal(self.pidfd.get_ref(), signal) {
+            Err(Errno::SRCH) => Ok(()),
+            result => Ok(result?),
+        }
     }
 }
 

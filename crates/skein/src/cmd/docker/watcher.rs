@@ -73,6 +73,9 @@ impl Watcher<'_> {
     }
 
     fn notify(&mut self, id: String, action: &Action) {
+        if let (Action::Exited, Some(volumes)) = (action, &self.handles.volumes) {
+            volumes.exits.notify_one();
+        }
         let task = self.tasks.entry(id.clone()).or_default();
         task.send_modify(|observed| {
             observed.has_exited = matches!(action, Action::Exited);

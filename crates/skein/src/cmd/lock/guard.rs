@@ -77,7 +77,7 @@ impl Guard {
         line.extend_from_slice(command);
         let launcher = Launcher {
             variables,
-            namespace: None,
+            ..Launcher::default()
         };
         Ok(Self {
             process: Child::spawn(&launcher, &line, false)?,

@@ -20,6 +20,7 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::oneshot;
 
 use super::exec::Launcher;
+use super::settings::Reloadable;
 use super::signals::{self, Received, Signals};
 
 /// The running command.
@@ -174,6 +175,16 @@ impl Child {
     /// The controlling terminal, if job control is up to this process.
     fn terminal(&self) -> Option<File> {
         self.has_own_group.then(|| File::open("/dev/tty").ok())?
+    }
+}
+
+impl Reloadable for Child {
+    fn handles(&self, signal: Signal) -> bool {
+        signals::is_caught(self.pid, signal) || self.ignores(signal)
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill(self.pid, signal)?)
     }
 }
 

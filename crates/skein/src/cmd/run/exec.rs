@@ -3,15 +3,19 @@
 //! Running code there directly would need `unsafe`. So the child first executes this binary again,
 //! under another name, prepares itself, and then replaces itself with the command.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, parent_id};
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use nix::unistd::Pid;
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::fs::{Access, access};
+use rustix::process::{Resource, Signal, getrlimit, set_parent_process_death_signal, setrlimit};
 use service_netns::Namespace;
 
+use super::settings::Values;
 use super::signals;
 use crate::output::{Format, Output};
 use crate::parent::PARENT_VARIABLE;
@@ -26,11 +30,21 @@ const NOT_FOUND: u8 = 127;
 /// systemd's sockets and watchdog are only for the process that these variables name.
 pub(super) const PID_VARIABLES: [&str; 2] = ["LISTEN_PID", "WATCHDOG_PID"];
 
+/// The variables of Settings pass through this step under this prefix, so none can affect it.
+const SETTING_PREFIX: &str = "SKEIN_EXEC_SET_";
+const OPEN_FILES_VARIABLE: &str = "SKEIN_EXEC_OPEN_FILES";
+/// As in glibc.
+const DEFAULT_PATH: &str = "/bin:/usr/bin";
+
 /// Starts a command's processes.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Launcher {
     pub(crate) variables: Vec<(&'static str, OsString)>,
     pub(crate) namespace: Option<Namespace>,
+    /// The variables of Settings, which override all others.
+    pub(crate) settings: Values,
+    /// The command's soft limit on open files, if this process has raised its own.
+    pub(crate) open_files: Option<u64>,
 }
 
 impl Launcher {
@@ -44,6 +58,15 @@ impl Launcher {
             .args(line)
             .envs(self.variables.iter().cloned())
             .env_remove(PARENT_VARIABLE);
+        for (name, value) in self.settings.iter() {
+            child.env(
+                format!("{SETTING_PREFIX}{name}"),
+                OsStr::from_bytes(&value.0),
+            );
+        }
+        if let Some(limit) = self.open_files {
+            child.env(OPEN_FILES_VARIABLE, limit.to_string());
+        }
         child
     }
 
@@ -71,7 +94,38 @@ pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
     // The allocator disables huge pages at start-up, and `exec` would preserve that.
     let _ = rustix::thread::disable_transparent_huge_pages(false);
     signals::restore();
+    if let Ok(Ok(soft)) = std::env::var(OPEN_FILES_VARIABLE).map(|it| it.parse()) {
+        let mut limit = getrlimit(Resource::Nofile);
+        limit.current = Some(soft);
+        let _ = setrlimit(Resource::Nofile, limit);
+    }
 
+    let error = match locate(program) {
+        Ok(path) => prepare(&path, parent).arg0(program).args(arguments).exec(),
+        Err(error) => error,
+    };
+    let message = format!("skein: failed to run {}: {error}", program.display());
+    Output::standard(Format::Text).note(&message);
+    Some(ExitCode::from(match error.kind() {
+        io::ErrorKind::NotFound => NOT_FOUND,
+        _ => NOT_EXECUTABLE,
+    }))
+}
+
+/// `exec` would search the command's `PATH`, with which Settings could choose another program.
+fn locate(program: &OsStr) -> io::Result<PathBuf> {
+    let keeps_path = std::env::var_os(format!("{SETTING_PREFIX}PATH")).is_none();
+    if keeps_path || program.as_bytes().contains(&b'/') {
+        return Ok(program.into());
+    }
+    let path = std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    std::env::split_paths(&path)
+        .map(|directory| Path::new(".").join(directory).join(program))
+        .find(|it| it.is_file() && access(it, Access::EXEC_OK).is_ok())
+        .ok_or_else(|| rustix::io::Errno::NOENT.into())
+}
+
+fn prepare(program: &Path, parent: u32) -> Command {
     let mut command = Command::new(program);
     for name in PID_VARIABLES {
         if std::env::var(name).is_ok_and(|pid| pid.parse() == Ok(parent)) {
@@ -80,11 +134,13 @@ pub(super) fn run(arguments: &[OsString]) -> Option<ExitCode> {
     }
     // An optional second check of `LISTEN_PID`, which would still name the parent.
     command.env_remove("LISTEN_PIDFDID");
-    let error = command.args(arguments).exec();
-    let message = format!("skein: failed to run {}: {error}", program.display());
-    Output::standard(Format::Text).note(&message);
-    Some(ExitCode::from(match error.kind() {
-        io::ErrorKind::NotFound => NOT_FOUND,
-        _ => NOT_EXECUTABLE,
-    }))
+    command.env_remove(OPEN_FILES_VARIABLE);
+    for (wrapped, value) in std::env::vars_os() {
+        if let Some(name) = wrapped.as_bytes().strip_prefix(SETTING_PREFIX.as_bytes()) {
+            command
+                .env_remove(&wrapped)
+                .env(OsStr::from_bytes(name), value);
+        }
+    }
+    command
 }

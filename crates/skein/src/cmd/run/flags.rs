@@ -10,6 +10,7 @@ use proxy_config::compiled::is_dns_label;
 use service_local::protocol::{Instance, Listen, Open, Port, Workload};
 
 use super::session::Node;
+use super::settings::variables;
 use super::user::Account;
 use crate::client::options::{duration, label};
 use crate::error::CommandError;
@@ -48,7 +49,7 @@ pub(crate) struct Run {
     any_process: bool,
     /// Unix socket that the command listens on, instead of a port
     #[arg(long, value_name = "PATH", conflicts_with_all = ["ports", "address"])]
-    unix: Option<PathBuf>,
+    pub(super) unix: Option<PathBuf>,
     /// Address to dial and probe instead of a loopback port, such as a container's
     #[arg(long, value_name = "IP:PORT", value_parser = address)]
     address: Option<SocketAddr>,
@@ -80,6 +81,19 @@ pub(crate) struct Run {
     /// How long to wait for requests in flight before signalling the command
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(super) drain_timeout: Duration,
+    /// How long the command may take to stop for new Settings before it is killed
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    pub(super) stop_timeout: Duration,
+    /// Variables that Settings may set, such as 'APP_*,LOG_LEVEL' [default: all but those known to
+    /// load code or redirect the command]
+    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',', value_parser = variables::pattern)]
+    pub(super) settings_env: Option<Vec<String>>,
+    /// Directory for the files of Settings [default: a private one, in $SKEIN_SETTINGS_DIR]
+    #[arg(long, value_name = "PATH")]
+    pub(super) settings_dir: Option<PathBuf>,
+    /// Ignore the Service's Settings
+    #[arg(long, conflicts_with_all = ["settings_env", "settings_dir"])]
+    pub(super) no_settings: bool,
     #[command(flatten)]
     pub(super) node: Node,
     /// Output format for errors; standard output belongs to the command
@@ -121,11 +135,16 @@ impl Run {
             namespace: namespace.to_owned(),
             service: service.to_owned(),
             instance: self.instance()?,
+            takes_settings: !self.no_settings,
             workload: self.isolate.then(|| Workload {
                 id: format!("run-{:016x}", rand::random::<u64>()),
                 is_resumable: false,
             }),
         })
+    }
+
+    pub(super) fn is_instance(&self) -> bool {
+        !self.ports.is_empty() || self.unix.is_some() || self.address.is_some()
     }
 
     pub(super) fn switch_user(&self) -> Result<(), CommandError> {

@@ -54,12 +54,12 @@ pub(super) async fn set_up(
     Ok((Isolation { namespace, reaper }, attachment))
 }
 
-/// The relay needs two descriptors for each outside connection. Call this after the command has
-/// started, so that it keeps its own limit.
-pub(super) fn raise_descriptor_limit() {
+/// The relay needs two descriptors for each outside connection. Returns the previous limit.
+pub(super) fn raise_descriptor_limit() -> Option<u64> {
     let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
+    let previous = std::mem::replace(&mut limit.current, limit.maximum);
     let _ = setrlimit(Resource::Nofile, limit);
+    previous
 }
 
 /// Makes an abstract `NOTIFY_SOCKET` reachable. Unlike a path, it belongs to a network namespace.

@@ -25,7 +25,7 @@ const UNHEALTHY_THRESHOLD: u32 = 2;
 pub(super) struct Probe<'a> {
     pub(super) script: &'a OsStr,
     pub(super) interval: Duration,
-    pub(super) launcher: &'a Launcher,
+    pub(super) launcher: Launcher,
     pub(super) child: OtherChild,
 }
 

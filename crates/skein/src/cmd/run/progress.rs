@@ -1,14 +1,12 @@
 //! Drives the session of `skein run`, and reports its events to the user and the service manager.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tokio::sync::watch;
+use service_local::protocol::Settings;
 use tokio::time::timeout;
 
 use super::session::{Accepted, Event, Session};
-use super::supervisor::Drain;
 use crate::error::CommandError;
 use crate::output::Output;
 
@@ -27,6 +25,8 @@ pub(super) struct Progress {
     proxy: Option<SocketAddr>,
     /// The error that was reported last, while there is no session.
     failure: Option<String>,
+    /// Shown when Settings first arrive.
+    pub(super) settings_warning: Option<&'static str>,
 }
 
 impl Progress {
@@ -38,11 +38,15 @@ impl Progress {
             last_note: String::new(),
             proxy: None,
             failure: None,
+            settings_warning: None,
         }
     }
 
     /// Opens the first session, before the command starts.
-    pub(super) async fn start(&mut self, limit: Duration) -> Result<Accepted, CommandError> {
+    pub(super) async fn start(
+        &mut self,
+        limit: Duration,
+    ) -> Result<(Accepted, Settings), CommandError> {
         let timed_out = |reason: &str| {
             CommandError::failed(format!(
                 "timed out waiting for {reason}; see `skein doctor`, or raise --start-timeout"
@@ -51,11 +55,12 @@ impl Progress {
         let started = Instant::now();
         let mut cause = timed_out("the node");
         let attempts = async {
+            let mut settings = Settings::default();
             loop {
                 match self.session.next().await {
                     Event::Accepted(accepted) => {
                         self.proxy = accepted.proxy;
-                        return Ok(accepted);
+                        return Ok((accepted, settings));
                     }
                     Event::Failed(error) if error.is_transient() => {
                         if started.elapsed() > QUIET_WAIT {
@@ -65,8 +70,10 @@ impl Progress {
                     }
                     Event::Failed(error) => return Err(error.into()),
                     event => {
-                        if let Event::Waiting(reason) = &event {
-                            cause = timed_out(reason);
+                        match &event {
+                            Event::Waiting(reason) => cause = timed_out(reason),
+                            Event::Settings(latest) => settings.clone_from(latest),
+                            _ => {}
                         }
                         self.report(event);
                     }
@@ -77,26 +84,10 @@ impl Progress {
         result.map_err(|_| cause)?
     }
 
-    /// Serves the session while the command runs. `health` is the probe command's verdict.
-    pub(super) async fn maintain(
-        &mut self,
-        drain: &Drain,
-        mut health: watch::Receiver<Option<String>>,
-    ) -> Infallible {
-        loop {
-            tokio::select! {
-                event = self.session.next() => match event {
-                    Event::Drained => drain.finished.notify_one(),
-                    event => self.report(event),
-                },
-                () = drain.requested.notified() => self.session.drain(),
-                Ok(()) = health.changed() => {
-                    let problem = health.borrow().clone();
-                    self.session.set_health(problem.clone());
-                    self.note(problem.unwrap_or_else(|| "the probe command passed".to_owned()));
-                }
-            }
-        }
+    /// Reports the probe command's verdict.
+    pub(super) fn set_health(&mut self, problem: Option<String>) {
+        self.session.set_health(problem.clone());
+        self.note(problem.unwrap_or_else(|| "the probe command passed".to_owned()));
     }
 
     /// Serves the session until what an isolated command sent before its exit has been delivered.
@@ -134,7 +125,7 @@ impl Progress {
         self.note(format!("warning: {message}"));
     }
 
-    fn report(&mut self, event: Event) {
+    pub(super) fn report(&mut self, event: Event) {
         match event {
             Event::Accepted(accepted) => {
                 self.failure = None;
@@ -159,12 +150,20 @@ impl Progress {
                     self.failure = Some(text);
                 }
             }
-            Event::Drained => {}
+            Event::Settings(settings) => {
+                if let Some(warning) = self
+                    .settings_warning
+                    .take_if(|_| settings.version.is_some())
+                {
+                    self.warn(warning);
+                }
+            }
+            Event::Drained | Event::Restart(_) | Event::Health(_) => {}
         }
     }
 
     /// Writes a line to standard error, unless it repeats the previous one.
-    fn note(&mut self, note: String) {
+    pub(super) fn note(&mut self, note: String) {
         if note != self.last_note {
             self.output.note(&format!("skein: {note}"));
             self.last_note = note;

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::unistd::{User, geteuid};
-use service_local::protocol::{Keys, NodeMessage, Open, Refusal, RefusalKind, RunMessage};
+use service_local::protocol::{
+    Keys, NodeMessage, Open, Refusal, RefusalKind, RunMessage, Settings, SettingsState,
+};
 use service_local::{Channel, ProcessTree, SocketAddress};
 use service_netns::Attachment;
 use service_netns::create::PeerUsers;
@@ -60,6 +62,11 @@ pub(crate) enum Event {
     Registered,
     Drained,
     Warning(String),
+    Settings(Settings),
+    /// The permit to restart with this version.
+    Restart(Option<String>),
+    /// Whether the node finds the instance healthy.
+    Health(bool),
     /// The session has ended, or an attempt to open it has failed. Another attempt follows.
     Failed(SessionError),
 }
@@ -129,6 +136,11 @@ pub(crate) struct Session {
     problems: Option<RunMessage>,
     /// [`Event::Drained`] is still to come.
     is_draining: bool,
+    /// The instance stays drained until [`Self::resume`].
+    is_suspended: bool,
+    /// A node has sent settings, so it wants their state.
+    has_settings: bool,
+    settings_state: Option<RunMessage>,
 }
 
 struct Connection {
@@ -150,6 +162,9 @@ impl Session {
             health: None,
             problems: None,
             is_draining: false,
+            is_suspended: false,
+            has_settings: false,
+            settings_state: None,
         }
     }
 
@@ -181,14 +196,55 @@ impl Session {
         self.problems = Some(message);
     }
 
+    /// Reports which settings the command runs, in this and later sessions.
+    pub(super) fn set_settings_state(&mut self, state: &SettingsState) {
+        let message = RunMessage::SettingsState(state.clone());
+        if self.has_settings && self.settings_state.as_ref() != Some(&message) {
+            self.send(&message);
+            self.settings_state = Some(message);
+        }
+    }
+
     /// Removes the instance for good, and keeps the identity.
     pub(crate) fn drain(&mut self) {
-        if self.open.instance.take().is_none() {
+        if self.open.instance.take().is_some() {
+            self.request_drain();
+        }
+    }
+
+    /// Drains the instance for a restart of its command.
+    pub(super) fn suspend(&mut self) {
+        self.is_suspended = true;
+        self.request_drain();
+    }
+
+    /// Undoes [`Self::suspend`]. Nothing that was reported about the old command holds for the new.
+    pub(super) fn resume(&mut self) {
+        if !std::mem::take(&mut self.is_suspended) {
             return;
         }
+        self.is_draining = false;
+        if self.health.is_some() {
+            self.set_health(Some("the command is starting".to_owned()));
+        }
+        if let Some(attachment) = self.attachment() {
+            attachment.forget_listeners();
+            self.send(&RunMessage::Listening {
+                addresses: Vec::new(),
+            });
+        }
+        self.send_or_reopen(&RunMessage::Resume);
+    }
+
+    fn request_drain(&mut self) {
         self.is_draining = true;
+        self.send_or_reopen(&RunMessage::Drain);
+    }
+
+    /// For a message that changes how a session is opened.
+    fn send_or_reopen(&mut self, message: &RunMessage) {
         match &self.connection {
-            Some(connection) if connection.is_accepted => self.send(&RunMessage::Drain),
+            Some(connection) if connection.is_accepted => self.send(message),
             _ => self.disconnect(),
         }
     }
@@ -231,7 +287,12 @@ impl Session {
         connection.has_response = true;
         let mut accept = |proxy, short_names| {
             connection.is_accepted = true;
-            for message in self.health.iter().chain(&self.problems) {
+            for message in self
+                .health
+                .iter()
+                .chain(&self.problems)
+                .chain(&self.settings_state)
+            {
                 channel.send(message)?;
             }
             io::Result::Ok(Event::Accepted(Accepted {
@@ -247,6 +308,12 @@ impl Session {
                 connection.keys = Some(keys);
                 return Ok(None);
             }
+            NodeMessage::Settings(settings) if self.open.takes_settings => {
+                self.has_settings = true;
+                Event::Settings(settings)
+            }
+            NodeMessage::Restart { version } => Event::Restart(version),
+            NodeMessage::InstanceHealth { is_healthy } => Event::Health(is_healthy),
             NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),
             NodeMessage::Waiting { reason } => Event::Waiting(reason),
             NodeMessage::Warning { message } => Event::Warning(message),
@@ -271,6 +338,11 @@ impl Session {
         let mut channel = self.node.connect().await?;
         let descriptors = self.attachment().map(Attachment::descriptors).transpose()?;
         channel.send_with(&self.open.message(), descriptors.unwrap_or_default())?;
+        // The node must know these before it chooses a version, or hosts the instance.
+        let drain = self.is_suspended.then_some(RunMessage::Drain);
+        for message in self.settings_state.iter().chain(&drain) {
+            channel.send(message)?;
+        }
         self.connection = Some(Connection {
             channel,
             has_response: false,
@@ -337,7 +409,7 @@ impl Node {
         if !self.may_run_as(uid) {
             return Err(SessionError::Untrusted(self.socket.clone(), uid));
         }
-        Ok(Channel::new(stream))
+        Ok(Channel::to_node(stream))
     }
 
     fn may_run_as(&self, uid: u32) -> bool {

@@ -95,8 +95,17 @@ impl Signals {
 
 /// Whether the process `pid` ignores `signal`.
 pub(super) fn is_ignored(pid: Pid, signal: Signal) -> bool {
+    is_in_mask(pid, "SigIgn:", signal)
+}
+
+/// Whether the process `pid` has a handler for `signal`.
+pub(super) fn is_caught(pid: Pid, signal: Signal) -> bool {
+    is_in_mask(pid, "SigCgt:", signal)
+}
+
+fn is_in_mask(pid: Pid, field: &str, signal: Signal) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
         .is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
 }

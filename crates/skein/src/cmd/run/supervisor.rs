@@ -1,114 +1,336 @@
-//! The main loop of `skein run`, from the start of the command to its end.
+//! The main loop of `skein run`, from the first start of the command to its end.
 
+use std::convert::Infallible;
 use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::pin::Pin;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use tokio::sync::Notify;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::child::Child;
+use super::exec::Launcher;
+use super::flags::Run;
+use super::leftovers::{self, Leftovers};
+use super::probe::Probe;
+use super::progress::Progress;
+use super::session::Event;
+use super::settings::{Follower, Reloadable};
 use super::signals::{Received, Signals};
-use crate::output::Output;
 
 /// `timeout` delivers one signal twice, to the process and to its group. A repetition within this
 /// time is not a request to skip the drain.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(200);
+/// A process that waits for a disk, or that has changed its user, can outlast SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Passes signals on to the command.
-pub(super) struct Supervisor {
-    pub(super) child: Child,
-    pub(super) signals: Signals,
-    pub(super) output: Output<'static>,
+/// Serves the session, passes signals on to the command, and restarts it for new settings.
+pub(super) struct Supervisor<'a> {
+    run: &'a Run,
+    progress: &'a mut Progress,
+    signals: &'a Signals,
+    settings: &'a mut Follower,
+    launcher: Launcher,
+    leftovers: Leftovers,
+    child: Child,
+    /// Set from the command's exit to its next start.
+    status: Option<ExitStatus>,
+    /// The last signal that was passed on to this start of the command.
+    forwarded: Option<Signal>,
+    probe: Pin<Box<dyn Future<Output = Infallible> + 'a>>,
+    probe_problem: watch::Receiver<Option<String>>,
+    stop: Option<StopRequest>,
 }
 
-/// The request to drain the instance, and its completion. Each happens once.
-#[derive(Default)]
-pub(super) struct Drain {
-    pub(super) requested: Notify,
-    pub(super) finished: Notify,
+/// The first SIGTERM or SIGINT. After it, the command is not started again.
+#[derive(Clone, Copy)]
+struct StopRequest {
+    received: Received,
+    time: Instant,
 }
 
-/// Why [`Supervisor::next_stop`] returned.
-enum Stop {
+/// Why [`Supervisor::next`] returned.
+enum Wake {
     Exited(ExitStatus),
     /// SIGTERM or SIGINT, which has not been passed on yet.
-    Requested(Received),
+    Stop(Received),
+    Drained,
+    Restart,
 }
 
-impl Supervisor {
-    /// Passes every signal on until the command ends.
-    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
-        loop {
-            match self.next_stop().await? {
-                Stop::Exited(status) => return Ok(status),
-                Stop::Requested(received) => self.child.forward(received),
-            }
-        }
-    }
-
-    /// Like [`Self::wait`], but holds the first SIGTERM or SIGINT back until the instance has
-    /// drained.
-    pub(super) async fn wait_with_drain(
-        &mut self,
-        drain: &Drain,
-        timeout: Duration,
-    ) -> io::Result<ExitStatus> {
-        let held_back = match self.next_stop().await? {
-            Stop::Exited(status) => return Ok(status),
-            Stop::Requested(received) => received,
+impl<'a> Supervisor<'a> {
+    /// Starts the command.
+    pub(super) fn start(
+        run: &'a Run,
+        progress: &'a mut Progress,
+        signals: &'a Signals,
+        settings: &'a mut Follower,
+        launcher: Launcher,
+    ) -> io::Result<Self> {
+        let mut supervisor = Self {
+            leftovers: Leftovers::new(),
+            child: Child::spawn(&launcher, &run.command, run.is_instance())?,
+            run,
+            progress,
+            signals,
+            settings,
+            launcher,
+            status: None,
+            forwarded: None,
+            probe: Box::pin(std::future::pending()),
+            probe_problem: watch::channel(None).1,
+            stop: None,
         };
-        lifecycle::supervisor::stopping();
-        self.output
-            .note("skein: draining; repeat the signal to stop at once");
-        let started = Instant::now();
-        drain.requested.notify_one();
+        supervisor.start_probe();
+        Ok(supervisor)
+    }
+
+    /// Returns when the command has ended for good. An instance gets the first SIGTERM or SIGINT
+    /// only after it has drained.
+    pub(super) async fn wait(mut self) -> io::Result<ExitStatus> {
         loop {
-            let remaining = timeout.saturating_sub(started.elapsed());
-            tokio::select! {
-                drained = tokio::time::timeout(remaining, drain.finished.notified()) => {
-                    if drained.is_err() {
-                        self.output.note("skein: the drain timed out; stopping the command");
+            if let Some(status) = self.status {
+                self.report_settings();
+                if self.stop.is_some() {
+                    self.settings.withdraw_failure(&mut self.progress.session);
+                }
+                return Ok(status);
+            }
+            let is_running = self.stop.is_none();
+            match self.next().await? {
+                Wake::Stop(received) if self.run.is_instance() => {
+                    if is_running {
+                        self.progress.session.drain();
+                        self.await_drain().await?;
                     }
-                    break;
+                    self.forward(received);
                 }
-                stop = self.next_stop() => match stop? {
-                    Stop::Exited(status) => return Ok(status),
-                    Stop::Requested(_) if started.elapsed() < DUPLICATE_WINDOW => {}
-                    Stop::Requested(_) => break,
-                },
-            }
-        }
-        self.child.forward(held_back);
-        self.wait().await
-    }
-
-    /// Waits for a new SIGTERM or SIGINT after the command has ended.
-    pub(super) async fn interrupted(&self) {
-        let started = Instant::now();
-        while let Ok(received) = self.signals.next().await {
-            let is_stop = matches!(received.signal, Signal::SIGTERM | Signal::SIGINT);
-            if is_stop && started.elapsed() >= DUPLICATE_WINDOW {
-                return;
+                Wake::Stop(received) => {
+                    // It may carry on, as an interactive program does after Ctrl-C.
+                    self.stop.take_if(|it| it.received.signal == Signal::SIGINT);
+                    self.forward(received);
+                }
+                Wake::Exited(status) if !self.was_asked_to_exit(status) => {
+                    let reason = format!("the command ended ({status})");
+                    if self.settings.exited(status.success(), reason) {
+                        self.restart().await?;
+                    }
+                }
+                Wake::Restart => self.restart().await?,
+                Wake::Exited(_) | Wake::Drained => {}
             }
         }
     }
 
-    /// Passes other signals on until the command ends or is asked to. It is cancel safe.
-    async fn next_stop(&mut self) -> io::Result<Stop> {
+    fn was_asked_to_exit(&self, status: ExitStatus) -> bool {
+        // A command that has the terminal gets Ctrl-C directly.
+        let mut deliberate = self.forwarded.into_iter().chain([Signal::SIGINT]);
+        self.stop.is_some()
+            || matches!(self.forwarded, Some(Signal::SIGQUIT | Signal::SIGINT))
+            || deliberate.any(|it| status.signal() == Some(it as i32))
+    }
+
+    async fn restart(&mut self) -> io::Result<()> {
+        self.report_settings();
+        self.progress.note("restarting the command".to_owned());
+        // The command cannot feed systemd's watchdog meanwhile.
+        let watchdog = tokio::spawn(lifecycle::supervisor::feed_watchdog());
+        self.forwarded = None;
+        if self.run.is_instance() {
+            self.progress.session.suspend();
+            self.await_drain().await?;
+        }
+        self.probe = Box::pin(std::future::pending());
+        self.stop_command().await?;
+        self.stop_leftovers().await?;
+        watchdog.abort();
+        if self.stop.is_some() || self.forwarded == Some(Signal::SIGQUIT) {
+            return Ok(());
+        }
+        if let Some(path) = &self.run.unix {
+            leftovers::remove_socket(path);
+        }
+        while let Err(reason) = self.start_again() {
+            if !self.settings.exited(false, reason.clone()) {
+                self.report_settings();
+                return Err(io::Error::other(reason));
+            }
+        }
+        self.progress.session.resume();
+        Ok(())
+    }
+
+    fn start_again(&mut self) -> Result<(), String> {
+        self.settings.prepare_start()?;
+        self.launcher.settings = self.settings.variables();
+        self.child = Child::spawn(&self.launcher, &self.run.command, self.run.is_instance())
+            .map_err(|error| format!("the command failed to start: {error}"))?;
+        (self.status, self.forwarded) = (None, None);
+        self.start_probe();
+        Ok(())
+    }
+
+    fn start_probe(&mut self) {
+        let Some(script) = self.run.probe_command.as_deref() else {
+            return;
+        };
+        let probe = Probe {
+            script,
+            interval: self.run.probe_interval,
+            launcher: self.launcher.clone(),
+            child: self.child.other.clone(),
+        };
+        let (sender, receiver) = watch::channel(None);
+        self.probe = Box::pin(async move { probe.run(&sender).await });
+        self.probe_problem = receiver;
+    }
+
+    async fn await_drain(&mut self) -> io::Result<()> {
+        let limit = self.run.drain_timeout;
+        let drain = async {
+            while self.stop.is_none() || self.status.is_none() {
+                let first = self.stop;
+                match self.next().await? {
+                    Wake::Drained => break,
+                    Wake::Stop(_)
+                        if first.is_some_and(|it| it.time.elapsed() >= DUPLICATE_WINDOW) =>
+                    {
+                        break;
+                    }
+                    _ => {}
+                }
+            }
+            Ok(())
+        };
+        timeout(limit, drain).await.unwrap_or_else(|_| {
+            self.progress
+                .note("the drain timed out; stopping the command".to_owned());
+            Ok(())
+        })
+    }
+
+    async fn stop_command(&mut self) -> io::Result<()> {
+        if self.status.is_none() {
+            let _ = self.child.signal(Signal::SIGTERM);
+            let _ = self.child.signal(Signal::SIGCONT);
+        }
+        if let Ok(result) = timeout(self.run.stop_timeout, self.await_exit()).await {
+            return result;
+        }
+        self.progress
+            .warn("the command has not stopped within --stop-timeout; killing it");
+        let _ = self.child.signal(Signal::SIGKILL);
+        self.await_exit().await
+    }
+
+    async fn await_exit(&mut self) -> io::Result<()> {
+        while self.status.is_none() {
+            // For many programs a second signal means to stop at once, and it has had one.
+            let is_repeated = self.stop.is_some();
+            if let (Wake::Stop(received), true) = (self.next().await?, is_repeated) {
+                self.forward(received);
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop_leftovers(&mut self) -> io::Result<()> {
+        let (started, mut signal) = (Instant::now(), Some(Signal::SIGTERM));
+        while self.leftovers.signal(signal) {
+            let overdue = started.elapsed().checked_sub(self.run.stop_timeout);
+            if overdue > Some(KILL_TIMEOUT) {
+                self.progress
+                    .warn("some of the command's processes cannot be stopped");
+                break;
+            }
+            signal = overdue.map(|_| Signal::SIGKILL);
+            timeout(LEFTOVER_CHECK_INTERVAL, self.next())
+                .await
+                .ok()
+                .transpose()?;
+        }
+        Ok(())
+    }
+
+    /// Does all that needs no decision about the command's life. It is cancel safe.
+    async fn next(&mut self) -> io::Result<Wake> {
         loop {
-            let received = tokio::select! {
-                status = self.child.wait() => return status.map(Stop::Exited),
-                received = self.signals.next() => received?,
-            };
-            match received.signal {
-                // A drain would leave the command running without calls.
-                Signal::SIGINT if self.child.ignores(Signal::SIGINT) => {
-                    self.child.forward(received)
-                }
-                Signal::SIGTERM | Signal::SIGINT => return Ok(Stop::Requested(received)),
-                _ => self.child.forward(received),
+            let takes_settings = self.stop.is_none() && self.status.is_none();
+            if takes_settings && self.settings.advance(&self.child) {
+                return Ok(Wake::Restart);
             }
+            self.report_settings();
+            tokio::select! {
+                // systemd may signal both processes, and that exit is no crash.
+                biased;
+                received = self.signals.next() => if let Some(wake) = self.on_signal(received?) {
+                    return Ok(wake);
+                },
+                status = self.child.wait(), if self.status.is_none() => {
+                    return Ok(Wake::Exited(*self.status.insert(status?)));
+                }
+                never = &mut self.probe => match never {},
+                Ok(()) = self.probe_problem.changed() => {
+                    let problem = self.probe_problem.borrow().clone();
+                    self.progress.set_health(problem);
+                }
+                () = self.settings.due(), if takes_settings => {}
+                event = self.progress.session.next() => {
+                    self.settings.observe(&event);
+                    match event {
+                        Event::Drained => return Ok(Wake::Drained),
+                        event => self.progress.report(event),
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_signal(&mut self, received: Received) -> Option<Wake> {
+        let is_stop = match received.signal {
+            // A drain would leave the command running without calls.
+            Signal::SIGINT => !self.child.ignores(Signal::SIGINT),
+            signal => signal == Signal::SIGTERM,
+        };
+        if !is_stop {
+            self.forward(received);
+            return None;
+        }
+        if self.stop.is_none() && self.run.is_instance() {
+            lifecycle::supervisor::stopping();
+            self.progress
+                .note("draining; repeat the signal to stop at once".to_owned());
+        }
+        let time = Instant::now();
+        self.stop.get_or_insert(StopRequest { received, time });
+        Some(Wake::Stop(received))
+    }
+
+    fn forward(&mut self, received: Received) {
+        self.forwarded = Some(received.signal);
+        if self.status.is_none() {
+            self.child.forward(received);
+        }
+    }
+
+    fn report_settings(&mut self) {
+        if let Some(news) = self.settings.report(&mut self.progress.session) {
+            self.progress.note(news);
+        }
+    }
+}
+
+/// Waits for a new SIGTERM or SIGINT after the command has ended.
+pub(super) async fn interrupted(signals: &Signals) {
+    let started = Instant::now();
+    while let Ok(received) = signals.next().await {
+        let is_stop = matches!(received.signal, Signal::SIGTERM | Signal::SIGINT);
+        if is_stop && started.elapsed() >= DUPLICATE_WINDOW {
+            return;
         }
     }
 }

@@ -1,0 +1,226 @@
+//! A holder's side of Settings: joins the state machine to the session and the directory.
+
+pub(crate) mod directory;
+mod machine;
+pub(super) mod variables;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use service_local::protocol::{OnChange, Settings, SettingsPhase, SettingsState};
+
+use self::directory::Directory;
+use self::machine::{Action, Machine, Offer, Rules};
+pub(crate) use self::machine::{Subject, Taken, Values};
+use super::session::{Event, Session};
+
+/// Longer durations are cut to this, so that no deadline overflows.
+const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The first process of a command or container.
+pub(crate) trait Reloadable {
+    /// Whether it has a handler for `signal`.
+    fn handles(&self, signal: Signal) -> bool;
+
+    fn signal(&self, signal: Signal) -> std::io::Result<()>;
+}
+
+/// Where settings go.
+pub(crate) struct Target {
+    pub(crate) subject: Subject,
+    /// Containers can share one. Without any, a version with files is refused.
+    pub(crate) directory: Option<Rc<RefCell<Directory>>>,
+    /// `--settings-env`.
+    pub(crate) allowed_variables: Option<Vec<String>>,
+}
+
+/// Follows the Settings of one command or container.
+pub(crate) struct Follower {
+    target: Target,
+    machine: Machine,
+    reported: SettingsState,
+}
+
+impl Follower {
+    /// Writes the first version. `taken` is what a command that already runs has read. If the
+    /// version is refused, the follower has none, and has a [`Self::failure`].
+    pub(crate) fn new(target: Target, settings: &Settings, taken: Option<Taken>) -> Self {
+        let (offer, now) = (target.offer(settings), Instant::now());
+        let machine = match target
+            .check(settings)
+            .and_then(|()| target.write(&offer.files))
+        {
+            Ok(()) => Machine::new(target.subject, offer, taken, now),
+            Err(reason) => {
+                let mut machine = Machine::new(target.subject, Offer::default(), taken, now);
+                machine.offer(offer, Some(reason));
+                machine
+            }
+        };
+        Self {
+            target,
+            machine,
+            reported: SettingsState::default(),
+        }
+    }
+
+    pub(crate) fn observe(&mut self, event: &Event) {
+        let (machine, target, now) = (&mut self.machine, &self.target, Instant::now());
+        match event {
+            Event::Settings(it) => machine.offer(target.offer(it), target.check(it).err()),
+            Event::Restart(version) => machine.permit(version.as_deref()),
+            Event::Health(is_healthy) => machine.set_health(Some(*is_healthy), now),
+            Event::Accepted(_) => machine.set_health(Some(false), now),
+            Event::Failed(_) => machine.set_health(None, now),
+            _ => {}
+        }
+    }
+
+    /// Does what is due to the running command. Returns whether it must be restarted.
+    pub(crate) fn advance(&mut self, command: &impl Reloadable) -> bool {
+        loop {
+            let (before, now) = (self.machine.clone(), Instant::now());
+            match self.machine.poll(now, |it| command.handles(it)) {
+                None => return false,
+                Some(Action::Restart) => return true,
+                Some(Action::Reload(signal)) => {
+                    if let Err(reason) = self.reload(command, signal) {
+                        self.machine = before;
+                        self.machine.refuse(reason, now);
+                        // This changes something only if it was the signal that failed.
+                        let _ = self.target.write(&self.machine.loaded().files);
+                    }
+                }
+            }
+        }
+    }
+
+    fn reload(&self, command: &impl Reloadable, signal: Option<Signal>) -> Result<(), String> {
+        self.target.write(&self.machine.loaded().files)?;
+        let sent = signal.map_or(Ok(()), |it| command.signal(it));
+        sent.map_err(|error| format!("failed to send the signal: {error}"))
+    }
+
+    /// Waits until [`Self::advance`] is due without an event.
+    pub(crate) async fn due(&self) {
+        match self.machine.deadline(Instant::now()) {
+            Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// The command has ended unasked, or did not start. Returns whether to restart it.
+    pub(crate) fn exited(&mut self, is_success: bool, reason: String) -> bool {
+        self.machine.exited(is_success, reason, Instant::now())
+    }
+
+    /// Writes the files for a command that has stopped for a restart.
+    pub(super) fn prepare_start(&mut self) -> Result<(), String> {
+        self.machine.start(Instant::now());
+        self.target.write(&self.machine.loaded().files)
+    }
+
+    pub(super) fn variables(&self) -> Values {
+        self.machine.loaded().env.clone()
+    }
+
+    pub(crate) fn taken(&self) -> &Taken {
+        &self.machine.loaded().taken
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        let state = self.machine.state();
+        matches!(state.phase, SettingsPhase::Failed { .. }).then(|| describe(&state))
+    }
+
+    /// The command was stopped on purpose, so its failure no longer holds the other instances back.
+    pub(crate) fn withdraw_failure(&self, session: &mut Session) {
+        if self.failure().is_some() {
+            let phase = SettingsPhase::AwaitsStart;
+            session.set_settings_state(&SettingsState {
+                phase,
+                ..self.machine.state()
+            });
+        }
+    }
+
+    /// Sends the state to the node. Returns a line for the log if there is news.
+    pub(crate) fn report(&mut self, session: &mut Session) -> Option<String> {
+        let state = self.machine.state();
+        session.set_settings_state(&state);
+        let is_new = state.offered != self.reported.offered || state.phase != self.reported.phase;
+        self.reported = state;
+        is_new.then(|| describe(&self.reported))
+    }
+}
+
+impl Target {
+    fn offer(&self, settings: &Settings) -> Offer {
+        Offer {
+            version: settings.version.clone(),
+            env: match self.subject.is_container {
+                true => Values::default(),
+                false => settings.env.clone().into(),
+            },
+            files: settings.files.clone().into(),
+            rules: Rules {
+                restarts: settings.on_change == OnChange::Restart,
+                signal: reload_signal(&settings.on_change).unwrap_or_default(),
+                start_timeout: settings.start_timeout.min(MAX_DURATION),
+                min_healthy_time: settings.min_healthy_time.min(MAX_DURATION),
+            },
+        }
+    }
+
+    fn check(&self, settings: &Settings) -> Result<(), String> {
+        reload_signal(&settings.on_change)?;
+        for (name, value) in settings.env.iter().filter(|_| !self.subject.is_container) {
+            variables::check(name, &value.0, self.allowed_variables.as_deref())?;
+        }
+        if self.directory.is_none() && !settings.files.is_empty() {
+            return Err("no temporary directory is writable; pass --settings-dir".to_owned());
+        }
+        settings
+            .files
+            .keys()
+            .try_for_each(|it| directory::check_name(it))
+    }
+
+    fn write(&self, files: &Values) -> Result<(), String> {
+        let Some(mut directory) = self.directory.as_deref().map(RefCell::borrow_mut) else {
+            return Ok(());
+        };
+        let result = directory.write(files);
+        result
+            .map_err(|error| format!("failed to write to {}: {error}", directory.path().display()))
+    }
+}
+
+fn reload_signal(on_change: &OnChange) -> Result<Option<Signal>, String> {
+    let OnChange::Signal(name) = on_change else {
+        return Ok(None);
+    };
+    Ok(Some(match name.trim_start_matches("SIG") {
+        "HUP" => Signal::SIGHUP,
+        "USR1" => Signal::SIGUSR1,
+        "USR2" => Signal::SIGUSR2,
+        "WINCH" => Signal::SIGWINCH,
+        _ => return Err(format!("{name:?} is not a reload signal")),
+    }))
+}
+
+fn describe(state: &SettingsState) -> String {
+    let settings = match &state.offered {
+        Some(version) => format!("settings {}", version.escape_debug()),
+        None => "empty settings".to_owned(),
+    };
+    match &state.phase {
+        SettingsPhase::Current => format!("running with {settings}"),
+        SettingsPhase::WantsRestart => format!("waiting for the permit to restart with {settings}"),
+        SettingsPhase::Trying => format!("trying {settings}"),
+        SettingsPhase::AwaitsStart => format!("{settings} take full effect at the next start"),
+        SettingsPhase::Failed { reason } => format!("{settings} failed: {reason}"),
+    }
+}

@@ -1,0 +1,228 @@
+//! The machine against a model of a command, under any order of events.
+
+use proptest::prelude::*;
+
+use self::Input::{Crash, Permit, Stopped, Wait};
+use super::*;
+
+#[derive(Debug, Clone)]
+enum Input {
+    Offer(u8),
+    Permit,
+    StalePermit,
+    Health(Option<bool>),
+    Wait(u64),
+    Crash,
+    Stopped,
+}
+
+/// Versions from this one on are refused.
+const REFUSED: u8 = 18;
+
+/// Versions 0 to 5 restart, 6 to 11 signal, and 12 to 17 do neither.
+fn offer(number: u8) -> Offer {
+    let values = |it| Rc::new([("a".to_owned(), SettingBytes(vec![it]))].into());
+    Offer {
+        version: Some(number.to_string()),
+        env: values(number % 2),
+        files: values(if number < REFUSED {
+            number % 3
+        } else {
+            REFUSED
+        }),
+        rules: Rules {
+            restarts: number < 6,
+            signal: (number / 6 == 1).then_some(Signal::SIGHUP),
+            start_timeout: Duration::from_secs(60),
+            min_healthy_time: Duration::from_secs(5),
+        },
+    }
+}
+
+struct Model {
+    machine: Machine,
+    now: Instant,
+    env: Values,
+    files: Values,
+    is_stopping: bool,
+    has_ended: bool,
+    permits: u32,
+    /// Each permit and each signal can lead to one fall-back.
+    fall_backs: u32,
+}
+
+impl Model {
+    fn new(is_instance: bool, is_container: bool) -> Self {
+        let (now, subject) = (
+            Instant::now(),
+            Subject {
+                is_instance,
+                is_container,
+            },
+        );
+        Self {
+            machine: Machine::new(subject, offer(0), None, now),
+            now,
+            env: offer(0).env,
+            files: offer(0).files,
+            is_stopping: false,
+            has_ended: false,
+            permits: 0,
+            fall_backs: 0,
+        }
+    }
+
+    fn run(&mut self, inputs: &[Input]) -> SettingsPhase {
+        for input in inputs {
+            if !self.has_ended {
+                self.feed(input);
+            }
+            if !self.has_ended {
+                self.act();
+                self.check();
+            }
+        }
+        self.machine.state().phase
+    }
+
+    fn feed(&mut self, input: &Input) {
+        let machine = &mut self.machine;
+        match *input {
+            Input::Offer(it) => machine.offer(offer(it), (it >= REFUSED).then(String::new)),
+            Permit => {
+                self.permits += u32::from(machine.wants_restart());
+                machine.permit(machine.state().offered.as_deref());
+            }
+            Input::StalePermit => machine.permit(Some("other")),
+            Input::Health(it) => machine.set_health(it, self.now),
+            Wait(seconds) => self.now += Duration::from_secs(seconds),
+            Crash if !self.is_stopping => match machine.exited(false, String::new(), self.now) {
+                true => self.stop(),
+                false => self.has_ended = true,
+            },
+            Stopped if self.is_stopping => {
+                machine.start(self.now);
+                (self.env, self.files) = (machine.loaded.env.clone(), machine.loaded.files.clone());
+                self.is_stopping = false;
+            }
+            Crash | Stopped => {}
+        }
+    }
+
+    fn stop(&mut self) {
+        assert!(!self.machine.subject.is_container);
+        self.is_stopping = true;
+        if matches!(self.machine.stage, Stage::Stopping(Some(_))) {
+            assert!(std::mem::take(&mut self.permits) > 0, "it has no permit");
+            self.fall_backs = 1;
+        } else {
+            assert!(
+                std::mem::take(&mut self.fall_backs) > 0,
+                "it restarts in a loop"
+            );
+        }
+    }
+
+    fn act(&mut self) {
+        while let Some(action) = self.machine.poll(self.now, |_| true) {
+            assert!(!self.is_stopping);
+            match action {
+                Action::Restart => self.stop(),
+                Action::Reload(signal) => {
+                    self.files = self.machine.loaded.files.clone();
+                    self.fall_backs += u32::from(signal.is_some());
+                }
+            }
+        }
+    }
+
+    fn check(&self) {
+        let (machine, state) = (&self.machine, self.machine.state());
+        assert!(self.env == machine.loaded.env && self.files == machine.loaded.files);
+        assert!(self.files != offer(REFUSED).files);
+        assert!(machine.deadline(self.now).is_none_or(|it| it > self.now));
+        if state.phase == SettingsPhase::Current {
+            assert!(!self.is_stopping && state.running == state.offered);
+            assert!(self.env == machine.offer.env && self.files == machine.offer.files);
+        }
+    }
+}
+
+fn input() -> impl Strategy<Value = Input> {
+    prop_oneof![
+        4 => (0..=REFUSED).prop_map(Input::Offer),
+        3 => Just(Permit),
+        1 => Just(Input::StalePermit),
+        3 => any::<Option<bool>>().prop_map(Input::Health),
+        3 => prop::sample::select(vec![1, 5, 60]).prop_map(Wait),
+        1 => Just(Crash),
+        3 => Just(Stopped),
+    ]
+}
+
+const HEALTHY: Input = Input::Health(Some(true));
+const UNHEALTHY: Input = Input::Health(Some(false));
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2000))]
+
+    #[test]
+    fn reports_are_true_and_a_good_version_is_reached_after_any_history(
+        is_instance: bool,
+        is_container: bool,
+        inputs in prop::collection::vec(input(), 0..40),
+    ) {
+        let mut model = Model::new(is_instance, is_container);
+        model.run(&inputs);
+        let good = Input::Offer(if is_container { 8 } else { 1 });
+        model.run(&[Input::Offer(REFUSED), good, Stopped]);
+        let phase = model.run(&[Permit, Stopped, HEALTHY, Wait(5)]);
+        prop_assert!(model.has_ended || phase == SettingsPhase::Current, "{phase:?}");
+    }
+}
+
+#[test]
+fn a_version_is_judged_only_on_evidence() {
+    let mut model = Model::new(true, false);
+    model.run(&[HEALTHY, Input::Offer(1), Permit, Stopped]);
+    let outage = [Wait(59), Input::Health(None), Wait(999), UNHEALTHY, Wait(9)];
+    assert_eq!(model.run(&outage), SettingsPhase::Trying);
+    let relapse = [HEALTHY, Wait(4), UNHEALTHY, HEALTHY, Wait(4)];
+    assert_eq!(model.run(&relapse), SettingsPhase::Trying);
+    assert_eq!(model.run(&[Wait(1)]), SettingsPhase::Current);
+}
+
+#[test]
+fn a_failed_version_is_retried_only_after_another() {
+    for failure in [Crash, Wait(60)] {
+        let mut model = Model::new(true, false);
+        model.run(&[Input::Offer(1), Permit, Stopped, failure, Stopped]);
+        let phase = model.run(&[HEALTHY, Wait(5), Input::Offer(1), Permit]);
+        assert!(matches!(phase, SettingsPhase::Failed { .. }) && model.env == offer(0).env);
+        assert_eq!(model.run(&[Input::Offer(0)]), SettingsPhase::Current);
+        assert_eq!(model.run(&[Input::Offer(1)]), SettingsPhase::WantsRestart);
+    }
+}
+
+#[test]
+fn only_an_early_crash_counts_against_a_version() {
+    for (seconds, is_blamed) in [(599, true), (600, false)] {
+        let mut model = Model::new(false, false);
+        let phase = model.run(&[Input::Offer(1), Permit, Stopped, Wait(seconds), Crash]);
+        assert!(model.has_ended && (phase != SettingsPhase::Current) == is_blamed);
+    }
+}
+
+#[test]
+fn a_signal_waits_for_the_handler_of_a_starting_command() {
+    let Model {
+        mut machine, now, ..
+    } = Model::new(true, false);
+    machine.offer(offer(8), None);
+    assert_eq!(machine.poll(now, |_| false), None);
+    assert!(machine.deadline(now).is_some());
+    assert_eq!(
+        machine.poll(now, |_| true),
+        Some(Action::Reload(Some(Signal::SIGHUP)))
+    );
+}

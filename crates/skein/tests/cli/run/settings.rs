@@ -1,0 +1,225 @@
+//! How `skein run` gives Settings to a real command, and restarts it.
+
+use std::fs;
+use std::path::Path;
+
+use service_local::protocol::SettingsPhase::{AwaitsStart, Current, Failed, Trying, WantsRestart};
+use service_local::protocol::{OnChange, SettingBytes, Settings, SettingsPhase};
+
+use super::*;
+
+/// Prints its variable and its file at the start and on SIGHUP. It ends with the test's input.
+const APP: &str = r#"
+    show() { file=; read file <"$SKEIN_SETTINGS_DIR/conf/a"; echo "$1 $A $file"; }
+    [ "$A" = crash ] && exit 1
+    trap 'show hup' HUP
+    [ "$A" = stubborn ] && trap '' TERM
+    exec 3<&0; read line <&3 >/dev/null &
+    echo "$! $SKEIN_SETTINGS_DIR"; show start
+    while kill -0 $!; do wait; done"#;
+
+fn settings(variable: &str, file: &str) -> Settings {
+    let values = |name: &str, text: &str| [(name.to_owned(), SettingBytes(text.into()))].into();
+    Settings {
+        version: Some(format!("{variable}-{file}")),
+        env: values("A", variable),
+        files: values("conf/a", file),
+        start_timeout: Duration::from_secs(3600),
+        ..Settings::default()
+    }
+}
+
+fn with_path() -> Settings {
+    let mut settings = settings("path", "1");
+    settings
+        .env
+        .insert("PATH".to_owned(), SettingBytes(b"/nowhere".into()));
+    settings
+}
+
+impl FakeNode {
+    fn accept_with(&self, settings: Settings) -> Session {
+        let mut session = self.respond(&NodeMessage::Settings(settings));
+        let proxy = "127.0.0.1:1".parse().unwrap();
+        session.send(&NodeMessage::Accepted { proxy });
+        session
+    }
+}
+
+impl Session {
+    fn skip_to(&mut self, message: &RunMessage) {
+        while self.receive() != *message {}
+    }
+
+    /// The next phase other than `Trying`.
+    fn outcome(&mut self) -> SettingsPhase {
+        loop {
+            match self.receive() {
+                RunMessage::SettingsState(state) if state.phase != Trying => return state.phase,
+                _ => {}
+            }
+        }
+    }
+
+    fn offer(&mut self, settings: Settings) -> SettingsPhase {
+        self.send(&NodeMessage::Settings(settings));
+        self.outcome()
+    }
+
+    fn permit(&mut self, settings: Settings) {
+        let version = settings.version.clone();
+        assert_eq!(self.offer(settings), WantsRestart);
+        self.send(&NodeMessage::Restart { version });
+    }
+
+    fn drain_and_resume(&mut self) {
+        self.skip_to(&RunMessage::Drain);
+        self.send(&NodeMessage::Drained);
+        self.skip_to(&RunMessage::Resume);
+    }
+
+    fn confirm_health(&mut self) {
+        self.send(&NodeMessage::InstanceHealth { is_healthy: true });
+        assert_eq!(self.outcome(), Current);
+    }
+}
+
+impl Run {
+    /// Returns the paths of the command's child in /proc, and of its settings.
+    fn starts_with(&mut self, values: &str) -> [String; 2] {
+        let line = self.line().unwrap();
+        assert_eq!(self.line().unwrap(), format!("start {values}"));
+        let (child, directory) = line.split_once(' ').unwrap();
+        [format!("/proc/{child}"), directory.to_owned()]
+    }
+}
+
+#[test]
+fn an_instance_restarts_in_place_and_falls_back() {
+    let node = FakeNode::new();
+    let socket = node.dir.path().join("app");
+    drop(UnixListener::bind(&socket).unwrap());
+    let flags = [
+        "--unix",
+        socket.to_str().unwrap(),
+        "--stop-timeout=100ms",
+        "--probe-command=[ $A ]",
+    ];
+    let mut run = node.spawn(&flags, &["sh", "-c", APP], Stdio::piped());
+    let mut session = node.accept_with(settings("stubborn", "1"));
+    let [child, directory] = run.starts_with("stubborn 1");
+    assert_eq!(session.outcome(), Current);
+
+    session.permit(settings("good", "2"));
+    session.drain_and_resume();
+    assert!(!Path::new(&child).exists());
+    run.starts_with("good 2");
+    session.skip_to(&RunMessage::Health { problem: None });
+    session.confirm_health();
+
+    session.permit(settings("crash", "3"));
+    session.drain_and_resume();
+    assert!(matches!(session.outcome(), Failed { reason } if reason.contains("exit status: 1")));
+    session.drain_and_resume();
+    run.starts_with("good 2");
+    assert!(matches!(session.outcome(), Failed { .. }));
+    assert!(!socket.exists());
+
+    // The node restarts during the drain.
+    session.permit(settings("good", "4"));
+    session.skip_to(&RunMessage::Drain);
+    drop(session);
+    run.starts_with("good 4");
+    run.signal(Signal::TERM);
+    assert_eq!(run.wait().signal(), Some(15));
+    assert!(!Path::new(&directory).exists());
+}
+
+#[test]
+fn a_restart_follows_a_revert_and_ends_with_sigterm() {
+    let node = FakeNode::new();
+    let mut run = node.spawn(&["--port=1"], &["sh", "-c", APP], Stdio::piped());
+    let mut session = node.accept_with(settings("a", "1"));
+    run.starts_with("a 1");
+    assert_eq!(session.outcome(), Current);
+    session.permit(settings("b", "2"));
+    session.send(&NodeMessage::Settings(settings("a", "1")));
+    session.drain_and_resume();
+    run.starts_with("a 1");
+
+    drop(session);
+    let mut session = node.accept_with(settings("a", "1"));
+    session.confirm_health();
+    session.permit(settings("b", "2"));
+    session.skip_to(&RunMessage::Drain);
+    run.signal(Signal::TERM);
+    session.send(&NodeMessage::Drained);
+    assert_eq!((run.wait().signal(), run.line()), (Some(15), None));
+}
+
+#[test]
+fn a_command_without_a_port_takes_settings_that_are_created_later() {
+    let node = FakeNode::new();
+    let mut run = node.spawn(&[], &["sh", "-c", APP], Stdio::piped());
+    let mut session = node.accept_with(Settings::default());
+    let [_, directory] = run.starts_with(" ");
+    assert_eq!(session.outcome(), Current);
+    let with = |on_change, file: &str| Settings {
+        on_change,
+        ..settings("a", file)
+    };
+    assert_eq!(
+        session.offer(with(OnChange::Signal("HUP".into()), "1")),
+        AwaitsStart
+    );
+    assert_eq!(run.line().unwrap(), "hup  1");
+    session.permit(settings("a", "2"));
+    run.starts_with("a 2");
+    assert_eq!(session.outcome(), Current);
+
+    let large = "3".repeat(1 << 20);
+    let version = Some("large".to_owned());
+    assert_eq!(
+        session.offer(Settings {
+            version,
+            ..with(OnChange::None, &large)
+        }),
+        Current
+    );
+    for refused in [
+        with_path(),
+        with(OnChange::Signal("KILL".into()), "4"),
+        settings("\0", "5"),
+    ] {
+        assert!(matches!(session.offer(refused), Failed { .. }));
+    }
+    assert!(fs::read_to_string(format!("{directory}/conf/a")).unwrap() == large);
+
+    session.permit(Settings::default());
+    run.starts_with(" ");
+    run.signal(Signal::TERM);
+    run.wait();
+}
+
+#[test]
+fn the_administrator_decides_which_variables_arrive() {
+    let node = FakeNode::new();
+    let variables = |flag, code| {
+        let mut run = node.spawn(&[flag], &["env"], Stdio::null());
+        let _session = node.accept_with(with_path());
+        let lines: Vec<_> = std::iter::from_fn(|| run.line()).collect();
+        assert_eq!(run.wait().code(), Some(code));
+        lines.join(" ")
+    };
+    assert_eq!(variables("--settings-env=*", 3), "");
+    let all = variables("--settings-env=A,PATH", 0);
+    assert!(
+        all.contains("PATH=/nowhere") && !all.contains("SKEIN_EXEC"),
+        "{all}"
+    );
+    let none = variables("--no-settings", 0);
+    assert!(
+        !none.contains("A=path") && !none.contains("SKEIN_SETTINGS_DIR"),
+        "{none}"
+    );
+}
