@@ -5,6 +5,7 @@
 //! validates it with the proxy's own code, and makes what is invalid refuse requests.
 
 mod convert;
+mod cookie;
 mod envoy;
 mod field;
 mod finding;

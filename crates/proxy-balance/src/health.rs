@@ -16,17 +16,27 @@ pub struct Availability {
 }
 
 impl Availability {
-    /// An endpoint is available unless `view` marks it unhealthy or it is `ejected`.
+    /// An endpoint is available unless `view` marks it unhealthy or it is `ejected`. In a cluster
+    /// that fails closed, `view` must mark it healthy.
     pub fn new(cluster: &Cluster, view: &HealthView, ejected: impl Fn(SocketAddr) -> bool) -> Self {
         let known = view.clusters.get(&cluster.key);
         let is_available = |endpoint: &Endpoint| {
             let health = known.and_then(|endpoints| endpoints.get(&endpoint.address));
-            let healthy = health.copied().unwrap_or_default() != Health::Unhealthy;
+            let healthy = Self::admits(cluster, health.copied().unwrap_or_default());
             healthy && !ejected(endpoint.address)
         };
         Self {
             available: cluster.endpoints.iter().map(is_available).collect(),
             held: Arc::default(),
+        }
+    }
+
+    /// Whether `cluster` counts an endpoint with this health as healthy.
+    pub fn admits(cluster: &Cluster, health: Health) -> bool {
+        match health {
+            Health::Healthy => true,
+            Health::Unknown => !cluster.fails_closed(),
+            Health::Unhealthy => false,
         }
     }
 

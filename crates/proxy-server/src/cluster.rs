@@ -14,6 +14,7 @@ mod instance_wait;
 pub(crate) mod manager;
 mod outlier;
 mod pool;
+mod session_closer;
 mod shared;
 mod upstream;
 

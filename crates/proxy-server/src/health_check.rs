@@ -338,13 +338,20 @@ impl CheckTask {
             every,
             unhealthy_after,
             healthy_after,
+            fail_closed,
             ..
         } = self.probe;
         let inherited = self.shared.verdict(&self.endpoint);
         let mut threshold = Threshold::new(unhealthy_after, healthy_after, inherited);
         // Held endpoints are checked immediately. Otherwise the first one to pass after start-up
         // would get all traffic.
-        if !self.probe.hold_new_endpoints || inherited.is_some() {
+        if fail_closed {
+            // The first result decides, because an inherited verdict may be about another role.
+            let mut first = Threshold::new(1, 1, inherited);
+            self.check_once(&mut first).await;
+            threshold = Threshold::new(unhealthy_after, healthy_after, first.verdict());
+            tokio::time::sleep(every).await;
+        } else if !self.probe.hold_new_endpoints || inherited.is_some() {
             tokio::time::sleep(every.min(INITIAL_JITTER).mul_f32(rand::random())).await;
         }
         let mut is_spread = false;
@@ -394,6 +401,7 @@ impl CheckTask {
                         %cluster,
                         %address,
                         ?verdict,
+                        probe_port = self.probe.port,
                         fault = %error,
                         "health check failed"
                     )

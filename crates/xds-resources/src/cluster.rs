@@ -32,6 +32,11 @@ pub(crate) fn eds(key: &str) -> Value {
 /// that the routes to it stay valid.
 pub(crate) fn translate(cluster: &Cluster, source: Value, cx: &mut Context<'_>) -> Value {
     let name = json!({"name": &*cluster.key});
+    if cluster.closes_sessions() && source["health_checks"].is_null() {
+        let at = Place::new(Kind::Cluster, &cluster.name);
+        let consequence = "Envoy keeps the sessions of an endpoint that EDS reports as unhealthy";
+        cx.differs(at.field("probe.close_sessions"), consequence);
+    }
     match settings(cluster, cx) {
         Ok(settings) => merged(merged(name, source), settings),
         Err(refusal) => {

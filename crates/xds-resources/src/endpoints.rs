@@ -55,6 +55,8 @@ pub(crate) struct Member<'a> {
     pub(crate) address: Value,
     /// `None` leaves it to Envoy's own health checks.
     pub(crate) health: Option<Health>,
+    /// The port of those checks, if it is not that of the endpoint.
+    pub(crate) probe_port: Option<u16>,
 }
 
 impl<'a> Member<'a> {
@@ -67,6 +69,7 @@ impl<'a> Member<'a> {
             endpoint,
             address,
             health,
+            probe_port: None,
         }
     }
 
@@ -83,7 +86,11 @@ impl<'a> Member<'a> {
             instance: _,
         } = self.endpoint;
         json!({
-            "endpoint": {"address": self.address, "hostname": hostname.as_deref()},
+            "endpoint": {
+                "address": self.address,
+                "hostname": hostname.as_deref(),
+                "health_check_config": self.probe_port.map(|port| json!({"port_value": port})),
+            },
             "health_status": self.health.map(|health| match health {
                 Health::Healthy => "HEALTHY",
                 Health::Unhealthy => "UNHEALTHY",

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use proxy_config::compiled::{
     Cluster, CompiledConfig, DiscoveryTarget, DnsFamily, Endpoint, EndpointLookup, EndpointSource,
-    HealthCheck, HealthCheckKind, Listener, Protocol, UpstreamHttp,
+    HealthCheck, HealthCheckKind, Listener, ProbeStep, Protocol, UpstreamHttp,
 };
 use proxy_config::{DnsName, Kind};
 use serde_json::{Value, json};
@@ -114,12 +114,20 @@ fn static_endpoints(cluster: &Cluster, zone: Option<&str>, cx: &mut Context<'_>)
         member.address["socket_address"]["address"] = json!(endpoint.hostname.as_deref());
         member
     });
-    let members: Vec<_> = listed.chain(named).collect();
+    let probe_port = cluster.probe.as_ref().and_then(|probe| probe.port);
+    let members = Vec::from_iter(listed.chain(named).map(|it| Member { probe_port, ..it }));
+    if let Some(HealthCheckKind::Steps(steps)) = cluster.probe.as_ref().map(|probe| &probe.kind)
+        && steps.iter().skip(1).any(|step| !step.send.is_empty())
+    {
+        let consequence = "Envoy sends the bytes of all steps at once, before any response";
+        cx.differs(at.field("probe.steps"), consequence);
+    }
     json!({
         "type": if hosts.is_empty() { "STATIC" } else { "STRICT_DNS" },
         "dns_lookup_family": lookup_family(cluster).filter(|_| !hosts.is_empty()),
         "load_assignment": assignment(Flavor::Envoy, cluster, zone, &members),
         "health_checks": cluster.probe.as_ref().map(|probe| [health_check(probe, &members)]),
+        "close_connections_on_host_health_failure": cluster.closes_sessions().then_some(true),
     })
 }
 
@@ -163,6 +171,19 @@ fn unresolved(lookup: &EndpointLookup, port: u16) -> Endpoint {
     }
 }
 
+fn send_and_expect(steps: &[ProbeStep]) -> Value {
+    let payload = |bytes: &[u8]| {
+        let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
+        (!hex.is_empty()).then(|| json!({"text": hex}))
+    };
+    let send = Vec::from_iter(steps.iter().flat_map(|step| &step.send).copied());
+    let receive = Vec::from_iter(steps.iter().filter_map(|step| payload(&step.expect)));
+    json!({
+        "tcp_health_check": {"send": payload(&send), "receive": receive},
+        "reuse_connection": false,
+    })
+}
+
 fn health_check(probe: &HealthCheck, members: &[Member<'_>]) -> Value {
     // Envoy's default is the cluster's name, which is no valid host.
     let default_host = members.first().map(|member| {
@@ -189,6 +210,7 @@ fn health_check(probe: &HealthCheck, members: &[Member<'_>]) -> Value {
             json!({"grpc_health_check": {"service_name": service, "authority": host(own)}})
         }
         HealthCheckKind::Tcp => json!({"tcp_health_check": {}}),
+        HealthCheckKind::Steps(steps) => send_and_expect(steps),
     };
     let schedule = json!({
         "interval": duration(probe.every),

@@ -107,6 +107,7 @@ fn convert<'a>(name: &'a str, field: Field<'a>, cx: &mut Context<'a, '_>) {
             "overprovisioning_factor": endpoints.overprovisioning_factor,
         }),
     );
+    health::close_on_failure(field, &mut cluster);
     other_settings(field);
     connection_tuning(field);
     cx.output.add(field, cluster);
@@ -230,12 +231,6 @@ fn other_settings(cluster: Field<'_>) {
         "ignore_health_on_host_removal",
         "cleanup_interval",
     ]);
-    cluster.drop_flag(
-        "close_connections_on_host_health_failure",
-        true,
-        Behavior,
-        "open connections continue",
-    );
     cluster.drop_flag(
         "connection_pool_per_downstream_connection",
         true,

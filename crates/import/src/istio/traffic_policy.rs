@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::cookie::with_attributes;
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::kubernetes::builder::Builder;
@@ -88,16 +89,12 @@ impl<'a> Policy<'a> {
     pub(super) fn hash(&self) -> Option<Value> {
         let hash = self.section("load_balancer")?.get("consistent_hash")?;
         let cookie = hash.get("http_cookie").map(|cookie| {
-            cookie.drop_all(&[(
-                "attributes",
-                Behavior,
-                "the generated cookie does not get these attributes",
-            )]);
-            compact(json!({
+            let fields = compact(json!({
                 "name": text(cookie, "name"),
                 "ttl": time(cookie, "ttl"),
                 "path": text(cookie, "path"),
-            }))
+            }));
+            with_attributes(cookie, fields.into())
         });
         let key = compact(json!({
             "header": text(hash, "http_header_name"),

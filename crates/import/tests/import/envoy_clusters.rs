@@ -195,3 +195,32 @@ fn a_field_beside_its_replacement_has_no_effect() {
         .reports("`transport_socket` takes precedence");
     assert_eq!(imported.only("Cluster")["tls"]["sni"], "new.test");
 }
+
+#[test]
+fn a_check_that_selects_a_primary_keeps_its_port_and_payloads() {
+    let import = |ports: [u16; 2]| {
+        let endpoints = [("a", ports[0]), ("b", ports[1])].map(|(host, port)| {
+            format!(
+                "{{ endpoint: {{ health_check_config: {{ port_value: {port} }}, \
+                 address: {{ socket_address: {{ address: {host}, port_value: 80 }} }} }} }}"
+            )
+        });
+        import_cluster(&format!(
+            "{{ name: db, load_assignment: {{ endpoints: [{}] }}, \
+             close_connections_on_host_health_failure: true, \
+             common_lb_config: {{ healthy_panic_threshold: {{}} }}, \
+             health_checks: [{{ tcp_health_check: \
+             {{ send: {{ text: '0010' }}, receive: [{{ binary: T0s= }}] }} }}] }}",
+            locality(&endpoints, "")
+        ))
+    };
+    let expected = json!({
+        "steps": [{"send_hex": "0010"}, {"expect_hex": "4f4b"}],
+        "port": 8008, "hold_new_endpoints": true, "fail_closed": true, "close_sessions": true,
+    });
+    assert_eq!(
+        import([8008, 8008]).complete().only("Cluster")["probe"],
+        expected
+    );
+    assert_eq!(import([8008, 8009]).only("Cluster")["probe"]["tcp"], true);
+}

@@ -240,3 +240,15 @@ fn grpc_streams_have_the_timeout_that_envoy_applies() {
         );
     }
 }
+
+#[test]
+fn an_affinity_cookie_keeps_its_attributes() {
+    let route = "match: { prefix: / }, route: { cluster: a, hash_policy: [{ cookie: { name: id, \
+        ttl: 60s, attributes: [{ name: SameSite, value: None }, { name: Secure }, \
+        { name: Domain, value: a.example }] } }] }";
+    let imported = import_manager(&route_config(&[route], "")).complete();
+    let expected = json!({
+        "name": "id", "ttl": "1m", "domain": "a.example", "secure": true, "same_site": "none",
+    });
+    assert_eq!(each(&imported, "hash")[0][0]["cookie"], expected);
+}

@@ -165,6 +165,7 @@ impl Endpoints {
         let is_eligible = match self.health.health(key, address) {
             mesh_health::Health::Healthy => true,
             mesh_health::Health::Unhealthy => false,
+            mesh_health::Health::Unknown if probe.fail_closed => false,
             mesh_health::Health::Unknown => {
                 !(probe.hold_new_endpoints && self.proxy.is_held(key, None, address))
             }

@@ -208,10 +208,15 @@ impl View {
         let unprobed = unprobed.into_iter().map(|cluster| Unsupported {
             resource: format!("Cluster/{}", cluster.name),
             path: "probe".to_owned(),
-            consequence: "every endpoint counts as healthy, because the cluster's `nodes` \
-                          excludes the server"
-                .to_owned(),
-            refuses: false,
+            consequence: format!(
+                "{} endpoint counts as healthy, because the cluster's `nodes` excludes the server",
+                if cluster.fails_closed() {
+                    "no"
+                } else {
+                    "every"
+                }
+            ),
+            refuses: cluster.fails_closed(),
         });
         let all = untranslated.into_iter().chain(unprobed);
         all.map(|it| XdsUnsupported {

@@ -208,6 +208,7 @@ impl ResourceKind for ServiceSpec {
             let mut active = probe.clone();
             active.tcp = probe.tcp.map(|_| true);
             active.validate(at);
+            probe.validate_for_service(at);
             at.field("hold_new_endpoints").reject_if(
                 probe.hold_new_endpoints.is_some(),
                 "an instance never gets calls before it passes a check; remove this field",

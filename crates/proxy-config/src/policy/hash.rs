@@ -14,6 +14,7 @@ use crate::value::{ValueError, is_default, text_form};
 
 /// The maximum number of hash policies on a route.
 const POLICIES_MAX: usize = 16;
+const DOMAIN_BYTES_MAX: usize = 253;
 
 /// One input to a request's hash: exactly one of `header`, `cookie`, `source_ip` and
 /// `query_parameter`. All inputs in the list that the request has are hashed together, in order.
@@ -66,6 +67,36 @@ pub struct CookieSpec {
     /// Default: the directory of the request path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathText>,
+    /// The `Domain` attribute of the generated cookie, which shares it with subdomains.
+    ///
+    /// Default: only the request's host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub domain: Option<String>,
+    /// The `Secure` attribute of the generated cookie: browsers send it only over HTTPS.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub secure: bool,
+    /// The `SameSite` attribute of the generated cookie.
+    ///
+    /// Default: the browser's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub same_site: Option<SameSite>,
+}
+
+/// Whether browsers send a cookie with requests that another site starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SameSite {
+    /// Never.
+    Strict,
+    /// Only when the user navigates to this site.
+    Lax,
+    /// Always. Requires `secure: true`.
+    None,
 }
 
 impl HashSpec {
@@ -136,29 +167,84 @@ impl HashSpec {
 
 impl CookieSpec {
     fn validate(&self, at: Validator<'_>) {
-        let Self { name: _, ttl, path } = self;
-        let Some(path) = path else { return };
-        let at = at.field("path");
-        at.reject_if(
-            ttl.is_none(),
-            "applies only to a generated cookie; add `ttl`, or remove it",
-        );
-        at.reject_if(
-            path.as_str().contains(';'),
+        let Self {
+            name: _,
+            ttl,
+            path,
+            domain,
+            secure,
+            same_site,
+        } = self;
+        for (field, is_set) in [
+            ("path", path.is_some()),
+            ("domain", domain.is_some()),
+            ("secure", *secure),
+            ("same_site", same_site.is_some()),
+        ] {
+            at.field(field).reject_if(
+                is_set && ttl.is_none(),
+                "applies only to a generated cookie; add `ttl`, or remove it",
+            );
+        }
+        at.field("path").reject_if(
+            path.as_ref()
+                .is_some_and(|path| path.as_str().contains(';')),
             "a cookie path cannot contain `;`; remove it",
+        );
+        at.field("domain").reject_if(
+            domain
+                .as_deref()
+                .is_some_and(|domain| !is_cookie_domain(domain)),
+            "invalid domain; use a name without a port or wildcard, such as example.com",
+        );
+        at.field("same_site").reject_if(
+            *same_site == Some(SameSite::None) && !secure,
+            "browsers reject such a cookie unless it is secure; add `secure: true`",
         );
     }
 
     fn compile(&self) -> HashOn {
-        let Self { name, ttl, path } = self;
+        let Self {
+            name,
+            ttl,
+            path,
+            domain,
+            secure,
+            same_site,
+        } = self;
+        let same_site = same_site.map(|it| match it {
+            SameSite::Strict => "Strict",
+            SameSite::Lax => "Lax",
+            SameSite::None => "None",
+        });
+        let attributes = [
+            ("Domain", domain.as_deref()),
+            ("Secure", secure.then_some("")),
+            ("SameSite", same_site),
+        ];
+        let attributes = attributes.into_iter().filter_map(|(name, value)| {
+            Some(CookieAttribute {
+                name,
+                value: value?.into(),
+            })
+        });
         HashOn::Cookie {
             name: name.as_str().into(),
             new: ttl.map(|ttl| NewCookie {
                 ttl: ttl.0,
                 path: path.as_ref().map(|path| path.as_str().into()),
+                attributes: attributes.collect(),
             }),
         }
     }
+}
+
+/// Browsers ignore a leading dot (RFC 6265, 5.2.3).
+fn is_cookie_domain(domain: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let mut labels = domain.strip_prefix('.').unwrap_or(domain).split('.');
+    domain.len() <= DOMAIN_BYTES_MAX
+        && labels.all(|label| !label.is_empty() && label.bytes().all(is_allowed))
 }
 
 /// One input to a request's hash.
@@ -206,11 +292,14 @@ impl fmt::Display for HashOn {
             Self::Cookie {
                 name,
                 new: Some(new),
-            } => write!(
-                f,
-                "cookie {name} (generated if missing, ttl {})",
-                Time(new.ttl)
-            ),
+            } => {
+                let ttl = Time(new.ttl);
+                write!(f, "cookie {name} (generated if missing, ttl {ttl}")?;
+                for attribute in &new.attributes {
+                    write!(f, ", {attribute}")?;
+                }
+                f.write_str(")")
+            }
             Self::SourceIp => f.write_str("source_ip"),
             Self::QueryParameter(name) => write!(f, "query_parameter {name}"),
         }
@@ -224,7 +313,28 @@ pub struct NewCookie {
     pub ttl: Duration,
     /// The cookie's `Path` attribute.
     pub path: Option<Box<str>>,
+    /// Its `Domain`, `Secure` and `SameSite` attributes.
+    pub attributes: Box<[CookieAttribute]>,
 }
+
+/// An attribute in a `Set-Cookie` header.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CookieAttribute {
+    /// The name.
+    pub name: &'static str,
+    /// The value; empty for a flag.
+    pub value: Box<str>,
+}
+
+impl fmt::Display for CookieAttribute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.value {
+            "" => f.write_str(self.name),
+            value => write!(f, "{}={value}", self.name),
+        }
+    }
+}
+
 /// A case-sensitive cookie name (RFC 6265, 4.1.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CookieName(Box<str>);

@@ -1,5 +1,7 @@
 //! Active health checks, configured by a cluster's `probe` field.
 
+pub(crate) mod steps;
+
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::steps::{ProbeStep, ProbeStepSpec};
 use crate::policy::proxy_protocol::ProxyProtocolVersion;
 use crate::policy::tls::SecretLookup;
 use crate::policy::tls::upstream::{ClusterTls, ClusterTlsSpec};
@@ -15,6 +18,7 @@ use crate::policy::upstream_http::UpstreamHttp;
 use crate::validation::{Validator, exactly_one};
 use crate::value::host::normalize_host;
 use crate::value::http::HealthCheckPath;
+use crate::value::is_default;
 use crate::value::status::StatusRange;
 use crate::value::units::Time;
 
@@ -28,7 +32,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_UNHEALTHY_AFTER: u32 = 2;
 const DEFAULT_HEALTHY_AFTER: u32 = 2;
 
-/// An active health check: exactly one of `http`, `grpc` and `tcp`.
+/// An active health check: exactly one of `http`, `grpc`, `tcp` and `steps`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HealthCheckSpec {
@@ -50,6 +54,21 @@ pub struct HealthCheckSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<bool>,
+    /// Sends and expects bytes on one connection, in at most 16 steps. The check fails if an
+    /// expected value has not arrived when the connection closes, `timeout` expires or 64 KiB have
+    /// been read.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub steps: Option<Vec<ProbeStepSpec>>,
+    /// Checks this port of each endpoint, with the cluster's `tls` and `proxy_protocol`. A Service
+    /// has `probe_port` instead.
+    ///
+    /// Default: the endpoint's port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub port: Option<u16>,
     /// For `http` and `grpc`: the `Host` header.
     ///
     /// Default: the endpoint's hostname, or else its address.
@@ -89,6 +108,22 @@ pub struct HealthCheckSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub hold_new_endpoints: Option<bool>,
+    /// Only in a Cluster: an endpoint gets traffic only while the node's own checks find it
+    /// healthy, even if that leaves none. There is no panic mode, and every node checks for itself.
+    /// Use it when the check selects a role, such as a database's primary.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub fail_closed: bool,
+    /// Only in a Cluster: when an endpoint turns unhealthy, every node closes its TCP sessions,
+    /// WebSockets and other tunnels to it. HTTP requests in flight continue, as do sessions that
+    /// were opened without this setting.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub close_sessions: bool,
 }
 
 /// The settings that a health check inherits from its cluster.
@@ -114,12 +149,26 @@ impl HealthCheckSpec {
             healthy_after,
             healthy_statuses,
             hold_new_endpoints: _,
+            steps,
+            port,
+            fail_closed: _,
+            close_sessions: _,
         } = self;
+        let types = [
+            http.is_some(),
+            grpc.is_some(),
+            tcp.is_some(),
+            steps.is_some(),
+        ];
         at.reject_if(
-            !exactly_one(&[http.is_some(), grpc.is_some(), tcp.is_some()]) || *tcp == Some(false),
-            "a health check needs exactly one type; set `http: /path`, `grpc: service` or `tcp: \
-             true`",
+            !exactly_one(&types) || *tcp == Some(false),
+            "a health check needs exactly one type; set `http: /path`, `grpc: service`, `tcp: \
+             true` or `steps`",
         );
+        if let Some(steps) = steps {
+            ProbeStepSpec::validate_all(steps, at.field("steps"));
+        }
+        at.field("port").in_range(*port, 1..=u16::MAX);
         if let Some(service) = grpc {
             let is_visible = service.bytes().all(|byte| byte.is_ascii_graphic());
             at.field("grpc").reject_if(
@@ -129,7 +178,7 @@ impl HealthCheckSpec {
         }
         if let Some(host) = host {
             at.field("host").reject_if(
-                tcp.is_some() || normalize_host(host).is_err(),
+                tcp.is_some() || steps.is_some() || normalize_host(host).is_err(),
                 "invalid health check host; set a host name together with `http` or `grpc`, or \
                  remove it",
             );
@@ -151,6 +200,39 @@ impl HealthCheckSpec {
         at.field("healthy_after").nonzero(*healthy_after);
     }
 
+    /// Rejects the fields that only a Cluster supports.
+    pub(crate) fn validate_for_service(&self, at: Validator<'_>) {
+        at.field("port").reject_if(
+            self.port.is_some(),
+            "a Service checks one of its `ports`; name it in `probe_port` instead",
+        );
+        for (name, is_set) in [
+            ("fail_closed", self.fail_closed),
+            ("close_sessions", self.close_sessions),
+        ] {
+            at.field(name)
+                .reject_if(is_set, "applies only to a Cluster; remove this field");
+        }
+    }
+
+    fn kind(&self) -> HealthCheckKind {
+        let host = self.host.as_deref().map(Into::into);
+        match (&self.http, &self.grpc, &self.steps) {
+            (Some(path), ..) => HealthCheckKind::Http {
+                path: path.as_str().into(),
+                host,
+            },
+            (_, Some(service), _) => HealthCheckKind::Grpc {
+                service: service.as_str().into(),
+                host,
+            },
+            (.., Some(steps)) => {
+                HealthCheckKind::Steps(steps.iter().map(ProbeStepSpec::compile).collect())
+            }
+            (None, None, None) => HealthCheckKind::Tcp,
+        }
+    }
+
     /// `None` if a Secret is missing.
     pub(crate) fn compile(
         &self,
@@ -158,10 +240,15 @@ impl HealthCheckSpec {
         secrets: &dyn SecretLookup,
     ) -> Option<HealthCheck> {
         let Self {
-            http,
-            grpc,
+            // See `kind`.
+            http: _,
+            grpc: _,
             tcp: _,
-            host,
+            steps: _,
+            host: _,
+            port,
+            fail_closed,
+            close_sessions,
             every,
             timeout,
             unhealthy_after,
@@ -169,23 +256,12 @@ impl HealthCheckSpec {
             healthy_statuses,
             hold_new_endpoints,
         } = self;
-        let host = host.as_deref().map(Into::into);
-        let kind = match (http, grpc) {
-            (Some(path), _) => HealthCheckKind::Http {
-                path: path.as_str().into(),
-                host,
-            },
-            (None, Some(service)) => HealthCheckKind::Grpc {
-                service: service.as_str().into(),
-                host,
-            },
-            (None, None) => HealthCheckKind::Tcp,
-        };
+        let kind = self.kind();
         // A gRPC check uses HTTP/2 whatever the cluster's requests use, so it may need its own
         // ALPN.
         let http = match kind {
             HealthCheckKind::Grpc { .. } => UpstreamHttp::H2,
-            HealthCheckKind::Http { .. } | HealthCheckKind::Tcp => cluster.http,
+            _ => cluster.http,
         };
         let tls = match cluster.tls_spec {
             Some(spec) if http != cluster.http => {
@@ -205,13 +281,17 @@ impl HealthCheckSpec {
             socket: None,
             hostname: None,
             proxy_protocol: cluster.proxy_protocol,
-            is_shared: cluster.is_shared,
+            // A peer's verdict may be late, or come from another version of the check.
+            is_shared: cluster.is_shared && !fail_closed,
             every: every.map_or(DEFAULT_INTERVAL, |time| time.0),
             timeout: timeout.map_or(DEFAULT_TIMEOUT, |time| time.0),
             unhealthy_after: unhealthy_after.unwrap_or(DEFAULT_UNHEALTHY_AFTER),
             healthy_after: healthy_after.unwrap_or(DEFAULT_HEALTHY_AFTER),
             healthy_statuses: statuses.map(|range| range.0.clone()).collect(),
             hold_new_endpoints: hold_new_endpoints.unwrap_or(false),
+            port: *port,
+            fail_closed: *fail_closed,
+            close_sessions: *close_sessions,
         })
     }
 }
@@ -232,7 +312,7 @@ pub struct HealthCheck {
     /// The version of the PROXY protocol header to send, if any.
     pub proxy_protocol: Option<ProxyProtocolVersion>,
     /// Whether nodes divide the checks among themselves. False if only some nodes have the cluster,
-    /// or if the endpoint is local to each node.
+    /// if the endpoint is local to each node, or with `fail_closed`.
     pub is_shared: bool,
     /// The interval between the checks of one node.
     pub every: Duration,
@@ -246,6 +326,12 @@ pub struct HealthCheck {
     pub healthy_statuses: Box<[RangeInclusive<u16>]>,
     /// Whether an endpoint is kept from traffic until it is first found healthy.
     pub hold_new_endpoints: bool,
+    /// The port to check instead of the endpoint's.
+    pub port: Option<u16>,
+    /// Whether an endpoint without a verdict is kept from traffic, even if there is no other.
+    pub fail_closed: bool,
+    /// Whether the sessions of an endpoint that turns unhealthy are closed.
+    pub close_sessions: bool,
 }
 
 impl HealthCheck {
@@ -269,6 +355,20 @@ impl fmt::Display for HealthCheck {
                 write!(f, "gRPC health service for {service}")?;
             }
             HealthCheckKind::Tcp => f.write_str("TCP connect")?,
+            HealthCheckKind::Steps(steps) => {
+                f.write_str("TCP connect")?;
+                for ProbeStep { send, expect } in steps.iter() {
+                    if !send.is_empty() {
+                        write!(f, ", send {} bytes", send.len())?;
+                    }
+                    if !expect.is_empty() {
+                        write!(f, ", expect \"{}\"", expect.escape_ascii())?;
+                    }
+                }
+            }
+        }
+        if let Some(port) = self.port {
+            write!(f, " on port {port}")?;
         }
         for (index, range) in self.healthy_statuses.iter().enumerate() {
             f.write_str(if index == 0 { " expecting " } else { " or " })?;
@@ -288,7 +388,12 @@ impl fmt::Display for HealthCheck {
             " every {every}, timeout {timeout}, unhealthy after {unhealthy_after} failures, \
              healthy after {healthy_after} successes"
         )?;
-        if self.hold_new_endpoints {
+        if self.close_sessions {
+            f.write_str("; closes the sessions of unhealthy endpoints")?;
+        }
+        if self.fail_closed {
+            f.write_str("; only endpoints that pass on this node get traffic")?;
+        } else if self.hold_new_endpoints {
             f.write_str("; new endpoints are held back until they pass")?;
         }
         Ok(())
@@ -314,7 +419,10 @@ pub enum HealthCheckKind {
     },
     /// A successful connect is healthy.
     Tcp,
+    /// Each step gets the response that it expects.
+    Steps(Arc<[ProbeStep]>),
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;

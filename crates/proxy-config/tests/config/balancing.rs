@@ -86,6 +86,7 @@ fn hash_policies_keep_their_order() {
     let result = NewCookie {
         ttl: Duration::from_secs(3600),
         path: Some("/shop".into()),
+        attributes: Box::default(),
     };
     let expected = [
         policy(HashOn::Header("x-user".into()), true),
@@ -302,4 +303,19 @@ fn a_cluster_sets_its_upstream_http_version() {
     ));
     let http = |name| compiled.config.clusters[&named(name)].http;
     assert_eq!((http("a"), http("b")), (UpstreamHttp::H2, UpstreamHttp::H1));
+}
+
+#[test]
+fn invalid_cookie_attributes_are_rejected() {
+    for (fields, cause) in [
+        ("secure: true", "add `ttl`"),
+        ("ttl: 1h, same_site: none", "add `secure: true`"),
+        ("ttl: 1h, domain: 'a; Path=/'", "invalid domain"),
+        ("ttl: 1h, domain: '*.example'", "invalid domain"),
+    ] {
+        let route = format!("{{to: a, hash: [{{cookie: {{name: s, {fields}}}}}]}}");
+        let text = format!("{{kind: VirtualHost, name: a, domains: [a], routes: [{route}]}}");
+        let errors = format!("{:?}", parse_documents("in", &text).unwrap_err());
+        assert!(errors.contains(cause), "{fields}: {errors}");
+    }
 }

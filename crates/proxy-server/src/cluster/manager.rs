@@ -188,6 +188,7 @@ impl ManagerThread {
             let next = self.queue.pop();
             if let Some(key) = &next {
                 self.rebuild(key);
+                self.close_sessions(key);
             }
             // Wake the workers once per batch of cheap rebuilds, and once per hash table.
             if !self.unannounced.is_empty() && !self.queue.has_cheap() {
@@ -221,7 +222,9 @@ impl ManagerThread {
                 };
                 managed.hold.update(&managed.cluster, &self.health);
                 managed.release_recovered(&before, &self.health);
-                if managed.is_health_checked() && !managed.is_up_to_date(&self.health) {
+                let is_stale = managed.is_health_checked() && !managed.is_up_to_date(&self.health);
+                // An ejected endpoint turns unhealthy without a change of the endpoint set.
+                if is_stale || managed.cluster.closes_sessions() {
                     self.queue.push(change.cluster.clone(), managed.priority());
                 }
             }
@@ -343,6 +346,15 @@ impl ManagerThread {
         match self.sweeps.next() {
             Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
             None => thread::park(),
+        }
+    }
+
+    /// Follows the rebuild, so that a client that reconnects gets another endpoint.
+    fn close_sessions(&self, key: &str) {
+        if let Some(ManagedCluster { shared, .. }) = self.clusters.get(key)
+            && let Some(endpoint_set) = shared.endpoint_set.newest()
+        {
+            shared.session_closer.update(&endpoint_set, &self.health);
         }
     }
 

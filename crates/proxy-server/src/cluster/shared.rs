@@ -16,6 +16,7 @@ use super::connect_backoff::ConnectBackoffs;
 use super::dialer::Dialer;
 use super::endpoint_set::PublishedEndpointSet;
 use super::outlier::ejections::SharedEjections;
+use super::session_closer::SessionCloser;
 use crate::stats::counters::ClusterCounters;
 
 /// A cluster's state that all workers share. It persists across config changes.
@@ -28,6 +29,7 @@ pub(crate) struct ClusterShared {
     pub(crate) ejections: SharedEjections,
     pub(crate) connect_backoffs: Arc<ConnectBackoffs>,
     pub(crate) absence: Absence,
+    pub(super) session_closer: SessionCloser,
     pub(super) dialer: Dialer,
     /// The TLS connector. The lock is taken only for new connections.
     connector: Mutex<Option<Arc<ClientContext>>>,
@@ -67,6 +69,7 @@ impl ClusterShared {
             ejections: SharedEjections::default(),
             connect_backoffs: Arc::default(),
             absence: Absence::default(),
+            session_closer: SessionCloser::default(),
             dialer: Dialer::default(),
             connector: Mutex::default(),
             connections: AtomicU32::new(0),

@@ -209,6 +209,16 @@ impl Upstream {
         }
     }
 
+    /// Returns when `probe.close_sessions` ends a session with `endpoint`, and counts that.
+    pub(crate) async fn session_closed(&self, endpoint: &Endpoint) {
+        if !self.cluster.closes_sessions() {
+            return std::future::pending().await;
+        }
+        // Boxed, so that it does not enlarge the future of every other session.
+        Box::pin(self.shared.session_closer.closed(endpoint.address)).await;
+        self.counters().closed_unhealthy.increment();
+    }
+
     /// This worker's counters.
     pub(crate) fn counters(&self) -> &ClusterCounters {
         &self.shared.workers[self.worker]

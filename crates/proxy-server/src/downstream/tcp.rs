@@ -262,6 +262,7 @@ struct Peer<'a, R, W> {
 }
 
 /// How a relay ended.
+#[derive(PartialEq)]
 struct RelayOutcome {
     /// `None` if both sides closed cleanly.
     flag: Option<ResponseFlag>,
@@ -269,6 +270,15 @@ struct RelayOutcome {
     is_truncated: bool,
     /// The upstream aborted before it had sent all its data.
     is_upstream_aborted: bool,
+}
+
+impl RelayOutcome {
+    /// The endpoint turned unhealthy.
+    const UNHEALTHY: Self = Self {
+        flag: Some(ResponseFlag::NoHealthyUpstream),
+        is_truncated: true,
+        is_upstream_aborted: true,
+    };
 }
 
 impl TcpProxy<'_> {
@@ -315,28 +325,20 @@ impl TcpProxy<'_> {
         let _in_use = endpoint.enter();
         counters.requests.increment();
 
-        let cluster = &upstream.cluster.key;
-        let client = Peer {
-            source: &mut SocketSource::new(&mut reader),
-            sink: &mut writer,
-        };
-        let outcome = match &mut link {
-            Link::Socket(connection) => {
-                let source = &mut SocketSource::new(&mut connection.reader);
-                let sink = &mut connection.writer;
-                self.relay(client, Peer { source, sink }, cluster, timer)
-                    .await
-            }
-            Link::Tunnel { tunnel, .. } => {
-                let (source, sink) = (&mut tunnel.source, &mut tunnel.sink);
-                self.relay(client, Peer { source, sink }, cluster, timer)
-                    .await
-            }
+        let outcome = tokio::select! {
+            // No further byte may reach an unhealthy endpoint.
+            biased;
+            () = upstream.session_closed(&endpoint) => RelayOutcome::UNHEALTHY,
+            outcome = self.relay_link(&mut reader, &mut writer, &mut link, upstream, timer) => outcome,
         };
         // Reset the upstream, so that it does not take truncated input for complete. A Cluster's
-        // client is never reset, so that it receives the bytes in transit. A Service's is, as it
-        // would be on a direct connection, but only after those bytes.
+        // client is reset only by `close_sessions`, so that it receives the bytes in transit. A
+        // Service's is, as it would be on a direct connection, but only after those bytes.
         match link {
+            Link::Socket(connection) if outcome == RelayOutcome::UNHEALTHY => {
+                connection.reset();
+                reset(reader, writer);
+            }
             Link::Socket(connection) if outcome.is_truncated => connection.reset(),
             Link::Tunnel { tunnel, .. } if outcome.is_truncated => tunnel.reset(),
             Link::Tunnel { .. } if outcome.is_upstream_aborted => {
@@ -378,6 +380,34 @@ impl TcpProxy<'_> {
         let name = self.record.server_name.borrow();
         let name = name.as_deref();
         sample::record(self.worker, &active, shape, name, &reader.buffer, observed)
+    }
+
+    async fn relay_link(
+        &self,
+        reader: &mut Reader,
+        writer: &mut Writer,
+        link: &mut Link,
+        upstream: &Upstream,
+        timer: &mut Timer,
+    ) -> RelayOutcome {
+        let cluster = &upstream.cluster.key;
+        let client = Peer {
+            source: &mut SocketSource::new(reader),
+            sink: writer,
+        };
+        match link {
+            Link::Socket(connection) => {
+                let source = &mut SocketSource::new(&mut connection.reader);
+                let sink = &mut connection.writer;
+                self.relay(client, Peer { source, sink }, cluster, timer)
+                    .await
+            }
+            Link::Tunnel { tunnel, .. } => {
+                let (source, sink) = (&mut tunnel.source, &mut tunnel.sink);
+                self.relay(client, Peer { source, sink }, cluster, timer)
+                    .await
+            }
+        }
     }
 
     /// Copies both directions until they have ended, one fails, or a deadline passes.

@@ -1,7 +1,9 @@
-//! Runs one health check: a TCP connect, an HTTP request or a gRPC call, limited in time and bytes.
+//! Runs one health check: a TCP connect, an HTTP request, a gRPC call or a series of steps, limited
+//! in time and bytes.
 
 mod grpc;
 mod http2;
+mod steps;
 
 use std::borrow::Cow;
 use std::io;
@@ -12,6 +14,7 @@ use proxy_config::compiled::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
 
 use super::connectors::Connectors;
 use crate::cluster::{Dialer, server_name};
@@ -58,6 +61,14 @@ pub enum HealthCheckError {
     /// The gRPC health service reported a status other than `SERVING`.
     #[error("the gRPC health service reports that it is not serving")]
     NotServing,
+    /// A step of a send-and-expect check failed.
+    #[error("step {number}: {cause}")]
+    Step {
+        /// The step's position, from 1.
+        number: usize,
+        /// What happened instead.
+        cause: io::Error,
+    },
 }
 
 impl From<HandshakeError> for HealthCheckError {
@@ -68,15 +79,18 @@ impl From<HandshakeError> for HealthCheckError {
 
 /// Checks `address` once.
 pub(crate) async fn check(
-    address: SocketAddr,
+    mut address: SocketAddr,
     probe: &HealthCheck,
     dialer: &Dialer,
     connectors: &Connectors,
 ) -> Result<(), HealthCheckError> {
+    address.set_port(probe.port.unwrap_or_else(|| address.port()));
+    let deadline = Instant::now() + probe.timeout;
     let attempt = async {
         let stream = connect(address, probe, dialer, connectors).await?;
         match &probe.kind {
             HealthCheckKind::Tcp => Ok(()),
+            HealthCheckKind::Steps(list) => steps::check(stream, list, deadline).await,
             HealthCheckKind::Grpc { service, host } => {
                 let default = default_host(address, probe);
                 grpc::check(stream, service, host.as_deref().unwrap_or(&default)).await
@@ -97,7 +111,7 @@ pub(crate) async fn check(
             }
         }
     };
-    tokio::time::timeout(probe.timeout, attempt)
+    timeout_at(deadline, attempt)
         .await
         .unwrap_or(Err(HealthCheckError::TimedOut))
 }
@@ -268,6 +282,9 @@ mod tests {
             healthy_after: 1,
             healthy_statuses: Box::default(),
             hold_new_endpoints: false,
+            port: None,
+            fail_closed: false,
+            close_sessions: false,
         }
     }
 

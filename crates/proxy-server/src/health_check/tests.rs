@@ -24,6 +24,9 @@ fn tcp(unhealthy_after: u32) -> HealthCheck {
         healthy_after: 2,
         healthy_statuses: Box::default(),
         hold_new_endpoints: false,
+        port: None,
+        fail_closed: false,
+        close_sessions: false,
     }
 }
 

@@ -323,3 +323,16 @@ async fn a_header_is_hashed_after_the_config_sets_it() {
         behind
     );
 }
+
+#[tokio::test]
+async fn a_generated_cookie_has_its_attributes() {
+    let backend = Backend::with_body("a").await;
+    let route = "hash: [{ cookie: { name: s, ttl: 0s, domain: a.example, secure: true, same_site: none } }]";
+    let proxy = TestProxy::start(&config(route, "balance: ring_hash", &[backend.address])).await;
+    let response = proxy.get("/").await;
+    let (_, attributes) = response.header("set-cookie")[0].split_once("; ").unwrap();
+    assert_eq!(
+        attributes,
+        "Domain=a.example; Secure; SameSite=None; HttpOnly"
+    );
+}

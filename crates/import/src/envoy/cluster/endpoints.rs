@@ -1,6 +1,6 @@
 //! A cluster's endpoints: static, from DNS, from an EDS file, or from the command line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proxy_config::{Address, Name};
 use serde_json::{Map, Value, json};
@@ -32,7 +32,11 @@ pub(super) struct Endpoints<'a> {
     pub(super) list: Vec<Endpoint<'a>>,
     pub(super) overprovisioning_factor: Option<u64>,
     /// Whether some endpoint has its health checked at another address.
-    pub(super) has_health_address: bool,
+    has_health_address: bool,
+    /// Whether some endpoint has its health checked on another port.
+    has_health_port: bool,
+    /// The ports that are checked; 0 for a Unix socket.
+    checked_ports: BTreeSet<u64>,
     /// The host that an endpoint asks for in health checks.
     pub(super) health_host: Option<&'a str>,
 }
@@ -211,6 +215,7 @@ impl<'a> Endpoints<'a> {
             let consequence = "host rewrites and SNI use the name in the address, if it has one";
             endpoint.drop_each(&["hostname"], Behavior, consequence);
         }
+        let mut checked_port = port.parse().unwrap_or(0);
         if let Some(check) = endpoint.get("health_check_config") {
             self.health_host = check.text_of("hostname").or(self.health_host);
             check.drop_flag(
@@ -222,9 +227,12 @@ impl<'a> Endpoints<'a> {
             let other = check
                 .number_of("port_value")
                 .filter(|it| *it != 0 && it.to_string() != port);
-            self.has_health_address |= other.is_some() || check.has("address");
+            checked_port = other.unwrap_or(checked_port);
+            self.has_health_port |= other.is_some();
+            self.has_health_address |= check.has("address");
             check.same_all(&["address"]);
         }
+        self.checked_ports.insert(checked_port);
         Some(Endpoint {
             weight: weight.clamp(1, u32::MAX.into()),
             labels,
@@ -272,6 +280,25 @@ impl<'a> Endpoints<'a> {
                 Some(_) => {}
             }
         }
+    }
+
+    /// The `port` of the probe for `check`, if it needs one.
+    pub(super) fn probe_port(&self, check: Field<'_>) -> Result<Option<u16>, Lost> {
+        let has_socket = self.list.iter().any(|it| it.address.starts_with("unix:"));
+        let port = self
+            .checked_ports
+            .first()
+            .filter(|_| self.checked_ports.len() == 1 && !has_socket);
+        let port = port.and_then(|it| u16::try_from(*it).ok());
+        if self.has_health_address
+            || check.has("alt_port")
+            || (self.has_health_port && port.is_none())
+        {
+            let consequence = "Skein checks each endpoint at its own IP address and on one common port, \
+                               so the check only connects to the endpoint; adapt the `probe`";
+            return Err(lost(check, Routing, consequence));
+        }
+        Ok(port.filter(|_| self.has_health_port))
     }
 
     /// The name or IP address of each endpoint.

@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
-use proxy_config::{HealthCheckPath, normalize_host};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use proxy_config::{HealthCheckPath, normalize_host, parse_documents};
 use serde_json::{Value, json};
 
 use super::endpoints::Endpoints;
@@ -25,13 +27,11 @@ pub(super) fn probe(cluster: Field<'_>, endpoints: &Endpoints<'_>) -> Option<Val
             "a Cluster has one health check, and the first is used",
         );
     }
-    let method = if endpoints.has_health_address || check.has("alt_port") {
-        let consequence = "Skein checks only the port that gets the traffic, so the check only \
-                           connects to it; adapt the `probe`";
-        Err(lost(check, Routing, consequence))
-    } else {
-        method(check, endpoints.health_host)
-    };
+    let method = endpoints.probe_port(check).and_then(|port| {
+        let mut probe = method(check, endpoints.health_host)?;
+        extend(&mut probe, json!({ "port": port }));
+        Ok(probe)
+    });
     let mut probe = method.unwrap_or_else(|Lost| json!({ "tcp": true }));
     let interval = check.get("interval").and_then(Field::duration);
     let threshold = |name| Some(check.number_of(name)?.max(1));
@@ -82,6 +82,53 @@ pub(super) fn probe(cluster: Field<'_>, endpoints: &Endpoints<'_>) -> Option<Val
     Some(probe)
 }
 
+/// Adds the settings that keep traffic from failed endpoints to the converted `cluster`.
+pub(super) fn close_on_failure(source: Field<'_>, cluster: &mut Value) {
+    const CLOSE: &str = "close_connections_on_host_health_failure";
+    let never_panics = cluster["panic_threshold"] == 0;
+    let Some(probe) = cluster.get_mut("probe") else {
+        return source.drop_flag(CLOSE, true, Behavior, "open connections continue");
+    };
+    if let Some(field) = source.get(CLOSE).filter(|it| it.flag() == Some(true)) {
+        probe["close_sessions"] = json!(true);
+        field.differs(
+            Behavior,
+            "only TCP sessions and tunnels close, and not on an outlier's ejection",
+        );
+    }
+    // Such a check may select a primary, and Envoy would use no unchecked endpoint.
+    if never_panics
+        && ["port", "steps", "close_sessions"]
+            .iter()
+            .any(|it| probe.get(it).is_some())
+    {
+        probe["fail_closed"] = json!(true);
+    }
+}
+
+/// Converts the payloads of a TCP check. `None` if they make no valid probe.
+fn steps(tcp: Field<'_>) -> Option<Vec<Value>> {
+    let send = tcp.get("send").into_iter().map(|it| step("send", it));
+    let receive = tcp.list("receive").into_iter().map(|it| step("expect", it));
+    let steps: Vec<_> = send.chain(receive).collect::<Option<_>>()?;
+    let trial = json!({"kind": "Cluster", "name": "a", "service": "a", "probe": {"steps": steps}});
+    parse_documents("probe", &trial.to_string())
+        .is_ok()
+        .then_some(steps)
+}
+
+/// A `Payload` has `text` in hexadecimal, or `binary` in base64.
+fn step(action: &str, payload: Field<'_>) -> Option<Value> {
+    let hex = match payload.text_of("text") {
+        Some(hex) => hex.to_owned(),
+        None => {
+            let bytes = STANDARD.decode(payload.text_of("binary")?).ok()?;
+            String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")))
+        }
+    };
+    Some(json!({ format!("{action}_hex"): hex }))
+}
+
 fn method<'a>(check: Field<'a>, endpoint_host: Option<&'a str>) -> Result<Value, Lost> {
     let host = |field: Field<'a>, name| {
         let own = field.text_of(name).filter(|it| !it.is_empty());
@@ -103,10 +150,14 @@ fn method<'a>(check: Field<'a>, endpoint_host: Option<&'a str>) -> Result<Value,
     }
     if let Some(tcp) = check.get("tcp_health_check") {
         tcp.drop_each(
-            &["send", "receive", "proxy_protocol_config"],
+            &["proxy_protocol_config"],
             Behavior,
-            CONNECT_ONLY,
+            "checks connect with the cluster's own settings",
         );
+        match steps(tcp) {
+            Some(steps) => return Ok(json!({ "steps": steps })),
+            None => tcp.drop_each(&["send", "receive"], Behavior, CONNECT_ONLY),
+        }
     }
     check.drop_each(&["custom_health_check"], Behavior, CONNECT_ONLY);
     Ok(json!({ "tcp": true }))

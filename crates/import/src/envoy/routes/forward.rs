@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::retry;
 use super::scope::HostScope;
 use super::targets::Variant;
+use crate::cookie::with_attributes;
 use crate::envoy::filters::Effects;
 use crate::envoy::matchers::conditions::{Condition, Conditions, Header};
 use crate::envoy::matchers::path::Overlap;
@@ -150,7 +151,8 @@ fn hash(policy: Field<'_>) -> Option<Value> {
     let cookie = policy.get("cookie").map(|cookie| {
         let ttl = cookie.time_of("ttl");
         let path = text(cookie, "path").filter(|_| ttl.is_some());
-        without_defaults(json!({"name": text(cookie, "name"), "ttl": ttl, "path": path}))
+        let fields = json!({"name": text(cookie, "name"), "ttl": ttl, "path": path});
+        with_attributes(cookie, without_defaults(fields))
     });
     let header = text(policy, "header.header_name");
     let hash = without_defaults(json!({

@@ -341,6 +341,9 @@ mod tests {
             healthy_after: 1,
             healthy_statuses: Box::default(),
             hold_new_endpoints: false,
+            port: None,
+            fail_closed: false,
+            close_sessions: false,
         };
         let mut assignments = Assignments::new(NodeId(1), HealthChecker::new());
         for name in ["old.example", "new.example"] {

@@ -50,6 +50,14 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
     EndpointSpec::validate_all(endpoints, at.field("endpoints"));
     if let Some(probe) = probe {
         probe.validate(at.field("probe"));
+        at.field("probe").field("port").reject_if(
+            probe.port.is_some() && spec.has_unix_socket(),
+            "a Unix socket has no port; remove this field, or that endpoint",
+        );
+        at.field("panic_threshold").reject_if(
+            probe.fail_closed && panic_threshold.is_some_and(|percent| percent > 0),
+            "`probe.fail_closed` disables panic mode; remove one of the two",
+        );
     }
     validate_http(spec, at);
     limits.validate(at.field("limits"));

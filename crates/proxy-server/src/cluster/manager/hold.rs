@@ -20,12 +20,16 @@ impl Hold {
     /// Adds the endpoints that are healthy now, and forgets those that left the cluster.
     pub(crate) fn update(&mut self, cluster: &Cluster, view: &HealthView) {
         let before = self.0.take().unwrap_or_default();
-        if cluster
+        let addresses = cluster.endpoints.iter().map(|it| it.address);
+        if cluster.fails_closed() {
+            // Earlier results do not count, and an endpoint that fails is unhealthy, not held.
+            let judged = addresses.filter(|it| view.health(&cluster.key, *it) != Health::Unknown);
+            self.0 = Some(judged.collect());
+        } else if cluster
             .probe
             .as_ref()
             .is_some_and(|probe| probe.hold_new_endpoints)
         {
-            let addresses = cluster.endpoints.iter().map(|endpoint| endpoint.address);
             let passed = addresses.filter(|address| {
                 before.contains(address) || view.health(&cluster.key, *address) == Health::Healthy
             });

@@ -149,6 +149,9 @@ mod tests {
             healthy_after: 1,
             healthy_statuses: Box::default(),
             hold_new_endpoints: false,
+            port: None,
+            fail_closed: false,
+            close_sessions: false,
         };
         (
             check(address, &probe, &Dialer::default(), &Connectors::default()).await,

@@ -101,6 +101,7 @@ impl Affinity {
             text.push_str("; Path=");
             text.push_str(path);
         }
+        text.extend(new.attributes.iter().map(|it| format!("; {it}")));
         text.push_str("; HttpOnly");
         self.cookie = Some(HeaderValue::try_from(text).ok()?);
         Some(hash(value.as_bytes(), 0))

@@ -54,6 +54,7 @@ pub(super) async fn tunnel<W: ResponseWriter>(
     to_upstream.upgrade();
     let watch = RouteWatch::new(context, &request.upstream.cluster.key, handshake.upgrade);
     let deadline = || earliest([context.deadlines.tunnel(), watch.deadline()]);
+    let endpoint = &request.upstream.endpoints[exchange.endpoint];
     let ended = {
         let client = &mut *exchange.client;
         let mut to_client = client
@@ -70,13 +71,21 @@ pub(super) async fn tunnel<W: ResponseWriter>(
         let work = pin!(async {
             tokio::select! {
                 biased;
-                ended = relaying => ended,
+                () = request.upstream.session_closed(endpoint) => None,
+                ended = relaying => Some(ended),
                 never = watch.run() => match never {},
             }
         });
         within(client.timer, deadline, work).await
     };
     exchange.finish();
+    let Some(ended) = ended.transpose() else {
+        let details = "the endpoint turned unhealthy";
+        exchange
+            .record
+            .fail(ResponseFlag::NoHealthyUpstream, details);
+        return exchange.truncate();
+    };
     record_end(exchange, ended)
 }
 

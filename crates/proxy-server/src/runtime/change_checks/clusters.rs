@@ -58,7 +58,9 @@ pub(super) fn checks(before: &CompiledConfig, after: &CompiledConfig) -> Vec<Che
         if used.is_recompiled() && new.service.is_none() {
             own = used.source_checks(&orphans);
         }
-        let is_covered = own.len() == new.endpoints.len() + new.lookups.len()
+        // An endpoint that accepts connections may still be kept from traffic.
+        let is_covered = !new.fails_closed()
+            && own.len() == new.endpoints.len() + new.lookups.len()
             && own.iter().all(|it| matches!(it.expected, Expected::ToPass));
         let subsets = usage
             .subsets
@@ -142,6 +144,9 @@ impl Used<'_> {
             return None;
         }
         let is_required = novelty == Novelty::Redirected
+            || self
+                .old
+                .is_some_and(|old| self.new.fails_closed() && old.probe != self.new.probe)
             || self
                 .old
                 .is_some_and(|old| loses_endpoints(old, self.new, subset));

@@ -69,6 +69,10 @@ pub(super) fn endpoints(
             .map(|index| &all[index])
     };
     let chosen: Vec<&Endpoint> = match choice {
+        // Most endpoints may fail this probe on purpose, so those in use come first.
+        Choice::All if cluster.fails_closed() => {
+            eligible(set.groups.index_of(None)).chain(all).collect()
+        }
         Choice::All => all.iter().collect(),
         Choice::Listed(endpoints) => endpoints.iter().collect(),
         Choice::Discovered(origin) => all.iter().filter(|it| is_from(it, origin)).collect(),
@@ -137,6 +141,9 @@ async fn one(
         healthy_after: 1,
         healthy_statuses: Box::default(),
         hold_new_endpoints: false,
+        port: None,
+        fail_closed: false,
+        close_sessions: false,
     };
     let connected = timeout(
         probe.timeout,

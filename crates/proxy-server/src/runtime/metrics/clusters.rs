@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use mesh_health::Health;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use proxy_balance::Availability;
 
 use super::{
     CLASSES, Definition, Labels, MetricSources, encode_counter, encode_each, encode_gauge,
@@ -87,6 +87,11 @@ const CLUSTER_COUNTERS: &[Definition<ClusterCounters>] = &[
         "cluster_upstream_cx_none_healthy",
         "Requests without a usable endpoint",
         |c| &c.none_healthy,
+    ),
+    (
+        "cluster_upstream_cx_closed_unhealthy",
+        "Sessions closed because their endpoint turned unhealthy",
+        |c| &c.closed_unhealthy,
     ),
     (
         "cluster_upstream_rq_mirror",
@@ -193,7 +198,7 @@ fn encode_node_gauges(encoder: &mut DescriptorEncoder<'_>, sources: &MetricSourc
             let cluster = &endpoint_set.cluster;
             let counted = cluster.endpoints.iter().filter(|endpoint| {
                 let health = sources.health.health(key, endpoint.address);
-                !healthy_only || health != Health::Unhealthy
+                !healthy_only || Availability::admits(cluster, health)
             });
             let labels = [("cluster", &**key)];
             encode_gauge(&mut metric, &labels, counted.count() as u64)?;

@@ -53,6 +53,7 @@ fn cookie(ttl: Option<u64>) -> HashOn {
         new: ttl.map(|seconds| NewCookie {
             ttl: Duration::from_secs(seconds),
             path: Some("/shop".into()),
+            attributes: Box::default(),
         }),
     }
 }
