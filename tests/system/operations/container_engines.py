@@ -87,7 +87,7 @@ class Site:
         self.guest.upload(image, "skein.oci.tar")
         self.version = box.skein("--version").split()[1]
         blocks = code_blocks("services/containers.md", {"/app/server": "read-once", "VERSION": self.version})
-        self.enable_watcher, _, self.use_podman, self.recipe, self.run_image = blocks
+        self.enable_watcher, _, self.use_podman, self.recipe, self.enable_settings, _, self.run_image = blocks
         m2, m3 = Machine(bridge, 2), Machine(bridge, 3)
         self.server = Mesh([Node(m2)], [Node(m3)]).init().server()
         shop.deploy(self.server, m2, m3, without=["ratings"])
@@ -180,6 +180,26 @@ def check_health(site: Site) -> None:
         eventually(f"health follows `{step}`", lambda is_healthy=is_healthy: site.is_healthy() == is_healthy)
 
 
+def check_settings(site: Site) -> None:
+    guest, directory, logs = site.guest, "/run/skein-settings/default/reader", f"{DOCKER} logs configured"
+    settings = "{ kind: Settings, name: reader, files: { word: WORD }, on_change: { signal: HUP } }"
+    site.server.apply(settings.replace("WORD", "one"))
+    guest.shell(site.enable_settings)
+    wait = shlex.quote(site.recipe.split("'")[1].replace("$$", "$"))
+    app = shlex.quote("trap 'echo $(cat /s/word)' HUP; echo $(cat /s/word); while :; do sleep 1; done")
+    flags = f"--name configured --user 1000 --label skein.service=reader --volume {directory}:/s:ro"
+    guest.shell(f"{DOCKER} run -d {flags} localhost/box sh -c {wait} sh sh -c {app}")
+    eventually("a container starts with its files", lambda: guest.shell(logs).split() == ["one"])
+    denied = guest.attempt("runuser", "-u", "nobody", "cat", f"{directory}/word").stderr
+    confirm("Permission denied" in denied, "other users cannot read them")
+    guest.shell("systemctl stop skein-docker")
+    confirm("one" in guest.shell(f"{DOCKER} exec configured cat /s/word"), "they stay without the watcher")
+    guest.shell("systemctl start skein-docker")
+    site.server.apply(settings.replace("WORD", "two"))
+    eventually("it gets new files and the signal", lambda: guest.shell(logs).split() == ["one", "two"])
+    guest.shell(f"{DOCKER} rm -f configured")
+
+
 def check_restarts(site: Site) -> None:
     site.confirm_no_failure("the replacement of a sole container", f"STARS=second {COMPOSE} up -d", "second")
     for unit in ("skein-docker", "skein"):
@@ -220,7 +240,16 @@ def check_image(site: Site) -> None:
     eventually("it carries their calls", lambda: "pages" in site.fetch(PAGE, "podman exec reader"))
 
 
-STEPS = (install, check_compose, check_networks_and_labels, check_health, check_restarts, check_podman, check_image)
+STEPS = (
+    install,
+    check_compose,
+    check_networks_and_labels,
+    check_settings,
+    check_health,
+    check_restarts,
+    check_podman,
+    check_image,
+)
 
 
 def main() -> None:

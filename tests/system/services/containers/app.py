@@ -26,7 +26,9 @@ class App(BaseHTTPRequestHandler):
 
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+signal.signal(signal.SIGHUP, lambda *_: print("reloaded", flush=True))
 for port in (8000, 9001):
     threading.Thread(target=ThreadingTCPServer(("", port), App).serve_forever, daemon=True).start()
 print("started", flush=True)
-signal.pause()
+while True:
+    signal.pause()

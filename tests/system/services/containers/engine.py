@@ -64,6 +64,7 @@ class Engine(socketserver.ThreadingUnixStreamServer):
 
     def __init__(self, bridge: Bridge, machine: Machine) -> None:
         self.bridge, self.machine, self.path = bridge, machine, machine.home / "engine.sock"
+        self.settings = machine.home / "settings"
         self.containers: dict[str, Container] = {}
         self.events: list[dict] = []
         self.changed = threading.Condition()
@@ -75,6 +76,11 @@ class Engine(socketserver.ThreadingUnixStreamServer):
         with self.changed:
             self.is_down, self.events = is_down, []
             self.changed.notify_all()
+
+    def mounts(self, name: str, is_writable: bool = False) -> list[dict]:
+        """Creates a directory for Settings, as Docker does for a bind mount."""
+        (self.settings / name).mkdir(mode=0o755, parents=True, exist_ok=True)
+        return [{"Type": "bind", "Source": str(self.settings / name), "RW": is_writable}]
 
     def emit(self, container: "Container", action: str, **attributes: str) -> None:
         actor = {"ID": container.id, "Attributes": attributes}

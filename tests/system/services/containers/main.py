@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
-# summary: `skein docker` with a mock engine: labels, health, replacement, and restarts of the engine, watcher and node
+# summary: `skein docker` with a mock engine: labels, health, Settings, replacement, and restarts of each part
 # needs: root ip nft unshare nsenter
 """The container `web` on a server calls the container `api` on an agent. container-engines uses real engines."""
 
@@ -28,7 +28,8 @@ API = "service=api port=8000 port.admin=9001 label.version=v1 weight=3"
 
 
 def watch(engine: Engine) -> Process:
-    return engine.machine.start("watcher", "skein", "docker", f"--engine={engine.path}")
+    flags = f"--engine={engine.path}", f"--settings-dir={engine.settings}"
+    return engine.machine.start("watcher", "skein", "docker", *flags)
 
 
 def is_closed(container: Container) -> bool:
@@ -141,6 +142,43 @@ def check_health(shop: Shop) -> None:
     second.remove()
 
 
+def check_settings(shop: Shop) -> None:
+    engine, file = shop.back, shop.back.settings / "default/api/conf/word"
+
+    def apply(word: str, on_change: str = "{ signal: HUP }") -> None:
+        fields = f"files: {{ conf/word: {word} }}, on_change: {on_change}, min_healthy_time: 10ms"
+        shop.server.apply(f"{{ kind: Settings, name: api, {fields} }}")
+
+    apply("one")
+    mounts = engine.mounts("default/api")
+    for name, wrong in {"writable": engine.mounts("default/api", True), "other": engine.mounts("default/web")}.items():
+        container = Container(engine, name, "service=api", Mounts=wrong)
+        shop.watchers[1].wait_for(f"container {name} gets no settings")
+        container.remove()
+    eventually("files are ready for the next container", lambda: file.read_text() == "one")
+    modes = [it.stat().st_mode & 0o777 for it in (engine.settings, file.parent, file)]
+    check_equal("the modes of the top directory, a subdirectory and a file", modes, [0o700, 0o755, 0o444])
+
+    both = [Container(engine, name, it, Mounts=mounts) for name, it in {"a": API, "b": "service=api"}.items()]
+
+    def have(word: str, signals: int) -> bool:
+        return file.read_text() == word and all(it.process.output().count("reloaded") == signals for it in both)
+
+    until("both run the first version", lambda: shop.watchers[1].log().count("running with settings") == 2)
+    apply("two")
+    eventually("containers that share a directory get its files and the signal", lambda: have("two", 1))
+    apply("three", "restart")
+    until("both await a start", lambda: shop.watchers[1].log().count("at the next start") == 2)
+    shop.watchers[1].stop()
+    confirm(have("three", 1), "the files stay without the watcher")
+    shop.watchers[1] = watch(engine)
+    eventually("its successor knows what they run", lambda: shop.watchers[1].log().count("at the next start") == 2)
+    apply("four")
+    eventually("it delivers the next change", lambda: have("four", 2))
+    for container in both:
+        container.remove()
+
+
 def check_restarts(shop: Shop, traffic: Traffic) -> None:
     shop.back.set_down(True)
     shop.watchers[1].wait_for("cannot watch the engine")
@@ -175,6 +213,7 @@ def main() -> None:
         eventually("problems end with their containers", lambda: "not in the mesh" not in shop.findings())
         check_restarts(shop, traffic)
         traffic.finish()
+        check_settings(shop)
 
 
 if __name__ == "__main__":

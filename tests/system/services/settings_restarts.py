@@ -1,0 +1,102 @@
+#!/usr/bin/env python3
+# tier: long
+# summary: Restarts for new Settings under traffic, with --isolate, --user, --probe-command and a wrapper script
+# needs: root ip nft unshare nsenter setpriv curl
+"""Each instance of one Service is started in a different way. All serve their directory of settings."""
+
+import signal
+import subprocess
+from pathlib import Path
+
+from harness.checks import TIMEOUT_SECONDS, check_equal, confirm, eventually, skip_part
+from harness.hosts import Process
+from harness.machines import Bridge
+from harness.nodes import LoopbackNode, Node
+from harness.sandbox import Sandbox, sandbox
+
+CONFIG = "{ kind: Service, name: web }\n---\n{ kind: Service, name: api, user: nobody }"
+PLAIN_USER = ("setpriv", "--reuid=nobody", "--regid=65534", "--clear-groups")
+CURL = "curl --disable --silent --show-error --fail --max-time 60"
+# The server holds the port in a session of its own, and the script passes no signal on.
+WRAPPER = """
+echo $SKEIN_SETTINGS_DIR $(ulimit -Sn) $WORD
+test $WORD != crash
+setsid /usr/bin/python3 -m http.server --bind 127.0.0.1 --directory $SKEIN_SETTINGS_DIR 8000 2>/dev/null &
+wait
+"""
+
+
+def apply(node: Node, word: str) -> None:
+    node.apply(f"{{ kind: Settings, name: api, env: {{ WORD: {word} }}, files: {{ a: {word} }}, min_healthy_time: 1s }}")
+
+
+def start_instances(box: Sandbox) -> list[Process]:
+    run = ("prlimit", "--nofile=500:", "skein", "run", "api", "--port=8000")
+    probe = f"--probe-command=test $({CURL} localhost:8000/a) = $WORD"
+    modes = {
+        "shared": (*run, "--user=nobody"),
+        "isolated": (*run, "--user=nobody", "--isolate"),
+        "probed": (*run, "--user=nobody", "--isolate", probe),
+    }
+    if box.attempt(*PLAIN_USER, "unshare", "--map-root-user", "--net", "true").returncode == 0:
+        modes["unprivileged"] = (*PLAIN_USER, "env", f"PATH={box.home}/bin:/usr/bin:/bin", *run, "--isolate")
+    else:
+        skip_part("a plain user: this machine does not allow user namespaces")
+    instances = [box.start(name, *line, "--", "sh", "-ec", WRAPPER) for name, line in modes.items()]
+    for instance in instances:
+        instance.wait_for("registered")
+    return instances
+
+
+def check_changes(box: Sandbox, node: Node, instances: list[Process]) -> None:
+    def all_run(word: str) -> bool:
+        states = [[line for line in it.log().splitlines() if " settings " in line][-1] for it in instances]
+        return all(it.output().endswith(f" 500 {word}\n") for it in instances) and all("running" in it for it in states)
+
+    script = f"until read -t 0.05; do {CURL} api/a; echo; done"
+    caller = box.start("web", "skein", "run", "web", "--isolate", "--", "bash", "-ec", script, stdin=subprocess.PIPE)
+    caller.wait_for("one")
+    apply(node, "two")
+    eventually("all restart, and keep their limit on open files", lambda: all_run("two"))
+    apply(node, "crash")
+    eventually("one falls back after a crash", lambda: any(it.log().count("registered") == 3 for it in instances))
+    apply(node, "three")
+    eventually("all take the next version", lambda: all_run("three"))
+    check_equal("starts with the bad version", sum(it.output().count("crash") for it in instances), 1)
+    caller.communicate("\n", TIMEOUT_SECONDS)
+    confirm(caller.returncode == 0 and "three" in caller.output(), "no call fails")
+
+    apply(node, "four")
+    eventually("another change begins", lambda: any("four" in it.output() for it in instances))
+    node.stop()
+    node.start()
+    eventually("it continues after a restart of the node", lambda: all_run("four"))
+
+
+def check_directories(box: Sandbox, instances: list[Process]) -> None:
+    directories = [Path(it.output().split()[0]) for it in instances]
+    access = {(it.owner(), it.stat().st_mode & 0o777) for it in directories}
+    check_equal("the owner and mode of the directories", access, {("nobody", 0o700)})
+    instances[-1].stop(signal.SIGKILL)
+    for instance in instances[:-1]:
+        instance.stop()
+    check_equal("the directories that are left", [it for it in directories if it.exists()], directories[-1:])
+    box.skein("run", "api", "--user=nobody", "--", "true")
+    confirm(not directories[-1].exists(), "the next command removes the files of a killed one")
+
+
+def main() -> None:
+    with sandbox(isolated=True) as box:
+        Bridge(box)
+        box.run("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
+        node = LoopbackNode(box, "n1", "10.88.0.254", "--workers=1").start("init").wait_until_ready()
+        node.printed_token()
+        node.apply(CONFIG)
+        apply(node, "one")
+        instances = start_instances(box)
+        check_changes(box, node, instances)
+        check_directories(box, instances)
+
+
+if __name__ == "__main__":
+    main()
