@@ -2,6 +2,7 @@
 
 mod can_stop;
 mod ports;
+mod settings;
 mod storage;
 mod xds;
 
@@ -12,6 +13,7 @@ use model::Version;
 
 pub use self::can_stop::examine_stop;
 pub use self::ports::plan_dials;
+pub use self::settings::SettingsFacts;
 use crate::report::{Checkup, StoreVitals, Vitals};
 use crate::view::{CertificateRow, Finding, Health, Outcome, Xds};
 
@@ -54,6 +56,8 @@ pub struct Facts {
     pub uncovered_domains: Vec<String>,
     /// The xDS ports and their clients.
     pub xds: Xds,
+    /// The Services that have Settings.
+    pub settings: Vec<SettingsFacts>,
 }
 
 /// A node's part in the store.
@@ -139,6 +143,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         links,
         certificates,
         services,
+        settings::check,
         xds::check,
     ];
     let findings = checks.iter().flat_map(|check| check(facts));

@@ -7,6 +7,7 @@ import * as format from "../format.js";
 import { urlWith } from "../router.js";
 import { TRAFFIC_COLUMNS, badge, card, detail, empty, link, omitted, stateIcon, table } from "../widgets.js";
 import { drawing } from "./services-drawing.js";
+import { settingsCard } from "./services-settings.js";
 
 /** @type {Record<ServiceRow["unmatched"], [string, import("../widgets.js").Tone]>} */
 const UNMATCHED = { allowed: ["allowed", "idle"], would_deny: ["dry run", "info"], denied: ["denied", "ok"] };
@@ -38,6 +39,7 @@ export const services = {
         { title: "Calls", aside: detail("Denials are counted since the receiving node started") },
         data.calls.length > 0 ? calls(data.calls) : empty("No calls yet"),
       ),
+      data.settings && settingsCard(data.settings),
       configured.length > 0 && card({ title: "Policy" }, policies(configured), omitted(data.omitted)),
     ];
   },

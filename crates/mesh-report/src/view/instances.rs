@@ -1,4 +1,5 @@
-//! The `instances` view: services with their instances. Parameters: `service` and `limit`.
+//! The `instances` view: services with their instances. Parameters: `service`, `limit`, and
+//! `settings` (`true` asks every node for the instances in [`ServiceInstances::settings`]).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -6,6 +7,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::view::common::Origin;
+use crate::view::settings::ServiceSettings;
 
 /// The services of the mesh, as the responding node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub struct ServiceInstances {
     pub named_ports: Vec<String>,
     /// Its registered instances, by node and address.
     pub instances: Vec<InstanceRow>,
+    /// Its Settings, if it has any or an instance still runs some.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<ServiceSettings>,
 }
 
 /// One registered instance.

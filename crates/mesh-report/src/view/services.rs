@@ -3,9 +3,12 @@
 //! Parameters: `search` (text in a name), `focus` (a service: only its calls), `show` (`all`,
 //! `active` or `denied`), `limit` (rows of each kind) and `observed` (`true` fills that field).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::view::common::{Health, Origin, Traffic};
+use crate::view::settings::ServiceSettings;
 
 /// The services and their calls, with a drawing of the first of them. Lengths are CSS pixels.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -25,6 +28,9 @@ pub struct Services {
     pub omitted: usize,
     /// The kinds of call that were allowed, whatever the other parameters are.
     pub observed: Vec<ObservedRow>,
+    /// The Settings of those `services` that have any, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, ServiceSettings>,
 }
 
 /// A kind of call that at least one node has allowed since it started.

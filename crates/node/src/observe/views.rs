@@ -8,7 +8,8 @@
 //! | `parameters`, `context` | A query's parameters, and the local state at its moment |
 //! | `cache`, `topology`, `snapshot` | What is fetched once and shared between viewers |
 //! | `document` | Resources as YAML, and their diffs |
-//! | `certificates_part` | What this node reports about its certificates |
+//! | `certificates_part`, `settings_part` | What this node reports about its certificates and instances |
+//! | `settings` | The Settings of services, for several views |
 //! | the others | The views |
 
 mod cache;
@@ -29,6 +30,8 @@ mod query;
 mod rollouts;
 mod service;
 mod services;
+mod settings;
+mod settings_part;
 mod snapshot;
 mod topology;
 mod traffic;

@@ -14,9 +14,9 @@ use proxy_config::compiled::Edition;
 use crate::base::blocking;
 use crate::mesh::reports::{Fetched, Reporters};
 use crate::observe::views::cache::Cached;
-use crate::observe::views::certificates;
 use crate::observe::views::context::{Context, ViewSources};
 use crate::observe::views::parameters::Parameters;
+use crate::observe::views::{certificates, settings};
 use crate::trust::secrets::names::certificate_names;
 
 /// The fastest of this many requests counts. The first may have to open a connection.
@@ -112,7 +112,11 @@ async fn fetch_checkups(
 }
 
 async fn fetch_vitals(reporters: &Reporters) -> Vitals {
-    let certificates = reporters.all(&certificates::request()).await;
+    let request = ReportRequest {
+        settings: true,
+        ..certificates::request()
+    };
+    let certificates = reporters.all(&request).await;
     // A node that has just timed out would delay every round.
     let names: Vec<_> = certificates.reports.keys().cloned().collect();
     let request = ReportRequest {
@@ -178,6 +182,7 @@ pub(super) fn build(
         certificates: certificates::rows(&context, certificates),
         uncovered_domains: uncovered_domains(&context),
         xds,
+        settings: settings::facts(&context.active.compiled.config, certificates),
     };
     let stopping = parameters.text("can_stop");
     let findings = match stopping {

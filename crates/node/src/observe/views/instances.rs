@@ -1,16 +1,35 @@
 //! The `instances` view, from this node's registrations and gossip.
 
-use mesh_report::view::{Instances, ViewError};
+use mesh_report::report::ReportRequest;
+use mesh_report::view::{Instances, ServiceInstances, ViewError};
 
+use crate::mesh::reports::{Fetched, Reporters};
 use crate::observe::views::context::Context;
 use crate::observe::views::parameters::Parameters;
+use crate::observe::views::settings;
 use crate::services::catalog::Catalog;
 
 const DEFAULT_LIMIT: usize = 1000;
 
+/// Not cached, because a command may be waiting for a change.
+pub(super) async fn fetch(
+    reporters: &Reporters,
+    parameters: &Parameters,
+) -> Result<Fetched, ViewError> {
+    if parameters.choice("settings", &[("true", true), ("false", false)])? != Some(true) {
+        return Ok(Fetched::default());
+    }
+    let request = ReportRequest {
+        settings: true,
+        ..ReportRequest::default()
+    };
+    Ok(reporters.all(&request).await)
+}
+
 pub(super) fn build(
     context: &Context,
     catalog: &Catalog,
+    fetched: &Fetched,
     parameters: &Parameters,
 ) -> Result<Instances, ViewError> {
     let wanted = parameters.text("service").map(|name| {
@@ -22,14 +41,18 @@ pub(super) fn build(
         wanted.is_none_or(|wanted| wanted == (&*service.name.namespace, &*service.name.name))
     });
     let shown = selected.by_ref().take(parameters.limit(DEFAULT_LIMIT)?);
-    let services: Vec<_> = shown.map(|service| catalog.describe(service)).collect();
+    let mut settings = settings::by_service(&context.active.compiled.config, fetched);
+    let services = Vec::from_iter(shown.map(|service| ServiceInstances {
+        settings: settings.remove(&service.name),
+        ..catalog.describe(service)
+    }));
     let omitted = selected.count();
     if wanted.is_some() && services.len() + omitted == 0 {
         let message = "there is no such service; see `skein services`";
         return Err(ViewError::NotFound(message.to_owned()));
     }
     Ok(Instances {
-        origin: context.origin.clone(),
+        origin: context.origin_of(fetched),
         services,
         omitted,
     })

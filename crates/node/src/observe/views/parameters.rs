@@ -94,7 +94,7 @@ fn accepted(view: ViewName) -> &'static [&'static str] {
         ViewName::Overview | ViewName::Certificates | ViewName::Rollouts => &[],
         ViewName::Graph => &["search", "focus", "show", "node", "limit"],
         ViewName::Endpoints => &["cluster", "search", "state", "limit"],
-        ViewName::Instances => &["service", "limit"],
+        ViewName::Instances => &["service", "limit", "settings"],
         ViewName::Doctor => &["fresh", "can_stop"],
         ViewName::Xds => &["limit"],
         ViewName::Top => &["details", "by", "sort", "search", "node", "limit"],

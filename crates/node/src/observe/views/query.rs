@@ -151,7 +151,9 @@ impl Query {
             }
             ViewName::Instances => {
                 let catalog = shared.sources.services.clone();
-                (self.build(move |context, it| instances::build(context, &catalog, it))).await
+                let fetched = instances::fetch(&shared.sources.reporters, &self.parameters).await?;
+                (self.build(move |context, it| instances::build(context, &catalog, &fetched, it)))
+                    .await
             }
             ViewName::Config => self.build(config::build).await,
             ViewName::History => self.build(history::list).await,
@@ -265,7 +267,7 @@ fn refresh(fetched: &Fetched) -> Duration {
         let counters = &report.counters;
         let series = counters.flows.len() + counters.endpoints.len() + counters.calls.len();
         let rows = report.events.len() + report.certificates.len() + report.observed.len();
-        series + rows + report.failures.len() * FAILURE_ENTRIES
+        series + rows + report.settings.len() + report.failures.len() * FAILURE_ENTRIES
     });
     snapshot::lifetime(entries.sum())
 }

@@ -8,6 +8,7 @@ use proxy_config::compiled::Caller;
 use crate::mesh::reports::Fetched;
 use crate::observe::views::context::Context;
 use crate::observe::views::parameters::Parameters;
+use crate::observe::views::settings;
 use crate::observe::views::snapshot::RATE_WINDOW_SECS;
 
 const ROWS: usize = 500;
@@ -16,6 +17,7 @@ pub(super) fn request(parameters: &Parameters) -> Result<ReportRequest, ViewErro
     let observed = parameters.choice("observed", &[("true", true), ("false", false)])?;
     Ok(ReportRequest {
         counters: true,
+        settings: true,
         recent_secs: Some(RATE_WINDOW_SECS),
         observed: observed.unwrap_or(false),
         ..ReportRequest::default()
@@ -61,9 +63,16 @@ pub(super) fn build(
     let mut observed: Vec<_> = observed.collect();
     observed.sort();
     observed.dedup();
+    let view = graph::services(config, &total, &recent, &query);
+    let settings = settings::by_service(config, fetched).into_iter();
+    let settings = settings.map(|(name, it)| (name.to_string(), it));
+    let settings = settings
+        .filter(|(name, _)| view.services.iter().any(|it| it.name == *name))
+        .collect();
     Ok(Services {
         origin,
         observed,
-        ..graph::services(config, &total, &recent, &query)
+        settings,
+        ..view
     })
 }

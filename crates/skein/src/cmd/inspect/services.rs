@@ -2,10 +2,11 @@
 
 use std::io::{self, Write};
 
-use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, ViewName};
+use mesh_report::report::SettingsState;
+use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, ServiceSettings, ViewName};
 use serde::Serialize;
 
-use super::views::{ViewQuery, parse_limit, qualified, short_name};
+use super::views::{ViewQuery, note_missing_nodes, parse_limit, qualified, short_name};
 use crate::client::session::{MeshCommand, Session};
 use crate::error::CommandError;
 use crate::output::table::Table;
@@ -29,14 +30,32 @@ pub(crate) struct ServicesCommand {
 impl MeshCommand for ServicesCommand {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let lists_instances = self.service.is_some();
-        let query = ViewQuery::new(ViewName::Instances)
-            .with("service", self.service.map(|it| qualified(it, session)))
-            .with("limit", Some(self.limit));
+        let service = self.service.map(|it| qualified(it, session));
+        let query = || {
+            ViewQuery::new(ViewName::Instances)
+                .with("service", service.clone())
+                .with("limit", Some(self.limit))
+        };
+        let mut view: Instances = query().send(session).await?;
+        // This query calls every node. An instance may run Settings that the server does not have.
+        if lists_instances || has_settings(&view.services) {
+            match query()
+                .with("settings", Some(true))
+                .send::<Instances>(session)
+                .await
+            {
+                Ok(full) if has_settings(&full.services) => view = full,
+                // A server of version 0.2 refuses the parameter.
+                Err(error) if has_settings(&view.services) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
         let report = ServicesReport {
-            view: query.send(session).await?,
+            view,
             lists_instances,
         };
         output.show(&report)?;
+        note_missing_nodes(&report.view.origin, output);
         let omitted = report.view.omitted;
         if omitted > 0 {
             output.note(&format!("{omitted} more are not shown; raise --limit"));
@@ -56,9 +75,20 @@ struct ServicesReport {
 
 impl Report for ServicesReport {
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let services = &self.view.services;
         match self.lists_instances {
-            true => instance_table(&self.view.services).write(out),
-            false => service_table(&self.view.services).write(out),
+            true => instance_table(services).write(out)?,
+            false => service_table(services).write(out)?,
+        }
+        if !has_settings(services) {
+            return Ok(());
+        }
+        writeln!(out)?;
+        match &services[0].settings {
+            Some(settings) if self.lists_instances && !settings.instances.is_empty() => {
+                version_table(&services[0], settings).write(out)
+            }
+            _ => settings_table(services).write(out),
         }
     }
 }
@@ -112,6 +142,66 @@ fn instance_table(services: &[ServiceInstances]) -> Table {
             Vec::from_iter(labels).join(","),
             instance.name.clone(),
             instance.ports.join(","),
+        ]);
+    }
+    table
+}
+
+fn has_settings(services: &[ServiceInstances]) -> bool {
+    services.iter().any(|it| it.settings.is_some())
+}
+
+fn settings_table(services: &[ServiceInstances]) -> Table {
+    let mut table = Table::new(&["SERVICE", "SETTINGS", "CURRENT", "FAILED"]);
+    for service in services {
+        let Some(settings) = &service.settings else {
+            continue;
+        };
+        let count = |state| settings.in_state(state).count();
+        table.row([
+            short_name(&service.name).to_owned(),
+            settings.version.clone().unwrap_or_default(),
+            format!(
+                "{}/{}",
+                count(SettingsState::Current),
+                settings.instances.len()
+            ),
+            count(SettingsState::Failed).to_string(),
+        ]);
+    }
+    table
+}
+
+/// An instance has no address while it restarts, or if it has no port.
+fn version_table(service: &ServiceInstances, settings: &ServiceSettings) -> Table {
+    let mut table = Table::new(&[
+        "NODE", "ADDRESS", "HOLDER", "SETTINGS", "WANTED", "STATE", "REASON",
+    ]);
+    for row in &settings.instances {
+        let report = row.report.clone();
+        let registered = service
+            .instances
+            .iter()
+            .find(|it| Some(&it.id) == report.instance.as_ref());
+        let state = match report.state {
+            SettingsState::Current => "CURRENT",
+            SettingsState::Waiting => "WAITING",
+            SettingsState::Restarting => "RESTARTING",
+            SettingsState::AwaitsStart => "AWAITS START",
+            SettingsState::Failed => "FAILED",
+            SettingsState::Unknown => "UNKNOWN",
+        };
+        table.row([
+            row.node.clone(),
+            registered.map(|it| it.address.clone()).unwrap_or_default(),
+            report.id,
+            report
+                .running
+                .filter(|_| !report.has_exited)
+                .unwrap_or_default(),
+            report.wanted.unwrap_or_default(),
+            state.to_owned(),
+            report.reason.unwrap_or_default(),
         ]);
     }
     table

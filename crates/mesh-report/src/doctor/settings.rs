@@ -1,0 +1,109 @@
+//! The check of Settings. A mesh without any gets no finding.
+//!
+//! A node whose instances wait for one that has vanished reports that among its service problems.
+
+use super::{Check, Facts};
+use crate::report::SettingsState;
+use crate::view::{Finding, Outcome, ServiceSettings, SettingsRow};
+
+/// What is known about the Settings of one Service.
+#[derive(Debug, Clone, Default)]
+pub struct SettingsFacts {
+    /// The Service, as users write it.
+    pub service: String,
+    /// Its Settings and instances.
+    pub settings: ServiceSettings,
+    /// Whether it has instances that run without a holder.
+    pub has_static_instances: bool,
+}
+
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+    if facts.settings.is_empty() {
+        return Vec::new();
+    }
+    let mut check = Check::new("settings");
+    for service in &facts.settings {
+        check_service(service, facts, &mut check);
+    }
+    check.finish(format!(
+        "no instance reports a failure; services with Settings: {}",
+        facts.settings.len()
+    ))
+}
+
+fn check_service(own: &SettingsFacts, facts: &Facts, check: &mut Check) {
+    let SettingsFacts {
+        service,
+        settings,
+        has_static_instances,
+    } = own;
+    let node_of = |row: &SettingsRow| facts.nodes.iter().find(|it| it.name == row.node);
+    let count = |state| settings.in_state(state).count();
+    let waiting = count(SettingsState::Waiting);
+    for row in settings.in_state(SettingsState::Failed) {
+        let version = row.report.offered.as_deref().unwrap_or("none");
+        let reason = row.report.reason.as_deref().unwrap_or_default();
+        let mut message = format!(
+            "{service} ({}) failed with settings version {version}: {reason}",
+            row.report.id
+        );
+        if waiting > 0 {
+            message += &format!("; instances that still wait: {waiting}");
+        }
+        let remedy = "apply corrected Settings, or undo the change with `skein config rollback`";
+        check.add(Outcome::Failure, node_of(row), message, remedy);
+    }
+    if *has_static_instances && settings.version.is_some() {
+        let message = format!("the static instances of {service} do not receive its Settings");
+        check.add(
+            Outcome::Warning,
+            None,
+            message,
+            "start them with `skein run` instead",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::InstanceSettings;
+
+    fn outcomes(states: &[SettingsState], has_static_instances: bool) -> Vec<Outcome> {
+        let version = Some("0a1b2c3d".to_owned());
+        let row = |state: &SettingsState| {
+            let report = InstanceSettings {
+                state: *state,
+                offered: version.clone(),
+                wanted: version.clone(),
+                reason: Some("why".to_owned()),
+                ..InstanceSettings::default()
+            };
+            SettingsRow::new("n1", &report)
+        };
+        let settings = ServiceSettings {
+            instances: states.iter().filter_map(row).collect(),
+            resource: None,
+            version,
+        };
+        let mut facts = Facts::default();
+        facts.settings.push(SettingsFacts {
+            service: "api".to_owned(),
+            settings,
+            has_static_instances,
+        });
+        check(&facts).iter().map(|it| it.outcome).collect()
+    }
+
+    #[test]
+    fn reports_a_stopped_sequence_and_static_instances() {
+        use SettingsState::{Current, Failed, Restarting, Waiting};
+        assert_eq!(check(&Facts::default()), []);
+        assert_eq!(
+            outcomes(&[Current, Restarting, Waiting], false),
+            [Outcome::Ok]
+        );
+        assert_eq!(outcomes(&[Failed, Waiting], false), [Outcome::Failure]);
+        assert_eq!(outcomes(&[Current], true), [Outcome::Warning]);
+    }
+}
