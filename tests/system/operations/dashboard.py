@@ -76,6 +76,8 @@ SERVICES = """
 ---
 {kind: Service, name: reports}
 ---
+{kind: Settings, name: api, env: {LOG_LEVEL: info}}
+---
 {kind: Segment, name: core, service_labels: {tier: core}, dry_run: true}
 ---
 {kind: Authorization, name: api, service: api, allow: [{from: [web], path_prefix: /v1}, {path: /status}]}
@@ -442,6 +444,7 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
     browser.click("nav a[href*=services]")
     browser.expect("tbody tr", "reports", "Authorization/api: no allow rule matches", "Segment/core")
     browser.expect("tbody tr", "core", "allow[0]", "from: [web], path_prefix: /v1", "denied")
+    browser.expect("tbody tr", "api", "pid", "current")
     browser.expect(".edge-label", "denied")
     until("both callers are shown", lambda: len(browser.texts(".edge")) == 2)
     assert_readable_in_both_themes(browser, "services")
