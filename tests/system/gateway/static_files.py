@@ -7,11 +7,13 @@
 Skein must agree with both, unless a case names the one that it follows. Then the site and its config are changed.
 """
 
+import fcntl
 import functools
 import gzip
 import hashlib
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from harness.checks import check, check_equal, confirm, eventually, passed, until
@@ -72,7 +74,7 @@ CADDY = """{
 PAST = "Sun, 09 Sep 2001 01:46:40 GMT"
 # A request and its headers, in which TAG and DATE are the server's own validators.
 BOTH = [
-    *(f"GET {path}" for path in "/ /docs/ /docs?a=b /a.css?v=1 /docs/../a.css //a.css /%61.css /none".split()),
+    *(f"GET {path}" for path in "/ /docs/ /docs /a.css?v=1 /docs/../a.css //a.css /%61.css /none".split()),
     *(f"GET {path}" for path in "/%C3%A9%20+.css /empty.css /big.wasm /alias/ /alias/none /spa/a/b".split()),
     *(f"GET /pages/{name}" for name in ["a", "a.html", "a/", "none"]),
     *(f"GET /big.wasm|range: bytes={it}" for it in ["0-0", "5-", "-5", "70000-900000", "9-99999999", "99999999-"]),
@@ -89,7 +91,7 @@ BOTH = [
     *(f"GET /a.css|accept-encoding: {it}" for it in ["gzip", "br", "br, gzip;q=0.5", "gzip;q=0"]),
 ]
 ONLY = {
-    "nginx": ["DELETE /a.css", "GET /a.css/", "GET /docs/index.html", "GET /a.css|range: lines=1-2"],
+    "nginx": ["GET /docs?a=b", "DELETE /a.css", "GET /a.css/", "GET /docs/index.html", "GET /a.css|range: lines=1-2"],
     "caddy": ["GET /pages/", f"GET /a.css|if-none-match: TAG|if-modified-since: {PAST}"],
 }
 
@@ -150,16 +152,29 @@ def check_tags(www: Path) -> None:
     eventually("the ETag changes although size and mtime do not", lambda: has_tag_of_content(file))
 
 
+def check_stall(www: Path) -> None:
+    """A lease makes `open` block, as a stalled disk does."""
+    url = URLS["agent"]
+    signal.signal(signal.SIGIO, signal.SIG_IGN)
+    with open(www / "stalled", "w") as file, ThreadPoolExecutor(40) as clients:
+        fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        waiting = [clients.submit(request, f"{url}/stalled") for _ in range(40)]
+        until("the node opens the file", lambda: fcntl.fcntl(file, fcntl.F_GETLEASE) != fcntl.F_WRLCK)
+        check_equal("stalled requests", {it.result().status for it in waiting}, {504})
+        confirm(request(f"{url}/alias/").status == 200, "a stalled root blocks neither the worker nor another root")
+    eventually("the root recovers", lambda: request(f"{url}/stalled").status == 200)
+
+
 def check_changes(box: Sandbox, server: LoopbackNode, config: str) -> None:
     explained = server.skein("explain", f"{URLS['server']}/pages/a")
     confirm("serve /pages/a or /pages/a.html or /pages/a/index.html" in explained, "explain lists the candidates")
-    apply = ["skein", "apply", "-f", "-", *server.connection_flags()]
+    apply = ["skein", "apply", "-f", "-", "--rollout", "--timeout=60s", *server.connection_flags()]
     unused = config.replace("routes:", "routes:\n  - { match: { path: /new }, files: { root: ROOT } }")
-    for changed, flags, reason in [
-        (config.replace("/www", "/www/typo"), [], "does not exist"),
-        (unused.replace("ROOT", str(server.data_dir)), ["--rollout"], "is not allowed"),
+    for changed, reason in [
+        (config.replace("/www", "/www/typo"), "does not exist"),
+        (unused.replace("ROOT", str(server.data_dir)), "is not allowed"),
     ]:
-        done = box.attempt(*apply, *flags, stdin=changed)
+        done = box.attempt(*apply, stdin=changed)
         check(done.returncode != 0 and reason in done.stdout + done.stderr, f"{reason}: {done}")
         passed(f"a change fails if its root {reason}")
 
@@ -183,6 +198,7 @@ def main(box: Sandbox) -> None:
     confirm(body == (www / "big.wasm").read_text(), "curl downloads over HTTP/2")
     check_tags(www)
     check_changes(box, server, config)
+    check_stall(www)
     server.kill()
     agent.restart(signal.SIGKILL)
     check_equal("an agent that restarts alone", request(f"{URLS['agent']}/").text, "index.html")

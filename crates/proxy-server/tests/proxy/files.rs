@@ -132,7 +132,7 @@ async fn a_path_leads_to_a_file_an_index_or_a_fallback() {
         assert_eq!(site.proxy.get(path).await.header("content-type"), [kind]);
     }
     site.proxy
-        .wait_for_metric("skein_http_rq_files_total", "", 19.0)
+        .wait_for_metric("http_rq_files_total", "", 19.0)
         .await;
     let logged = || {
         site.proxy
@@ -323,7 +323,7 @@ async fn large_files_stream_over_both_protocols_and_through_filters() {
     let mut client = site.send("GET /a.txt", &["range: bytes=7-500000"]).await;
     assert!(client.response().await.text() == &content[7..=500_000]);
     site.proxy
-        .wait_for_metric("skein_http_downstream_cx_tx_bytes_total", "", 499_994.0)
+        .wait_for_metric("http_downstream_cx_tx_bytes_total", "", 499_994.0)
         .await;
     client
         .send("GET /a.txt HTTP/1.1\r\nhost: a\r\naccept-encoding: gzip\r\n\r\n")
