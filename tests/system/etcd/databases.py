@@ -11,9 +11,11 @@ No write may reach a PostgreSQL replica: not in a switchover, not while a node s
 """
 
 import itertools
+import os
 import secrets
 import signal
 import socket
+import threading
 from contextlib import closing
 from functools import partial
 
@@ -72,6 +74,12 @@ def is_reset(session: socket.socket) -> bool:
     return False
 
 
+def reap_postmaster(machine: Machine) -> None:
+    """This check is its init process, and Patroni would wait for the zombie forever."""
+    pid = int((machine.home / "postgres/postmaster.pid").read_text().split()[0])
+    threading.Thread(target=os.waitpid, args=[pid, 0], daemon=True).start()
+
+
 def check_memcached(mesh: Mesh, machine: Machine, config: str) -> None:
     """Runs first, so that the probe counters show which node has only gossip to go by."""
     server = machine.start("memcached", "memcached", "--user=root", f"--listen={machine.address}")
@@ -113,7 +121,7 @@ def check_redis(mesh: Mesh, machines: list[Machine], config: str, password: str)
 def check_rollouts(mesh: Mesh, config: str) -> None:
     server = mesh.server()
     server.apply("{ kind: RolloutPolicy, stages: [{ count: 1 }], bake: 15s, min_requests: 0 }")
-    server.apply(config.replace("http: /primary", "http: /health"), "--wait=60s")
+    server.apply(config.replace("GET /primary", "GET /health").replace(': "primary"', ":"), "--wait=60s")
     until("all pass", lambda: all(metric(it, "cluster_membership_healthy", "primary") == 3 for it in mesh.nodes))
     server.apply(config, "--rollout")
     passed("a roll-out accepts a probe that the replicas fail")
@@ -139,6 +147,7 @@ def check_switchover(mesh: Mesh, machines: list[Machine]) -> None:
 
     writers = [Traffic(f"writes through {it.name}", partial(insert, it), 0.1) for it in mesh.nodes]
     wait_for_writes("at first")
+    reap_postmaster(db1)
     db1.run("patronictl", "-c", "patroni.yaml", "switchover", "--candidate=db2", "--force")
     eventually("db2 leads", lambda: has_members(db2, db1=REPLICA, db2=LEADER, db3=REPLICA))
     eventually("writes reach db2", lambda: reaches(mesh, WRITES, db2))
