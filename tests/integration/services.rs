@@ -8,3 +8,4 @@ mod keys;
 mod outages;
 mod ports;
 mod run;
+mod settings_restarts;

@@ -209,8 +209,12 @@ impl LocalSettings {
         if let Some(group) = self.groups().get_mut(service) {
             let was_stopped = group.response.is_stopped;
             group.accept(request, response);
+            let (version, instance) = (&request.version, &response.permitted);
+            if !instance.is_empty() {
+                tracing::info!(%service, %instance, %version, "an instance may restart");
+            }
             if group.response.is_stopped && !was_stopped {
-                let (version, fault) = (&request.version, &response.waiting);
+                let fault = &response.waiting;
                 tracing::warn!(%service, %version, %fault, "restarts for new settings have stopped");
                 self.record(
                     service,
