@@ -12,7 +12,6 @@ mod endpoints;
 mod failure;
 mod history;
 mod impact;
-mod settings;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -35,13 +34,13 @@ pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
 pub use history::{Interval, TrafficHistory};
 pub use impact::{Effect, ImpactRow, InstanceImpact, Move, NodeImpact, Outcome, SAMPLE_WINDOW};
-pub use settings::{InstanceSettings, SettingsState};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{StoreVitals, Vitals};
 pub use xds::XdsReport;
 
 use crate::event::Event;
+pub use crate::view::{InstanceSettings, SettingsState};
 
 /// The parts of a report that the caller wants. The default is the header alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,7 +34,7 @@ pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
 pub use instances::{InstanceHealth, InstanceRow, Instances, ServiceInstances};
 pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
-pub use settings::{ServiceSettings, SettingsRow};
+pub use settings::{InstanceSettings, ServiceSettings, SettingsRow, SettingsState};
 pub use top::{Top, TopRow};
 pub use xds::{
     Xds, XdsAuthentication, XdsClient, XdsClientRow, XdsClientState, XdsNack, XdsServer,

@@ -3,7 +3,7 @@
 /** @import { ServiceSettings, SettingsRow } from "../views.js" */
 import { h } from "../dom.js";
 import * as format from "../format.js";
-import { badge, card, detail, link, omitted, table } from "../widgets.js";
+import { badge, card, detail, link, message, omitted, table } from "../widgets.js";
 
 const ROWS_MAX = 200;
 
@@ -40,10 +40,10 @@ export function settingsCard(services) {
 
 /** @param {string | null | undefined} digits */
 function version(digits) {
-  return digits ? h("code", {}, digits) : format.NONE;
+  return digits ? h("code.digest", {}, digits) : format.NONE;
 }
 
 /** @param {SettingsRow} instance */
 function state({ state, reason }) {
-  return [badge(state.replace("_", " "), TONES[state]), reason && detail(reason)];
+  return [badge(state.replace("_", " "), TONES[state]), reason && detail(message(reason))];
 }
