@@ -226,16 +226,16 @@ impl From<ClientError> for CommandError {
     }
 }
 
+pub(crate) const PERMISSION_REMEDY: &str = "check `skein user get` and `skein role get`, or ask a \
+    user with the root role for access; without --user, the user is the Common Name of --cert";
+
 /// Returns a remedy for etcd's auth errors, whose fixed texts have none.
 fn remedy(message: &str) -> Option<&'static str> {
     let is = |known: fn() -> tonic::Status| known().message() == message;
     if is(errors::user_empty) {
         Some("authentication is enabled: specify a user with --user or SKEIN_USER")
     } else if is(errors::permission_denied) {
-        Some(
-            "check `skein user get` and `skein role get`, or ask a user with the root role for \
-             access; without --user, the user is the Common Name of --cert",
-        )
+        Some(PERMISSION_REMEDY)
     } else if is(errors::auth_failed) || is(errors::invalid_auth_token) {
         Some("check --user and the password")
     } else {

@@ -15,7 +15,7 @@ use tls::Dialer;
 
 use crate::client::identity::{Identity, service_endpoint};
 use crate::client::options::Options;
-use crate::error::{CommandError, ErrorKind};
+use crate::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
 use crate::output::Output;
 
 /// The endpoint without `--endpoints`, a login or a data directory.
@@ -60,11 +60,24 @@ pub(crate) fn run(
         result.map_err(|error| {
             if is_default {
                 with_first_steps(error)
+            } else if service_endpoint(options).is_some() {
+                with_service_remedy(error)
             } else {
                 error
             }
         })
     }))
+}
+
+/// A service can inspect neither users nor roles, and has usually left out its prefix.
+fn with_service_remedy(mut error: CommandError) -> CommandError {
+    if let Ok(prefix) = std::env::var("SKEIN_KEYS_PREFIX") {
+        let remedy = format!(
+            "use a key or lock below {prefix}, or ask an admin to grant this service access"
+        );
+        error.message = error.message.replace(PERMISSION_REMEDY, &remedy);
+    }
+    error
 }
 
 /// Adds advice for a user who has selected no mesh, and has no node at the default endpoint.
