@@ -121,7 +121,7 @@ fn uses_data(command: &Command) -> bool {
     ) || adds_data(command)
 }
 
-fn adds_data(command: &Command) -> bool {
+pub(crate) fn adds_data(command: &Command) -> bool {
     match command {
         Command::Txn(txn) => has_put(txn),
         Command::Import(op) => op.step != ImportStep::Abort,

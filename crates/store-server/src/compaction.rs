@@ -50,7 +50,8 @@ impl HistoryStats {
             revision: image.revision(),
             compact_revision: image.compact_revision(),
             history_bytes: image.history_bytes(),
-            live_bytes: image.live_bytes(),
+            // Leases and users count towards the quota too.
+            live_bytes: image.resident_bytes() - image.history_bytes(),
         }
     }
 

@@ -50,3 +50,4 @@ pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
 pub use write::admission::{Admission, AdmissionError, Admitted};
+pub use write::quota::SERVICE_USER_PREFIX;

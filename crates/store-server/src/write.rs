@@ -331,6 +331,9 @@ impl Writer {
             _ => alarms::check_write(&store.image(), &caller, &command),
         };
         alarms.map_err(WriteError::Final)?;
+        quota
+            .check_service(&caller, &command)
+            .map_err(WriteError::Final)?;
         let route = route(&command).map_err(|error| WriteError::Final(error.to_status()))?;
         Ok(match route {
             Route::Direct if context.is_none() => match command {

@@ -11,7 +11,7 @@ const KEY: &str = "/skein/keys/default/shop/a";
 
 #[test]
 fn a_service_on_a_server_reaches_its_keys_and_nothing_else() {
-    let mesh = SecureMesh::for_services(1);
+    let mesh = SecureMesh::for_services_with(1, &[], &["--quota=1MiB"]);
     mesh.apply(SERVICES);
     let expect = |service: &str, arguments: &[&str], succeeds: bool, text: &str| {
         let mut command = mesh.nodes[0].run(&[service, "--", env!("CARGO_BIN_EXE_skein")]);
@@ -24,7 +24,7 @@ fn a_service_on_a_server_reaches_its_keys_and_nothing_else() {
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(printed.contains(text), "{arguments:?}: {printed}");
     };
-    expect("shop", &["put", KEY, "stored", "--ttl=1h"], true, "");
+    expect("shop", &["put", KEY, "--ttl", "1h", "stored"], true, "");
     expect("shop", &["get", KEY], true, "stored");
     expect("other/shop", &["get", KEY], false, "permission denied");
     for arguments in [
@@ -35,5 +35,17 @@ fn a_service_on_a_server_reaches_its_keys_and_nothing_else() {
     ] {
         expect("shop", arguments, false, "permission denied");
     }
-    expect("shop", &["del", KEY], true, "");
+    let remedy = "below /skein/keys/default/shop/";
+    expect("shop", &["get", "a"], false, remedy);
+
+    // The seventh value crosses the limit for services, which leaves space for config.
+    let value = "x".repeat(115_000);
+    for index in 0..7 {
+        expect("shop", &["put", &format!("{KEY}{index}"), &value], true, "");
+    }
+    expect("shop", &["put", KEY, &value], false, "75% of the quota");
+    expect("shop", &["put", KEY, "", "--ttl=1h"], false, "75%");
+    mesh.apply("{kind: Service, name: added}");
+    expect("shop", &["del", KEY, "--prefix"], true, "8 keys");
+    expect("shop", &["put", KEY, "again"], true, "");
 }

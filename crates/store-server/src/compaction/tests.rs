@@ -219,3 +219,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn leases_reduce_the_space_for_history() {
+    let mut machine = Machine::new();
+    let before = HistoryStats::of(&machine.image()).live_bytes;
+    let (id, ttl, age_ms) = (1, 60, 0);
+    let grant = Command::Grant(store_mvcc::GrantOp { id, ttl, age_ms });
+    machine.apply(&Proposal::new(grant)).result.unwrap();
+    assert!(HistoryStats::of(&machine.image()).live_bytes > before);
+}

@@ -7,11 +7,18 @@
 
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Command, Image};
+use store_mvcc::{Caller, Command, Image};
 use tokio::sync::watch;
 use tonic::Status;
 
 use crate::alarms;
+
+/// The names of the services' etcd users start with this.
+pub const SERVICE_USER_PREFIX: &str = "skein-service/";
+
+/// Services cannot write once this much of the quota is used, without the history. The rest is left
+/// for config, certificates and instances.
+const SERVICES_PERCENT_MAX: u64 = 75;
 
 /// A limit on the bytes of live key-values and history together.
 #[derive(Debug, Clone)]
@@ -49,6 +56,29 @@ impl Quota {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks the lower limit for services. It refuses even a put that does not grow the store,
+    /// because concurrent transactions can each offset a new key against the same shrunken value.
+    ///
+    /// # Errors
+    /// etcd's "database space exceeded", followed by the limit.
+    pub(crate) fn check_service(&self, caller: &Caller, command: &Command) -> Result<(), Status> {
+        let is_service =
+            matches!(caller, Caller::User { name, .. } if name.starts_with(SERVICE_USER_PREFIX));
+        if !is_service || !alarms::adds_data(command) {
+            return Ok(());
+        }
+        let image = self.images.borrow();
+        let used = image.resident_bytes() - image.history_bytes();
+        if used < self.bytes / 100 * SERVICES_PERCENT_MAX {
+            return Ok(());
+        }
+        Err(Proposed::No.mark(Status::resource_exhausted(format!(
+            "{}: services cannot write while {SERVICES_PERCENT_MAX}% of the quota is used; delete \
+             keys, or raise --quota on every server",
+            errors::no_space().message()
+        ))))
     }
 
     fn is_full_with(&self, image: &Image) -> bool {

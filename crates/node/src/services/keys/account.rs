@@ -7,7 +7,7 @@ use model::SERVICE_KEYS_PREFIX;
 use proxy_config::compiled::ResourceName;
 use serde_json::json;
 use store_mvcc::{Access, Auth, AuthOp, Caller, Command, KeyRange, Permission};
-use store_server::{LeaderDeadline, StoreServer};
+use store_server::{LeaderDeadline, SERVICE_USER_PREFIX, StoreServer};
 use tonic::{Code, Status};
 
 use crate::audit::AuditLog;
@@ -21,7 +21,10 @@ pub(crate) fn prefix(service: &ResourceName) -> String {
 }
 
 pub(super) fn name(service: &ResourceName) -> String {
-    format!("skein-service/{}/{}", service.namespace, service.name)
+    format!(
+        "{SERVICE_USER_PREFIX}{}/{}",
+        service.namespace, service.name
+    )
 }
 
 /// The error for a Service that has not opted in.

@@ -154,7 +154,7 @@ fn is_transient(error: &ClientError) -> bool {
         ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. } => true,
         ClientError::Answered { code, message } => {
             matches!(code, Cancelled | DeadlineExceeded | ResourceExhausted)
-                && message != store_api::errors::no_space().message()
+                && !message.starts_with(store_api::errors::no_space().message())
         }
         _ => false,
     }
