@@ -103,6 +103,29 @@ def check_confinement(host: Host) -> None:
     confirm(host.run(*shop(), *ETCDCTL, "put", "/shop/a", 1), "an admin grants a further prefix")
 
 
+def check_elections(host: Host) -> None:
+    bank, name = ("skein", "run", "bank", "--"), encode(f"{BANK}election")
+    lease = json.loads(host.run(*bank, *post("lease/grant", TTL=600)))["ID"]
+    leader = json.loads(host.run(*bank, *post("election/campaign", name=name, lease=lease)))["leader"]
+    proclaim = post("election/proclaim", leader=leader, value=encode("elected"))
+    read, resign = post("election/leader", name=name), post("election/resign", leader=leader)
+    for call in [
+        proclaim,
+        read,
+        resign,
+        post("election/campaign", name=name),
+        post("election/observe", name=name),
+        post("lock/lock", name=name),
+        post("lock/lock", name=encode(f"{SHOP}lock"), lease=lease),
+        post("lock/unlock", key=leader["key"]),
+    ]:
+        refused(host, "permission denied", *shop(), *call)
+    host.run(*bank, *proclaim)
+    check(encode("elected") in host.run(*bank, *read), "the leader's value is missing")
+    host.run(*bank, *resign)
+    confirm("no leader" in host.run(*bank, *read), "elections and locks work only inside the prefix")
+
+
 def relayed(agent: Node, server: Node, service: str, path: str, **body: object) -> tuple[object, ...]:
     """A call with the agent's certificate, past the agent's own checks."""
     files = agent.data_dir / "credentials"
@@ -198,6 +221,7 @@ def main(box: Sandbox) -> None:
         check_clients(node.host)
         check_clients(node.host, "--isolate")
     check_confinement(server.host)
+    check_elections(server.host)
 
     def audited() -> set[tuple[str, str]]:
         lines = [json.loads(line) for it in servers for line in (it.host.home / "audit.jsonl").read_text().splitlines()]
