@@ -86,6 +86,11 @@ fn expect_starts(instances: &[Instance], expected: [&str; 2]) {
                 .map(|it| std::fs::read_to_string(&it.starts).unwrap()),
         );
         starts.sort();
+        // A start too many is final.
+        assert!(
+            starts.concat().split_whitespace().count() <= 2,
+            "{starts:?}"
+        );
         starts.iter().map(|it| it.trim()).eq(expected)
     });
     for instance in instances {
@@ -136,6 +141,8 @@ fn bad_settings_stop_at_one_instance_of_an_agent_and_good_ones_reach_all() {
         "calls to service `api`",
     );
     drop(traffic);
+    // Until it has proven these settings, the instance would fall back to the reverted ones.
+    set("new", "--wait").ok();
     expect_starts(&instances, ["", "errors new"]);
 
     has(

@@ -241,7 +241,9 @@ impl Versions<'_> {
         if report.history.is_empty() && !self.has_change(report.config_revision) {
             return vec![interval(&report.recent, self.before)];
         }
-        let undone = Vec::from_iter(self.undone.iter().filter(|it| it.runs(node)));
+        // Bad Settings also fail the calls of nodes outside their stage.
+        let has_harmed = |it: &&Rollout| it.runs(node) || !it.change.settings.is_empty();
+        let undone = Vec::from_iter(self.undone.iter().filter(has_harmed));
         let usable = report.history.iter().filter(|it| {
             let was_active = |bad: &&Rollout| {
                 it.last_revision.0 >= bad.change.version

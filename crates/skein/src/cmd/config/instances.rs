@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use mesh_report::report::SettingsState;
 use mesh_report::view::{Instances, SettingsRow, ViewName};
 use model::CONFIG_PREFIX;
+use proxy_config::DEFAULT_NAMESPACE;
 use serde_json::Value;
 use store_api::etcdserverpb::RangeRequest;
 use store_client::prefix_end;
@@ -70,7 +71,8 @@ impl InstanceWait<'_> {
                             .map(|it| describe(it))
                     };
                     if let Some(failed) = find(SettingsState::Failed) {
-                        return Err(self.error(service, &format!("{failed}; fix the settings, or undo them with `skein config rollback`")));
+                        let remedy = "fix the settings, or undo them with `skein config rollback`";
+                        return Err(self.error(service, &format!("{failed}; {remedy}")));
                     }
                     let mut missing = view.origin.missing.iter();
                     let missing = missing.find(|it| self.live_nodes.contains(&it.node));
@@ -100,7 +102,8 @@ impl InstanceWait<'_> {
             };
             if advanced_at.elapsed() > self.timeout {
                 let seconds = self.timeout.as_secs_f32();
-                return Err(self.error(service, &format!("after {seconds} s, {awaited}; follow the progress with `skein services {service}`")));
+                let remedy = format!("follow the progress with `skein services {service}`");
+                return Err(self.error(service, &format!("after {seconds} s, {awaited}; {remedy}")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -157,8 +160,7 @@ async fn services(session: &Session, changes: &[Change]) -> Result<BTreeSet<Stri
     let settings = resources.clone().filter(|it| it["kind"] == "Settings");
     let mut services = BTreeSet::from_iter(settings.filter_map(service_of));
     let secrets = resources.filter(|it| it["kind"] == "Secret" && !it["values"].is_null());
-    for namespace in BTreeSet::from_iter(secrets.clone().filter_map(|it| it["namespace"].as_str()))
-    {
+    for namespace in BTreeSet::from_iter(secrets.clone().map(namespace_of)) {
         let prefix = format!("{CONFIG_PREFIX}{namespace}/Settings/");
         let request = RangeRequest {
             range_end: prefix_end(prefix.as_bytes()),
@@ -169,7 +171,7 @@ async fn services(session: &Session, changes: &[Change]) -> Result<BTreeSet<Stri
             let settings: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
             if secrets
                 .clone()
-                .any(|it| it["namespace"] == namespace && uses(&settings, &it["name"]))
+                .any(|it| namespace_of(it) == namespace && uses(&settings, &it["name"]))
             {
                 services.extend(service_of(&settings));
             }
@@ -178,10 +180,14 @@ async fn services(session: &Session, changes: &[Change]) -> Result<BTreeSet<Stri
     Ok(services)
 }
 
+fn namespace_of(resource: &Value) -> &str {
+    resource["namespace"].as_str().unwrap_or(DEFAULT_NAMESPACE)
+}
+
 fn service_of(settings: &Value) -> Option<String> {
     Some(format!(
         "{}/{}",
-        settings["namespace"].as_str()?,
+        namespace_of(settings),
         settings["service"].as_str()?
     ))
 }
