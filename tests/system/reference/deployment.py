@@ -17,6 +17,7 @@ from harness.nodes import Node
 from harness.sandbox import Sandbox
 
 HERE = Path(__file__).parent
+SITE = HERE.resolve() / "apps/site"
 STORE_NAME = "store.internal"
 SERVER_FLAGS = (
     f"--tls-san={STORE_NAME}",
@@ -48,6 +49,7 @@ class Deployment:
         self.laptop, self.bridge = box, Bridge(box)
         self.clients = Clients()
         self.password = secrets.token_hex(12)
+        self.token = secrets.token_hex(12)
         self.release = 1
         self.dashboard_url = ""
         self.monitor = Host("monitor", box.home / "monitor", box.environment)
@@ -71,7 +73,11 @@ class Deployment:
         # Neither file is written again, whatever happens to the servers.
         self.operate("snapshot", "key", "create", "recovery.key")
         laptop.write("ca.pem", self.operate("ca", "export"))
+        laptop.write("token", f"{self.token}\n")
+        self.operate("secret", "create", "api", "--from-file=token")
         shutil.copytree(HERE / "config/mesh", laptop.home / "config")
+        edge = laptop.home / "config/edge.yaml"
+        edge.write_text(edge.read_text().replace("$SITE", str(SITE)))
         self.apply("--wait")
         for place in PLACES:
             self.start_instances(place)
@@ -159,7 +165,7 @@ class Deployment:
     def _new_node(self, place: str, name: str, number: int) -> Node:
         machine = Machine(self.bridge, number, name)
         flags = SERVER_FLAGS if place in SERVERS else ()
-        return Node(machine, f"--config={HERE / 'config/node.yaml'}", *flags, supervised=True)
+        return Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
 
     def _add_user(self, name: str, prefix: str) -> None:
         self.operate("user", "add", name, "--new-password-file", self.laptop.write(f"{name}.password", self.password))

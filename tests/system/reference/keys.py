@@ -1,7 +1,8 @@
 """An application's keys: a job changes one under a lock, and a rendered file follows it."""
 
+from clients import AGENT, SERVERS
 from deployment import Deployment
-from harness.checks import eventually
+from harness.checks import check_equal, eventually
 
 KEY = "/shop/settings/release"
 TEMPLATE = f'{{{{ key("{KEY}", "none") }}}} on {{{{ service("api") | length }}}} instances'
@@ -22,3 +23,12 @@ def publish_release(deployment: Deployment) -> None:
     laptop.skein("lock", "/shop/lock", "--ttl=60s", "--", "sh", "-c", JOB, release, env={"SKEIN_TIMEOUT": "60s"})
     expected = f"{release} on {len(deployment.nodes)} instances"
     eventually("the rendered file has the release", lambda: (laptop.home / "release.loaded").read_text() == expected)
+
+
+def share_between_workers(deployment: Deployment) -> None:
+    """The service writes its own key on the agent, and reads it on a server, without credentials."""
+    key, release = "/skein/keys/default/worker/release", str(deployment.release)
+    etcdctl = ("run", "worker", "--", "etcdctl", "--command-timeout=30s", "--dial-timeout=30s")
+    writer, reader = (deployment.nodes[it].host for it in (AGENT, SERVERS[0]))
+    eventually("a worker writes its key", lambda: writer.skein(*etcdctl, "put", key, release))
+    check_equal("the worker's key", reader.skein(*etcdctl, "get", key).split(), [key, release])

@@ -12,6 +12,7 @@ from pathlib import Path
 import access
 import keys
 import proposals
+import settings
 from clients import AGENT, PLACES, SERVERS, TIMEOUT_SECONDS
 from deployment import INSTANCES, Deployment
 from harness.checks import Fatal, check, check_equal, eventually, until
@@ -30,6 +31,7 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
         **{f"replace-{it}": partial(replace_server, place=it) for it in servers},
         "rotate-ca": rotate_ca,
         "roll-out": roll_out,
+        "settings": change_settings,
         **({} if spared else {"restore": restore}),
     }
 
@@ -88,6 +90,7 @@ def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> 
 
 def replace_server(deployment: Deployment, judge: Judge, place: str) -> None:
     """A server crashes for good. Its removal also rotates the CA, the gossip key and the data key."""
+    starts = settings.starts(deployment)[AGENT]
     judge.begin_outage(place)
     deployment.crash(place)
     judge.wait_until_blamed(place)
@@ -97,6 +100,7 @@ def replace_server(deployment: Deployment, judge: Judge, place: str) -> None:
     deployment.join(place)
     judge.end_outage(place)
     _release(deployment, "--wait")
+    check_equal("the starts of api on the agent, after a new data key", settings.starts(deployment)[AGENT], starts)
 
 
 def rotate_ca(deployment: Deployment, _judge: Judge) -> None:
@@ -118,6 +122,12 @@ def roll_out(deployment: Deployment, _judge: Judge) -> None:
     proposals.check_impact(deployment)
     _release(deployment, "--rollout")
     proposals.check_team(deployment)
+
+
+def change_settings(deployment: Deployment, _judge: Judge) -> None:
+    settings.roll_out_good_change(deployment)
+    settings.roll_out_crash(deployment)
+    settings.check_secret(deployment)
 
 
 def restore(deployment: Deployment, judge: Judge) -> None:
@@ -198,6 +208,7 @@ def _release(deployment: Deployment, how: str) -> None:
     deployment.release += 1
     deployment.apply(how)
     keys.publish_release(deployment)
+    keys.share_between_workers(deployment)
     _wait_for_release(deployment)
 
 

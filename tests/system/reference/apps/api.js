@@ -1,8 +1,17 @@
 // The services `api`, which speaks HTTP/2, and `billing`. It reports its caller, echoes gRPC calls, and serves every
 // request, so only Skein can refuse one.
+const { appendFileSync, readFileSync } = require("node:fs");
 const { buffer } = require("node:stream/consumers");
 
 const [protocol, port] = process.argv.slice(2);
+const { API_TOKEN, CURRENCY, SKEIN_SETTINGS_DIR } = process.env;
+
+if (protocol === "http2") {
+  const { generation } = JSON.parse(readFileSync(`${SKEIN_SETTINGS_DIR}/api.json`, "utf8"));
+  appendFileSync("api-starts", `${generation} ${CURRENCY}\n`);
+  // Throws unless it is a currency code.
+  new Intl.NumberFormat("en", { style: "currency", currency: CURRENCY });
+}
 
 const server = require(`node:${protocol}`).createServer((request, response) => {
   const { headers } = request;
@@ -14,6 +23,7 @@ const server = require(`node:${protocol}`).createServer((request, response) => {
   }
   const caller = headers["x-skein-caller"]?.split("/").pop();
   response.setHeader("content-type", "application/json");
+  response.setHeader("x-has-token", String(headers.authorization === `Bearer ${API_TOKEN}`));
   response.end(JSON.stringify({ caller, client: headers["x-client"], forged: headers["x-forwarded-prefix"] }));
 });
 server.listen(Number(port), "127.0.0.1");

@@ -31,11 +31,14 @@ class Connection(http.client.HTTPConnection):
 
 
 def page(place: str) -> Send:
-    """Edge, web, api, on a new connection. The result is the release."""
+    """Edge, web, api, and then a static file, on new connections. The result is the release."""
 
     def send() -> str:
         with closing(Connection(place, 443)) as connection:
             headers, body = fetch(connection, "/", 200, {"host": DOMAIN, "accept-encoding": "gzip"})
+        with closing(Connection(place, 443)) as connection:
+            _, file = fetch(connection, "/app/cart", 200, {"host": DOMAIN})
+        require(b"<title>Shop</title>" in file, "the static file has other content")
         require(headers["content-encoding"] == "gzip", "the page is not compressed")
         require(gzip.decompress(body) == b"<p>Items for web</p>" * 100, "the page has other content")
         return headers["x-release"]
@@ -57,6 +60,7 @@ def partner(place: str) -> Send:
             raise
         require(json.loads(body) == {"caller": "edge", "client": "partner"}, f"api saw {body!r}")
         require(headers["access-control-allow-origin"] == ORIGIN, "there is no CORS header")
+        require(headers["x-has-token"] == "true", "the header and api's settings differ in the Secret's value")
 
     def send() -> None:
         if connection.sock:

@@ -53,7 +53,12 @@ routes:
           keys: { partner: "sha256:dfa3587c0209c38cf6f00ccd3514ead17d3970a97e32cc50fd07dd18fbaeebfe" }
           from: [{ header: x-api-key }]
           name_header: x-client
+    headers:
+      request: { set: { authorization: { secret: api, key: token, prefix: "Bearer " } } }
     to: { service: api }
+  - name: app
+    match: { path_prefix: /app }
+    files: { root: $SITE, fallback: /index.html }
   - name: pages
     filters: [{ compress: {} }]
     to: { service: web }

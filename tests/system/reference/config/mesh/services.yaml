@@ -20,3 +20,4 @@ ports: [6379]
 ---
 kind: Service
 name: worker
+keys: true

@@ -1,0 +1,11 @@
+kind: Settings
+name: api
+env:
+  CURRENCY: EUR
+  API_TOKEN: { secret: api, key: token }
+files:
+  api.json: |
+    { "generation": 1 }
+schemas:
+  api.json: { type: object, required: [generation], properties: { generation: { type: integer } } }
+min_healthy_time: 1s
