@@ -25,6 +25,8 @@ fn the_smoke_test_of_the_shop_passes() {
         "each service knows its caller",
         "payments accepts cart and denies web",
         "the canary gets",
+        "new settings reach catalog's instances without a failed call",
+        "settings that crash catalog are reverted",
         "an instance stops without a failed call",
         "smoke test passed",
     ] {

@@ -30,6 +30,9 @@ pub(crate) struct Upstream {
     /// URL to get through `http_proxy` for each request, and to include in the response; repeatable
     #[arg(long = "call", value_name = "URL")]
     calls: Vec<Uri>,
+    /// Discount to include in responses, in percent
+    #[arg(long, env = "SHOP_DISCOUNT")]
+    discount: Option<u8>,
 }
 
 impl Upstream {
@@ -66,9 +69,13 @@ impl Upstream {
             return Ok(Response::new("ok\n".into()));
         }
         let caller = request.headers().get("x-skein-caller");
+        let name = match self.discount {
+            Some(percent) => format!("{} ({percent}% off)", self.name),
+            None => self.name.clone(),
+        };
         let mut body = match caller.and_then(|caller| caller.to_str().ok()) {
-            Some(caller) => format!("hello from {}, called by {caller}\n", self.name),
-            None => format!("hello from {}\n", self.name),
+            Some(caller) => format!("hello from {name}, called by {caller}\n"),
+            None => format!("hello from {name}\n"),
         };
         for url in &self.calls {
             body += &call::describe(url).await;

@@ -39,6 +39,11 @@ Try this in another terminal:
   skein explain http://catalog.skein/items
   sed 's/weight: 80/weight: 2/' {config} | skein apply -f - --wait
 
+  # change catalog's settings: its instances restart one at a time, and no call fails
+  sed 's/DISCOUNT: 5/DISCOUNT: 20/' {config} | skein apply -f - --rollout
+  # this value crashes catalog: one instance tries it, and the change is reverted
+  sed 's/DISCOUNT: 5/DISCOUNT: half/' {config} | skein apply -f - --rollout
+
   # stop an instance of catalog: it drains first, so no call fails
   kill {pid}
 

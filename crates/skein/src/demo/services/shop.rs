@@ -41,7 +41,7 @@ const fn instance(service: &'static str, version: &'static str, node: usize) -> 
 
 /// The index in [`INSTANCES`] of one that the shop can do without.
 pub(super) const SPARE_INSTANCE: usize = 1;
-pub(super) const INSTANCES: [Instance; 6] = [
+pub(super) const INSTANCES: [Instance; 7] = [
     Instance {
         calls: &[
             "http://catalog.skein/items",
@@ -52,6 +52,7 @@ pub(super) const INSTANCES: [Instance; 6] = [
     },
     instance("catalog", "v1", 1),
     instance("catalog", "v1", 2),
+    instance("catalog", "v2", 0),
     instance("catalog", "v2", 2),
     Instance {
         calls: &["http://payments.skein/cards"],
@@ -151,7 +152,7 @@ impl Shop {
     }
 
     /// How an instance names itself in its responses.
-    fn title(&self, index: usize) -> String {
+    pub(super) fn title(&self, index: usize) -> String {
         let instance = &INSTANCES[index];
         let node = &self.layout.nodes[instance.node].name;
         format!("{} {} on {node}", instance.service, instance.version)
