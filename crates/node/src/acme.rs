@@ -13,6 +13,7 @@
 //! | `plan` | What is due, and what can be deleted |
 //! | `attempt` | The writes of one attempt to obtain a certificate |
 //! | `propagation` | Waiting until every node has a challenge |
+//! | `dns` | The TXT records of DNS-01 |
 //! | `pause` | Holding back all orders while a CA limits the account |
 //! | `account` | The mesh's account at a CA |
 //! | `external`, `internal` | The two issuers |
@@ -22,6 +23,7 @@
 
 mod account;
 mod attempt;
+pub(crate) mod dns;
 pub(crate) mod events;
 mod external;
 mod internal;

@@ -24,6 +24,6 @@ pub use challenge::Challenge;
 pub use error::{Error, ErrorKind, LimitScope};
 pub use instant_acme::OrderStatus;
 pub use internal::InternalRoot;
-pub use order::Order;
+pub use order::{Method, Order};
 pub use registration::ExternalAccount;
 pub use schedule::{pause_length, renewal_time, retry_delay};

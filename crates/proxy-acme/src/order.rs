@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use instant_acme::{AuthorizationStatus, ChallengeStatus, OrderStatus};
+use instant_acme::{AuthorizationStatus, ChallengeStatus, KeyAuthorization, OrderStatus};
 use model::ChallengeType;
 
 use crate::certificate::{Certificate, CertificateKey};
@@ -23,6 +23,30 @@ pub struct Order {
     inner: instant_acme::Order,
     host: String,
     transport: Transport,
+}
+
+/// How the CA validates a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Method {
+    /// It connects to a node.
+    Served(ChallengeType),
+    /// It looks up a TXT record.
+    Dns,
+}
+
+impl Method {
+    const ALL: [Self; 3] = [
+        Self::Served(ChallengeType::Http01),
+        Self::Served(ChallengeType::TlsAlpn01),
+        Self::Dns,
+    ];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Served(kind) => kind.as_str(),
+            Self::Dns => "dns-01",
+        }
+    }
 }
 
 /// Why a challenge has not been validated.
@@ -57,6 +81,27 @@ impl Order {
     /// # Errors
     /// The CA is unavailable, or offers none of `types`.
     pub async fn challenge(&mut self, types: &[ChallengeType]) -> Result<Option<Challenge>, Error> {
+        let methods: Vec<_> = types.iter().copied().map(Method::Served).collect();
+        let Some((Method::Served(kind), token, response)) = self.choose(&methods).await? else {
+            return Ok(None);
+        };
+        Challenge::new(kind, &token, response.as_str()).map(Some)
+    }
+
+    /// The value of the TXT record for DNS-01, in base64url. `None` if the host needs no validation.
+    ///
+    /// # Errors
+    /// The CA is unavailable, or does not offer DNS-01.
+    pub async fn dns_challenge(&mut self) -> Result<Option<String>, Error> {
+        let chosen = self.choose(&[Method::Dns]).await?;
+        Ok(chosen.map(|(_, _, response)| response.dns_value()))
+    }
+
+    /// One of `types`, with its token and response.
+    async fn choose(
+        &mut self,
+        types: &[Method],
+    ) -> Result<Option<(Method, String, KeyAuthorization)>, Error> {
         if self.status() != OrderStatus::Pending {
             return Ok(None);
         }
@@ -79,7 +124,7 @@ impl Order {
             && let Some(handle) = authorization.challenge(library_type(kind))
         {
             let response = handle.key_authorization();
-            return Challenge::new(kind, &handle.token, response.as_str()).map(Some);
+            return Ok(Some((kind, handle.token.clone(), response)));
         }
         let names: Vec<_> = types.iter().map(|kind| kind.as_str()).collect();
         let text = format!("the CA offers none of the challenges {}", names.join(", "));
@@ -91,7 +136,7 @@ impl Order {
     ///
     /// # Errors
     /// The CA is unavailable or too slow, or the validation failed.
-    pub async fn validate(&mut self, kind: Option<ChallengeType>) -> Result<(), Error> {
+    pub async fn validate(&mut self, kind: Option<Method>) -> Result<(), Error> {
         let mut retry = Retry::request();
         while let Some(kind) = kind
             && let Err(error) = self.announce(kind).await
@@ -171,7 +216,7 @@ impl Order {
     }
 
     /// Reports to the CA that a challenge is ready.
-    async fn announce(&mut self, kind: ChallengeType) -> Result<(), instant_acme::Error> {
+    async fn announce(&mut self, kind: Method) -> Result<(), instant_acme::Error> {
         let mut authorizations = self.inner.authorizations();
         let Some(mut authorization) = authorizations.next().await.transpose()? else {
             return Ok(());
@@ -210,7 +255,7 @@ impl Order {
     /// The error of the challenge of the type `tried`, or of any if that is unknown.
     async fn challenge_error(
         &mut self,
-        tried: Option<ChallengeType>,
+        tried: Option<Method>,
     ) -> Result<Option<ChallengeError>, Error> {
         self.load_authorization().await?;
         let mut authorizations = self.inner.authorizations();
@@ -220,7 +265,7 @@ impl Order {
         if authorization.status == AuthorizationStatus::Valid {
             return Ok(None);
         }
-        let kinds = [ChallengeType::Http01, ChallengeType::TlsAlpn01].into_iter();
+        let kinds = Method::ALL.into_iter();
         let mut kinds = kinds.filter(|kind| tried.is_none_or(|tried| tried == *kind));
         Ok(kinds.find_map(|kind| {
             let mut challenges = authorization.challenges.iter();
@@ -260,9 +305,10 @@ fn timeout(step: &str) -> Error {
     )
 }
 
-fn library_type(kind: ChallengeType) -> instant_acme::ChallengeType {
+fn library_type(kind: Method) -> instant_acme::ChallengeType {
     match kind {
-        ChallengeType::Http01 => instant_acme::ChallengeType::Http01,
-        ChallengeType::TlsAlpn01 => instant_acme::ChallengeType::TlsAlpn01,
+        Method::Dns => instant_acme::ChallengeType::Dns01,
+        Method::Served(ChallengeType::Http01) => instant_acme::ChallengeType::Http01,
+        Method::Served(ChallengeType::TlsAlpn01) => instant_acme::ChallengeType::TlsAlpn01,
     }
 }

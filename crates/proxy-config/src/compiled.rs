@@ -40,6 +40,8 @@ pub use crate::policy::balance::{Balance, SlowStart};
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;
 pub use crate::policy::edition::Edition;
+pub use crate::policy::error_pages::template::PageTemplate;
+pub use crate::policy::error_pages::{ErrorPage, ErrorPages};
 pub use crate::policy::files::Files;
 pub use crate::policy::forwarded::{
     ForwardingPolicy, ORIGIN_HEADERS, UntrustedHeaders, is_forwarded_header, resembles,
@@ -62,6 +64,7 @@ pub use crate::policy::rewrite::substitution::RewriteError;
 pub use crate::policy::rewrite::{HostChange, PathChange, Rewrite};
 pub use crate::policy::sni_domains::SniDomains;
 pub use crate::policy::subset::{SubsetFallback, Subsets};
+pub use crate::policy::tls::acme_dns::AcmeDns;
 pub use crate::policy::tls::downstream::{ClientCertificate, ForwardedClientCert, ListenerTls};
 pub use crate::policy::tls::managed::{
     AcmeIssuer, CertificateId, ChallengeType, ExternalAccount, INTERNAL_ISSUER, Issuer, IssuerKind,

@@ -31,6 +31,7 @@ pub use crate::policy::access_log::{AccessLogSpec, AccessLogsSpec};
 pub use crate::policy::balance::SlowStartSpec;
 pub use crate::policy::connections::{ConnectionKeepaliveSpec, ConnectionsSpec, TcpKeepaliveSpec};
 pub use crate::policy::direct_response::RespondSpec;
+pub use crate::policy::error_pages::{ErrorFileSpec, ErrorPageSpec};
 pub use crate::policy::files::FilesSpec;
 pub use crate::policy::hash::{CookieName, CookieSpec, HashSpec, SameSite};
 pub use crate::policy::headers::{HeaderEditsSpec, HeadersSpec};
@@ -44,6 +45,7 @@ pub use crate::policy::retry::{BackOffSpec, RetryCondition, RetrySpec};
 pub use crate::policy::rewrite::response::ResponseRewriteSpec;
 pub use crate::policy::rewrite::{RegexRewriteSpec, RewriteSpec};
 pub use crate::policy::subset::{FallbackPolicy, SubsetsSpec};
+pub use crate::policy::tls::acme_dns::{AcmeDnsSpec, Rfc2136Spec, TsigAlgorithm};
 pub use crate::policy::tls::downstream::{
     ClientCertificateMode, ClientCertificateSpec, ListenerTlsFields, ListenerTlsSpec, TlsMode,
 };

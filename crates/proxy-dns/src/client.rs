@@ -19,7 +19,7 @@ use crate::message::{Records, Request, Response};
 use crate::settings::Settings;
 
 /// The longest chain of aliases that is followed with further queries.
-const ALIASES_MAX: usize = 8;
+pub(crate) const ALIASES_MAX: usize = 8;
 /// Minimum timeout of a TCP exchange, where one lost packet costs a second or more.
 const TCP_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
@@ -93,7 +93,7 @@ impl Client {
 
     /// All `types` go to the same server at once. A server that responds to one of them is the last
     /// one queried, so a server that mishandles AAAA does not leak the name to the next.
-    async fn query_servers(
+    pub(crate) async fn query_servers(
         &self,
         name: &Name,
         types: &[RecordType],
@@ -249,13 +249,8 @@ impl<'a> Pending<'a> {
     }
 
     async fn over_tcp(&self, index: usize, bytes: &[u8]) -> io::Result<Response> {
-        let mut stream = TcpStream::connect(self.settings.servers[index]).await?;
-        let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-        stream
-            .write_all(&[&length.to_be_bytes(), bytes].concat())
-            .await?;
-        let mut message = vec![0; stream.read_u16().await?.into()];
-        stream.read_exact(&mut message).await?;
+        let stream = TcpStream::connect(self.settings.servers[index]).await?;
+        let message = exchange_over(stream, bytes).await?;
         Ok(self.request.decode(&message).unwrap_or(Response::Malformed))
     }
 
@@ -274,6 +269,17 @@ impl<'a> Pending<'a> {
             }
         })
     }
+}
+
+/// Sends one message, and reads the response (RFC 1035, 4.2.2).
+pub(crate) async fn exchange_over(mut stream: TcpStream, bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
+    stream
+        .write_all(&[&length.to_be_bytes(), bytes].concat())
+        .await?;
+    let mut message = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut message).await?;
+    Ok(message)
 }
 
 pub(crate) async fn connect_udp(server: SocketAddr) -> io::Result<UdpSocket> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use hickory_resolver::proto::rr::Name;
 use resolv_conf::{Config, ScopedIp};
 
-const PORT: u16 = 53;
+pub(crate) const PORT: u16 = 53;
 /// glibc's limits. Further servers are never queried, and larger values are clamped.
 const SERVERS_MAX: usize = 3;
 const NDOTS_MAX: u32 = 15;

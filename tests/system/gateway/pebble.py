@@ -18,8 +18,8 @@ from harness.sandbox import Sandbox, sandbox
 class Pebble:
     """The CA, which requires an external account."""
 
-    def __init__(self, box: Sandbox) -> None:
-        self.box = box
+    def __init__(self, box: Sandbox, resolver: str = "127.0.0.1") -> None:
+        self.box, self.resolver = box, resolver
         self.trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         certificate, key = map(str, make_certificate(self.box, "pebble", "IP:127.0.0.1"))
         secret = base64url(os.urandom(32))
@@ -43,7 +43,7 @@ class Pebble:
 
     def start(self) -> None:
         """Starts pebble, which has a new root and no accounts every time."""
-        command = ["pebble", "-config=pebble.json", "-dnsserver=127.0.0.1:53"]
+        command = ["pebble", "-config=pebble.json", f"-dnsserver={self.resolver}:53"]
         self.process = self.box.start("pebble", *command, env={"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"})
         context = ssl.create_default_context(cafile=self.box.home / "pebble.pem")
         root = until("pebble runs", lambda: request("https://127.0.0.1:15000/roots/0", tls=context).text)

@@ -25,10 +25,14 @@ SOURCES = {
     "javac": "apt:default-jdk-headless",
     # Its service does not start, because the package has no config file.
     "keepalived": "apt:keepalived",
+    # The first package brings the libraries of the second.
+    "knotd": "apt:knot-dnsutils,apt:liburcu8,deb:knot",
     "kube-apiserver": "conda:kubernetes-server",
+    "named": "apt:bind9-dnsutils,deb:bind9",
     "nft": "apt:nftables",
     "node": "apt:nodejs",
     "nsenter": "apt:util-linux",
+    "nsupdate": "apt:bind9-dnsutils",
     "openssl": "apt:openssl",
     "pebble": "apt:pebble",
     "pebble-challtestsrv": "apt:pebble",

@@ -11,6 +11,7 @@ use proxy_acme::{
 };
 use proxy_config::PrivateKey;
 use proxy_config::compiled::{CertificateId, ChallengeType};
+use proxy_dns::txt::TxtRecord;
 use store_mvcc::Image;
 use tonic::Status;
 
@@ -141,6 +142,15 @@ impl Attempt {
     pub(super) async fn mark_finalized(&self) -> Result<(), Error> {
         self.commit(|mut state, sealed_key| {
             state.progress.finalized_at.get_or_insert_with(now);
+            Change::new().put(&ORDERS.key(&self.id), &state, sealed_key)
+        })
+        .await
+    }
+
+    /// Stores which TXT record remains to be removed.
+    pub(super) async fn save_txt_record(&self, record: Option<&TxtRecord>) -> Result<(), Error> {
+        self.commit(|mut state, sealed_key| {
+            state.txt_record = record.cloned();
             Change::new().put(&ORDERS.key(&self.id), &state, sealed_key)
         })
         .await

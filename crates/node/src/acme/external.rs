@@ -1,10 +1,11 @@
 //! Obtains a certificate from an ACME CA, with the mesh's one account there.
 
-use proxy_acme::{Account, CertificateKey, Error, ErrorKind, Order};
+use proxy_acme::{Account, CertificateKey, Error, ErrorKind, Method, Order};
 use proxy_config::compiled::AcmeIssuer;
 
 use crate::acme::account::StoredAccount;
 use crate::acme::attempt::{Attempt, Obtained};
+use crate::acme::dns::DnsSolver;
 use crate::acme::pause::Pauses;
 use crate::acme::plan::{challenge_order, keeps_order};
 use crate::acme::propagation::Propagation;
@@ -19,15 +20,22 @@ pub(super) struct Acme {
     keys: DataKeys,
     propagation: Propagation,
     pauses: Pauses,
+    dns: DnsSolver,
 }
 
 impl Acme {
-    pub(super) fn new(records: Records, keys: DataKeys, propagation: Propagation) -> Self {
+    pub(super) fn new(
+        records: Records,
+        keys: DataKeys,
+        propagation: Propagation,
+        dns: DnsSolver,
+    ) -> Self {
         Self {
             pauses: Pauses::new(records.clone()),
             records,
             keys,
             propagation,
+            dns,
         }
     }
 
@@ -110,6 +118,28 @@ impl Acme {
         mut order: Order,
         key: CertificateKey,
     ) -> Result<Obtained, Error> {
+        match issuer
+            .dns
+            .as_ref()
+            .filter(|it| it.spec.covers(&attempt.id.host))
+        {
+            Some(dns) => Box::pin(self.dns.validate(attempt, dns, &mut order)).await?,
+            None => self.validate_at_nodes(attempt, issuer, &mut order).await?,
+        }
+        attempt.mark_finalized().await?;
+        Ok(Obtained {
+            certificate: order.finish(&key, now()).await?,
+            key,
+            root: None,
+        })
+    }
+
+    async fn validate_at_nodes(
+        &self,
+        attempt: &mut Attempt,
+        issuer: &AcmeIssuer,
+        order: &mut Order,
+    ) -> Result<(), Error> {
         let (succeeded, failed) = (attempt.previous_challenge(), attempt.state.failed_challenge);
         let types = challenge_order(&issuer.challenges, succeeded, failed);
         let challenge = order.challenge(&types).await?;
@@ -127,13 +157,9 @@ impl Acme {
                 Ok(()) => {}
             }
         }
-        order.validate(challenge.map(|it| it.kind)).await?;
-        attempt.mark_finalized().await?;
-        Ok(Obtained {
-            certificate: order.finish(&key, now()).await?,
-            key,
-            root: None,
-        })
+        order
+            .validate(challenge.map(|it| Method::Served(it.kind)))
+            .await
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::acme::attempt::Attempt;
+use crate::acme::dns::DnsSolver;
 use crate::acme::external::Acme;
 use crate::acme::internal;
 use crate::acme::plan::{self, Needed};
@@ -83,8 +84,9 @@ impl Manager {
         keys: DataKeys,
         config: ConfigCache,
         propagation: Propagation,
+        dns: DnsSolver,
     ) -> Self {
-        let acme = Arc::new(Acme::new(records.clone(), keys.clone(), propagation));
+        let acme = Arc::new(Acme::new(records.clone(), keys.clone(), propagation, dns));
         Self {
             records,
             keys,

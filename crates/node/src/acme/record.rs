@@ -14,6 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use proxy_acme::Certificate;
 use proxy_config::compiled::{CertificateId, ChallengeType, CompiledConfig};
+use proxy_dns::txt::TxtRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::trust::records::{Record, RecordSet};
@@ -106,6 +107,9 @@ pub(super) struct OrderState {
     pub(super) url: Option<String>,
     /// More about that order. Skein 0.2 omits it.
     pub(super) progress: OrderProgress,
+    /// The record of a DNS-01 challenge that may have been added, and has not been removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) txt_record: Option<TxtRecord>,
     /// `skein cert renew` is waiting for the next attempt.
     pub(super) is_requested: bool,
     /// The number of consecutive failed attempts.

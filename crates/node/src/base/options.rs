@@ -71,6 +71,8 @@ pub struct NodeOptions {
     pub workers: usize,
     /// The directories below which routes may serve files.
     pub files_roots: Vec<PathBuf>,
+    /// The program that adds and removes the TXT records of DNS-01 challenges.
+    pub acme_dns_command: Option<PathBuf>,
     /// Threads of the control runtime, which runs the store.
     pub control_threads: usize,
     /// The IP address for listeners that specify only a port, such as `bind: ":8080"`.
@@ -179,6 +181,9 @@ pub enum OptionsError {
         "--files-root {0:?}: use an absolute path such as /srv/www; not /, and not in the data directory"
     )]
     FilesRoot(PathBuf),
+    /// `--acme-dns-command` is relative or not a file.
+    #[error("--acme-dns-command {0:?}: use the absolute path of a program, without arguments")]
+    AcmeDnsCommand(PathBuf),
     /// `--control-threads` is out of range.
     #[error(
         "--control-threads {0}: use 1 to {WORKERS_MAX}; the default is half the cores, at most \
@@ -237,6 +242,7 @@ impl NodeOptions {
             labels: BTreeMap::new(),
             workers: cores(),
             files_roots: Vec::new(),
+            acme_dns_command: None,
             control_threads: (cores() / 2).clamp(1, CONTROL_THREADS_DEFAULT_MAX),
             proxy_ip: Ipv4Addr::UNSPECIFIED.into(),
             dns_servers: Vec::new(),
@@ -291,6 +297,11 @@ impl NodeOptions {
         }
         if !(1..=WORKERS_MAX).contains(&self.control_threads) {
             return Err(OptionsError::ControlThreads(self.control_threads));
+        }
+        if let Some(program) = &self.acme_dns_command
+            && (program.is_relative() || !program.is_file())
+        {
+            return Err(OptionsError::AcmeDnsCommand(program.clone()));
         }
         for root in &self.files_roots {
             if root.is_relative() || root.file_name().is_none() || root.starts_with(&self.data_dir)

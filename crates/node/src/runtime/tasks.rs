@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use control_api::agent::feed_server::FeedServer;
+use control_api::service::oidc_sessions_server::OidcSessionsServer;
 use lifecycle::{Shutdown, TaskFailure};
 use store_mvcc::Image;
 use store_raft::Store;
@@ -13,6 +14,7 @@ use store_server::StoreServer;
 use telemetry::Registry;
 use tokio::sync::watch;
 
+use crate::acme::dns::DnsSolver;
 use crate::acme::manager::Manager;
 use crate::acme::propagation::Propagation;
 use crate::acme::source;
@@ -33,6 +35,7 @@ use crate::mesh::rate_limits;
 use crate::observe::status::handle::StatusHandle;
 use crate::observe::status::load::{self, Load};
 use crate::observe::status::{events, publish};
+use crate::oidc::{self, SessionService};
 use crate::rollouts::driver::{Driver, Sources};
 use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Node, TaskOutputs};
@@ -129,6 +132,16 @@ pub(super) fn start_rollouts(node: &Node, server: &StoreServer, status: StatusHa
     node.tasks.spawn("roll-outs", driver.run());
 }
 
+/// Stores the sessions of this server's `oidc` filters, and returns the service for those of agents.
+pub(super) fn start_oidc(node: &Node, server: &StoreServer) -> OidcSessionsServer<SessionService> {
+    let (keys, limits) = (&node.data_plane.data_keys, &node.info.options.limits);
+    let records = Records::new(server.clone(), keys.clone(), limits.clone());
+    let service = SessionService::new(server.store().clone(), records);
+    let sessions = oidc::serve_server(node.data_plane.realms.clone(), service.clone());
+    node.tasks.spawn("OIDC sessions", sessions);
+    OidcSessionsServer::new(service)
+}
+
 /// Starts the feed for agents, and returns its service.
 pub(super) fn start_feed(
     node: &Node,
@@ -161,6 +174,7 @@ fn start_certificate_tasks(node: &Node, store: &Store, server: &StoreServer) {
         keys.clone(),
         node.config_cache.clone(),
         propagation,
+        DnsSolver::new(options, keys.clone()),
     );
     node.tasks.spawn("certificate manager", manager.run());
 }

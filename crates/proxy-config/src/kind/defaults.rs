@@ -10,7 +10,7 @@ use super::{Kind, ResourceKind};
 use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, ResourceId};
-use crate::kind::secret::{header_dependencies, secret_dependency};
+use crate::kind::secret::{header_dependencies, secret_dependency, tsig_dependency};
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
@@ -217,6 +217,7 @@ impl ResourceKind for DefaultsSpec {
         let headers = self.tracing.as_ref().map(|tracing| tracing.secrets());
         header_dependencies(headers.unwrap_or_default(), namespace)
             .chain(secret.map(|secret| secret_dependency(secret, namespace)))
+            .chain(tsig_dependency(self.acme.as_deref(), "acme", namespace))
             .collect()
     }
 

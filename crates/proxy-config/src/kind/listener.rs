@@ -19,10 +19,11 @@ use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
-use crate::kind::secret::{header_dependencies, secret_dependency};
+use crate::kind::secret::{header_dependencies, secret_dependency, tsig_dependency};
 use crate::kind::split::{Targets, Traffic};
 use crate::kind::virtual_host::router::Router;
 use crate::policy::connections::ConnectionKeepaliveSpec;
+use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::forwarded::UntrustedHeaders;
 use crate::policy::headers::HeadersSpec;
 use crate::policy::http2::Http2Spec;
@@ -161,6 +162,12 @@ pub struct ListenerSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
+    /// For `http`: error pages, for the statuses that the route and the virtual host do not list.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub error_pages: Vec<ErrorPageSpec>,
     /// Filters, which run before those of virtual hosts and routes. A `tcp`, `tls_passthrough` or
     /// `udp` listener accepts only `authorize`, with rules on the client address.
     ///
@@ -205,6 +212,8 @@ impl ResourceKind for ListenerSpec {
                 namespace,
             ))
             .collect();
+        let acme = self.tls.as_ref().and_then(|it| it.fields().acme.as_deref());
+        all.extend(tsig_dependency(acme, "tls.acme", namespace));
         all.extend(FilterSpec::references_of_all(
             &self.filters,
             namespace,
@@ -260,6 +269,7 @@ impl ResourceKind for ListenerSpec {
             ref http2,
             connection_keepalive: _,
             ref headers,
+            ref error_pages,
             ref filters,
         } = *self;
         let filters = FilterSpec::compile_all(filters, None, context)?;
@@ -273,6 +283,7 @@ impl ResourceKind for ListenerSpec {
                 router: Arc::default(),
                 http2: http2.compile(),
                 headers: headers.compile(context)?,
+                error_pages: ErrorPageSpec::compile_all(error_pages),
                 filters,
                 clients: self.client_settings(),
             }),

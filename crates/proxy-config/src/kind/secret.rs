@@ -13,6 +13,7 @@ use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, Resource, ResourceId};
 use crate::policy::headers::secret::HeaderSecretSpec;
 use crate::policy::headers::template::VALUE_BYTES_MAX;
+use crate::policy::tls::managed::AcmeSpec;
 use crate::policy::tls::{CaSource, CertificateSource, SecretLookup, SecretReference, SecretUse};
 use crate::validation::Validator;
 use crate::value::name::{Name, ResourceName};
@@ -162,6 +163,20 @@ impl SecretValueRef {
         )
     }
 
+    /// The dependency of a field that takes the values in which `check` finds no problem.
+    pub(crate) fn checked_dependency(
+        &self,
+        path: String,
+        namespace: &Arc<str>,
+        check: fn(&SecretValue) -> Option<&'static str>,
+    ) -> Dependency<'_> {
+        require_value(
+            dependency_on(&self.secret, path, namespace),
+            &self.key,
+            check,
+        )
+    }
+
     /// The dependency of an environment variable.
     pub(crate) fn variable_dependency(&self, path: String, namespace: &Arc<str>) -> Dependency<'_> {
         let dependency = dependency_on(&self.secret, path, namespace);
@@ -191,6 +206,20 @@ pub(crate) fn header_dependencies<'a>(
             )
         })
     })
+}
+
+/// The dependency on the TSIG key of the ACME settings at `path`, if they have one.
+pub(crate) fn tsig_dependency<'a>(
+    acme: Option<&'a AcmeSpec>,
+    path: &str,
+    namespace: &Arc<str>,
+) -> Option<Dependency<'a>> {
+    let key = &acme?.dns.as_ref()?.rfc2136.as_ref()?.key;
+    let path = format!("{path}.dns.rfc2136.key");
+    Some(key.checked_dependency(path, namespace, |value| {
+        (value.shape() != Shape::Line)
+            .then_some("is not one line of base64; use only the `secret` of the TSIG key")
+    }))
 }
 
 /// The dependency on a Secret that a `tls` field refers to.

@@ -12,6 +12,7 @@ use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
+use crate::policy::tls::downstream::ListenerTlsSpec;
 use crate::value::name::ResourceName;
 use crate::value::selector::{NodeSelector, TargetNode};
 
@@ -78,6 +79,22 @@ impl SelectorTerms {
             labels: labels.filter(|label| self.labels.contains(label)).collect(),
         }
     }
+}
+
+/// `resource` without its `acme.dns`, if it has that. Only servers need it and its TSIG key.
+fn without_acme_dns(resource: &Resource) -> Option<Resource> {
+    let may_have_acme = matches!(resource.kind(), Kind::Defaults | Kind::Listener);
+    let mut narrowed = may_have_acme.then(|| resource.clone())?;
+    let acme = match &mut narrowed.spec {
+        Spec::Defaults(defaults) => &mut defaults.acme,
+        Spec::Listener(listener) => match listener.tls.as_mut()? {
+            ListenerTlsSpec::Fields(tls) => &mut tls.acme,
+            ListenerTlsSpec::Issuer(_) => return None,
+        },
+        _ => return None,
+    };
+    acme.as_mut()?.dns.take()?;
+    Some(narrowed)
 }
 
 impl NodeClass {
@@ -193,6 +210,10 @@ impl Selection {
     }
 
     fn select(&mut self, resource: &Resource) {
+        if let Some(narrowed) = without_acme_dns(resource) {
+            self.selected.insert(narrowed);
+            return;
+        }
         let id = resource.id();
         let Spec::VirtualHost(host) = &resource.spec else {
             return self.selected.adopt(&id, &self.source);

@@ -2,6 +2,7 @@
 //!
 //! Nothing here reads a file: a path is resolved by the node that runs the config.
 
+pub(crate) mod acme_dns;
 pub(crate) mod downstream;
 pub(crate) mod managed;
 pub(crate) mod upstream;

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use model::Version;
 use proxy_config::compiled::{AcmeIssuer, ChallengeType, Issuer, managed_certificates};
-use proxy_config::{ConfigSet, Kind, compile, newer_than, parse_documents, validate_config};
+use proxy_config::{
+    ConfigSet, Kind, Selection, SelectorTerms, compile, newer_than, parse_documents,
+    validate_config,
+};
 
 use crate::{compiled, node, set, texts, with, without};
 
@@ -81,6 +84,16 @@ fn invalid_settings_name_the_field_and_a_remedy() {
             "directory: ACME requires TLS",
         ),
         (auto("email: 'a@b.test,c@d.test'"), "email: invalid email"),
+        (auto("dns: {}"), "dns: exactly one way"),
+        (auto("dns: {command: /bin/true}"), "unknown field `command`"),
+        (
+            auto("dns: {use_command: true, domains: ['*.a.test']}"),
+            "domains: expected DNS names",
+        ),
+        (
+            auto("dns: {use_command: true, resolvers: [a.test]}"),
+            "resolvers: expected up to 3",
+        ),
         (auto("challenges: []"), "challenges: the list is empty"),
         (auto("challenges: [dns-01]"), "unknown value `dns-01`"),
         (
@@ -184,4 +197,31 @@ fn http_01_comes_first_only_with_a_listener_for_it() {
         "{kind: Listener, name: plain, bind: ':80', protocol: http}",
     );
     assert_eq!(acme(&set).challenges[0], ChallengeType::Http01);
+}
+
+#[test]
+fn dns_01_adds_wildcards_and_its_key_is_not_selected_for_agents() {
+    let settings = "acme: {dns: {domains: [A.test.], \
+                    rfc2136: {server: 'ns.test:53', key_name: k, key: {secret: tsig, key: k}}}}";
+    for text in [
+        format!("{{kind: Defaults, {settings}}}"),
+        listener(&format!("{{issuer: auto, {settings}}}")),
+    ] {
+        let resource = parse_documents("in.yaml", &text).unwrap().remove(0);
+        let (old, json) = (Version { major: 0, minor: 2 }, resource.canonical_json());
+        assert_eq!(newer_than(old, &resource.key(), &json).len(), 1);
+
+        let set = with(&site("auto", "['*.a.test', '*.ba.test', b.test]"), &text);
+        let errors = texts(&validate_config(&set).unwrap_err());
+        assert!(errors[0].contains("there is no Secret"), "{errors:?}");
+        let set = with(&set, "{kind: Secret, name: tsig, values: {k: AAAA}}");
+        assert_eq!(hosts(&set), ["*.a.test", "b.test"]);
+        assert_eq!(validate_config(&set).unwrap().warnings().len(), 1);
+        assert!(acme(&set).dns.as_ref().unwrap().key.is_some());
+
+        let mut selection = Selection::new(SelectorTerms::default().class_of(&node("a", &[])));
+        selection.advance(&set);
+        assert_eq!(selection.resources().of_kind(Kind::Secret).count(), 0);
+        validate_config(selection.resources()).unwrap();
+    }
 }

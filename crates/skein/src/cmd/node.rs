@@ -296,6 +296,7 @@ impl Node {
             labels: self.labels,
             workers: self.workers.unwrap_or(default.workers),
             files_roots: self.files_root,
+            acme_dns_command: self.acme_dns_command,
             control_threads: self.control_threads.unwrap_or(default.control_threads),
             proxy_ip: self.proxy_ip.unwrap_or(default.proxy_ip),
             dns_servers: self.dns_servers,

@@ -11,12 +11,14 @@ use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::policy::tls::CaSource;
+use crate::policy::tls::acme_dns::{AcmeDns, AcmeDnsSpec};
 use crate::policy::tls::downstream::{ListenerTlsFields, TlsMode};
 use crate::policy::tls::managed::{
     AcmeIssuer, AcmeSpec, CertificateId, ChallengeType, ExternalAccount, Issuer, IssuerKind,
 };
 use crate::value::host::Domain;
 use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
+use crate::value::secret::{SecretValueRef, SecretValueSource};
 use crate::value::tls::TrustedCa;
 
 /// A certificate that the mesh must obtain and renew.
@@ -38,8 +40,9 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
             IssuerKind::Internal => Issuer::Internal,
         };
         let (issuer_id, name) = (issuer.id(), listener.resource.name());
+        let dns = dns_settings(set, listener.tls);
         for domain in listener.domains(set) {
-            let Ok(host) = listener.kind.certified_name(domain) else {
+            let Ok(host) = listener.kind.certified_name(domain, dns) else {
                 continue;
             };
             let id = CertificateId {
@@ -57,6 +60,22 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
         }
     }
     all
+}
+
+/// A listener's own `acme.dns`, or else that of the Defaults.
+pub(super) fn dns_settings<'a>(
+    set: &'a ConfigSet,
+    tls: &'a ListenerTlsFields,
+) -> Option<&'a AcmeDnsSpec> {
+    let own = tls.acme.as_ref().and_then(|acme| acme.dns.as_ref());
+    own.or_else(|| default_acme(set)?.dns.as_ref())
+}
+
+fn default_acme(set: &ConfigSet) -> Option<&AcmeSpec> {
+    match &set.resource(&CompiledDefaults::id())?.spec {
+        Spec::Defaults(spec) => spec.acme.as_deref(),
+        _ => None,
+    }
 }
 
 /// A listener that has an issuer.
@@ -102,11 +121,7 @@ impl ManagedListener<'_> {
     fn acme_issuer(&self, set: &ConfigSet) -> AcmeIssuer {
         let none = AcmeSpec::default();
         let own = self.tls.acme.as_deref().unwrap_or(&none);
-        let defaults = set.resource(&CompiledDefaults::id());
-        let inherited = match defaults.map(|defaults| &defaults.spec) {
-            Some(Spec::Defaults(spec)) => spec.acme.as_deref().unwrap_or(&none),
-            _ => &none,
-        };
+        let inherited = default_acme(set).unwrap_or(&none);
         let directory = AcmeSpec::directory_or(Some(own), inherited.directory.as_ref());
         // One CA's trust and credentials are never used with another.
         let same_ca = match directory == AcmeSpec::directory_or(Some(inherited), None) {
@@ -121,8 +136,20 @@ impl ManagedListener<'_> {
         let email = own.email.as_deref().or(inherited.email.as_deref());
         let account = (own.external_account.as_ref()).or(same_ca.external_account.as_ref());
         let challenges = own.challenges.as_ref().or(inherited.challenges.as_ref());
+        let key_namespace = match own.dns {
+            Some(_) => self.resource.namespace().clone(),
+            None => DEFAULT_NAMESPACE.into(),
+        };
+        let dns = dns_settings(set, self.tls).map(|spec| AcmeDns {
+            spec: spec.clone(),
+            key: spec
+                .rfc2136
+                .as_ref()
+                .and_then(|it| value_source(set, &it.key, &key_namespace)),
+        });
         AcmeIssuer {
             directory,
+            dns,
             email: email.map(Into::into),
             trusted_ca,
             external_account: account.map(|account| ExternalAccount {
@@ -149,6 +176,25 @@ impl ManagedListener<'_> {
             false => [ChallengeType::TlsAlpn01, ChallengeType::Http01],
         }
     }
+}
+
+fn value_source(
+    set: &ConfigSet,
+    reference: &SecretValueRef,
+    namespace: &Arc<str>,
+) -> Option<SecretValueSource> {
+    let id = ResourceId {
+        kind: Kind::Secret,
+        name: reference.secret.within(namespace),
+    };
+    let Spec::Secret(secret) = &set.resource(&id)?.spec else {
+        return None;
+    };
+    Some(SecretValueSource {
+        value: secret.values.get(&reference.key)?.clone(),
+        key: reference.key.clone(),
+        name: id.name,
+    })
 }
 
 fn ca_source(set: &ConfigSet, ca: &TrustedCa, namespace: &Arc<str>) -> Option<CaSource> {

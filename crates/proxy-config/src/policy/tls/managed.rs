@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::acme_dns::{AcmeDns, AcmeDnsSpec};
 use super::{CaSource, SecretReference};
 use crate::validation::Validator;
 use crate::value::dns_name::is_name;
@@ -28,7 +29,7 @@ const KEY_ID_BYTES_MAX: usize = 1024;
 #[serde(rename_all = "snake_case")]
 pub enum IssuerKind {
     /// An ACME CA: Let's Encrypt, unless `acme` names another. Using it accepts the CA's terms of
-    /// service. It certifies exact DNS names only.
+    /// service. It certifies exact DNS names, and with `acme.dns` also `*.x`.
     #[schemars(extend("x-since" = "0.2"))]
     Auto,
     /// A private root that the mesh keeps, which clients must be given. It also certifies `*.x`
@@ -62,11 +63,17 @@ pub struct AcmeSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_account: Option<ExternalAccountSpec>,
-    /// The challenge types to try, in order.
+    /// The challenge types to try, in order, for the names that `dns` does not cover.
     ///
     /// Default: both; `http-01` first if a plaintext listener is likely to receive port 80.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub challenges: Option<Vec<ChallengeType>>,
+    /// Validates names by the DNS-01 challenge, which wildcards require.
+    ///
+    /// Default: disabled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub dns: Option<AcmeDnsSpec>,
 }
 
 /// The credentials that bind an ACME account to an account at the CA (RFC 8555, 7.3.4).
@@ -87,7 +94,11 @@ impl AcmeSpec {
             trusted_ca: _,
             external_account,
             challenges,
+            dns,
         } = self;
+        if let Some(dns) = dns {
+            dns.validate(at.field("dns"));
+        }
         let is_exposed = |url: &HttpUrl| !url.is_https() && !is_loopback(url);
         at.field("directory").reject_if(
             directory.as_ref().is_some_and(is_exposed),
@@ -146,12 +157,16 @@ fn ip_address(host: &str) -> Option<IpAddr> {
 
 impl IssuerKind {
     /// The name in the certificate for `domain`, or the reason that this issuer has none for it.
-    pub(crate) fn certified_name(self, domain: &Domain) -> Result<String, &'static str> {
+    pub(crate) fn certified_name(
+        self,
+        domain: &Domain,
+        dns: Option<&AcmeDnsSpec>,
+    ) -> Result<String, &'static str> {
         let is_host_name = |name: &str| is_name(name) && !name.contains('_');
         match (domain, self) {
             (Domain::Any | Domain::Prefix(_), _) => Err("no certificate can match this pattern"),
-            (Domain::Suffix(_), Self::Auto) => {
-                Err("ACME issues wildcards only by DNS-01, which is not supported")
+            (Domain::Suffix(suffix), Self::Auto) if !dns.is_some_and(|it| it.covers(suffix)) => {
+                Err("ACME issues wildcards only by DNS-01, which `acme.dns` does not enable for it")
             }
             (Domain::Suffix(suffix), _) if is_host_name(&suffix[1..]) => Ok(format!("*{suffix}")),
             (Domain::Exact(name), _) if is_host_name(name) => Ok(name.to_string()),
@@ -256,6 +271,8 @@ pub struct AcmeIssuer {
     pub external_account: Option<ExternalAccount>,
     /// The challenge types to try, in order. Never empty.
     pub challenges: Box<[ChallengeType]>,
+    /// DNS-01, which replaces `challenges` for the names that it covers.
+    pub dns: Option<AcmeDns>,
 }
 
 /// The credentials of an external account binding.

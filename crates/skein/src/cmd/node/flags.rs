@@ -111,6 +111,11 @@ pub(crate) struct Node {
     #[serde(deserialize_with = "list")]
     pub(super) files_root: Vec<PathBuf>,
 
+    /// Program that publishes DNS-01 records, run as `FILE present|cleanup NAME VALUE` [default:
+    /// none]
+    #[arg(long, value_name = "FILE")]
+    pub(super) acme_dns_command: Option<PathBuf>,
+
     /// Number of proxy worker threads [default: one per core]
     #[arg(long, value_name = "N")]
     pub(super) workers: Option<usize>,
@@ -401,6 +406,7 @@ impl Node {
             labels,
             workers: self.workers.or(file.workers),
             files_root: list_or(self.files_root, file.files_root),
+            acme_dns_command: self.acme_dns_command.or(file.acme_dns_command),
             control_threads: self.control_threads.or(file.control_threads),
             remove_dead_after: self.remove_dead_after.or(file.remove_dead_after),
             corruption_check_interval: self

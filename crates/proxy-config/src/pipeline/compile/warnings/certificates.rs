@@ -8,8 +8,10 @@ use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::service_hosts::domains;
 use crate::kind::virtual_host::{VirtualHostSpec, may_serve};
 use crate::kind::{Kind, Spec};
+use crate::pipeline::compile::managed::dns_settings;
 use crate::pipeline::set::ConfigSet;
 use crate::policy::tls::CertificateSpec;
+use crate::policy::tls::acme_dns::AcmeDnsSpec;
 use crate::policy::tls::downstream::ListenerTlsFields;
 use crate::policy::tls::managed::certified_domain;
 use crate::value::host::Domain;
@@ -28,9 +30,10 @@ pub(super) fn unissued_domains(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diag
         let Some(issuer) = tls.and_then(|tls| tls.issuer) else {
             continue;
         };
+        let dns = tls.and_then(|tls| dns_settings(set, tls));
         for host in hosts.iter().filter(|host| may_serve(listener, host)) {
             for (index, authority) in domains(host).iter().enumerate() {
-                let Err(reason) = issuer.certified_name(&authority.domain) else {
+                let Err(reason) = issuer.certified_name(&authority.domain, dns) else {
                     continue;
                 };
                 let text = format!(
@@ -141,6 +144,7 @@ fn tls_of(listener: &Resource) -> Option<&ListenerTlsFields> {
 struct TlsListener<'a> {
     resource: &'a Resource,
     tls: &'a ListenerTlsFields,
+    dns: Option<&'a AcmeDnsSpec>,
     secrets: Vec<ResourceId>,
     /// The names in the certificates of `secrets`.
     names: BTreeSet<String>,
@@ -152,7 +156,7 @@ impl<'a> TlsListener<'a> {
         all.filter_map(|it| Self::new(it, set, dns_names)).collect()
     }
 
-    fn new(resource: &'a Resource, set: &ConfigSet, dns_names: DnsNames) -> Option<Self> {
+    fn new(resource: &'a Resource, set: &'a ConfigSet, dns_names: DnsNames) -> Option<Self> {
         let tls = tls_of(resource)?;
         let secrets = tls.certificates.iter().filter_map(|it| match it {
             CertificateSpec::Secret(name) => Some(ResourceId {
@@ -172,6 +176,7 @@ impl<'a> TlsListener<'a> {
         Some(Self {
             resource,
             tls,
+            dns: dns_settings(set, tls),
             secrets,
             names,
         })
@@ -181,7 +186,7 @@ impl<'a> TlsListener<'a> {
     fn may_cover(&self, domain: &Domain) -> bool {
         let has_files = self.secrets.len() < self.tls.certificates.len();
         let issuer = self.tls.issuer;
-        if has_files || issuer.is_some_and(|it| it.certified_name(domain).is_ok()) {
+        if has_files || issuer.is_some_and(|it| it.certified_name(domain, self.dns).is_ok()) {
             return true;
         }
         match domain {

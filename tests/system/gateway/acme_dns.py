@@ -1,0 +1,169 @@
+#!/usr/bin/env python3
+# tier: long
+# summary: wildcard certificates by DNS-01, with BIND, Knot, a command, an agent and a leader failure
+# needs: ip unshare openssl pebble named knotd dig nsupdate
+"""Checks DNS-01 against pebble.
+
+BIND is the primary of example.com. Knot is its lagging secondary, and the primary of example.org. The CA asks only Knot.
+"""
+
+import base64
+import json
+import os
+import signal
+
+from harness.checks import check, check_equal, eventually, passed, until
+from harness.client import request
+from harness.hosts import Process
+from harness.meshes import Mesh, loopback_nodes
+from harness.sandbox import Sandbox, sandbox
+from pebble import Pebble
+
+BIND, KNOT = "127.0.0.1", "127.0.0.2"
+KEY = base64.b64encode(os.urandom(32)).decode()
+RFC2136 = {"server": f"{BIND}:53", "key_name": "skein", "key": {"secret": "tsig", "key": "key"}}
+ZONE = f"""$TTL 60
+@ SOA knot ops 1 3 3 86400 1
+@ NS knot
+knot A {KNOT}
+"""
+RECORDS = f"""@ NS bind
+bind A {BIND}
+_acme-challenge TXT "not ours"
+_acme-challenge.alias CNAME delegated
+_acme-challenge.loop CNAME _acme-challenge.loop
+*.hosted CNAME balancer.example.net.
+"""
+NAMED_CONF = """
+options {{
+  directory "{home}"; pid-file none; session-keyfile none; listen-on {{ {bind}; }}; listen-on-v6 {{ none; }};
+  recursion no; dnssec-validation no; notify no; allow-transfer {{ any; }};
+}};
+controls {{ }};
+key skein {{ algorithm hmac-sha256; secret "{key}"; }};
+zone example.com {{ type primary; file "com.zone"; update-policy {{ grant skein zonesub TXT; }}; }};
+"""
+KNOT_CONF = """
+server:
+  rundir: {home}
+  listen: {knot}@53
+database:
+  storage: {home}
+key:
+  - id: skein
+    algorithm: hmac-sha512
+    secret: {key}
+acl:
+  - id: update
+    key: skein
+    action: update
+remote:
+  - id: bind
+    address: {bind}@53
+zone:
+  - domain: example.com
+    storage: {home}
+    master: bind
+  - domain: example.org
+    file: {home}/org.zone
+    acl: update
+"""
+COMMAND = f"""#!/bin/sh
+case $2 in *.denied.*) echo "the provider refuses" >&2; exit 3;; esac
+case $1 in present) change=add;; cleanup) change=delete;; esac
+printf 'server {BIND}\\nzone %s\\n%s %s 1 TXT "%s"\\nsend\\n' "$SKEIN_DNS_ZONE" $change "$2" "$3" |
+  nsupdate -y hmac-sha256:skein:{KEY}
+"""
+CONFIG = """
+{{ kind: Defaults, acme: {acme} }}
+---
+{{ kind: Secret, name: tsig, values: {{ key: "{key}\\r\\n" }} }}
+---
+{{ kind: Listener, name: https, bind: ":443", protocol: http, tls: auto }}
+---
+{{ kind: VirtualHost, name: site, domains: {domains}, routes: [{{ respond: {{ status: 200 }} }}] }}
+"""
+
+
+def txt(box: Sandbox, name: str, server: str = BIND) -> list[str]:
+    return box.run("dig", f"@{server}", "+short", name, "TXT").splitlines()
+
+
+def start_name_servers(box: Sandbox) -> Process:
+    """Returns Knot."""
+    box.replace_file("/etc/resolv.conf", f"nameserver {BIND}\n")
+    values = {"home": box.home, "bind": BIND, "knot": KNOT, "key": KEY}
+    box.write("com.zone", ZONE + RECORDS)
+    box.write("org.zone", ZONE)
+    config = box.write("named.conf", NAMED_CONF.format(**values))
+    box.start("bind", "named", "-g", "-n1", "-c", config).wait_for("all zones loaded")
+    knot = box.start("knot", "knotd", "-c", box.write("knot.conf", KNOT_CONF.format(**values)))
+    until("Knot has the zone", lambda: txt(box, "_acme-challenge.example.com", KNOT))
+    return knot
+
+
+class Site:
+    """Three servers and an agent, with one virtual host."""
+
+    def __init__(self, box: Sandbox) -> None:
+        self.ca = Pebble(box, KNOT)
+        command = box.write("dns-command", COMMAND)
+        command.chmod(0o755)
+        *servers, self.agent = loopback_nodes(box, 4, f"--acme-dns-command={command}")
+        self.mesh = Mesh(servers, [self.agent]).init()
+
+    def apply(self, domains: list[str], key: str = KEY, **dns: object) -> None:
+        acme = json.dumps({**self.ca.settings, "dns": dns})
+        self.mesh.server().apply(CONFIG.format(acme=acme, key=key, domains=json.dumps(domains)))
+
+    def wait_served(self, *hosts: str) -> None:
+        def is_served() -> bool:
+            pairs = [(node.ip, host) for node in self.mesh.running() for host in hosts]
+            return all(request(f"https://{ip}/", host=host, tls=self.ca.trust).status == 200 for ip, host in pairs)
+
+        eventually(f"all nodes serve {', '.join(hosts)}", is_served, 120)
+
+    def wait_error(self, text: str) -> None:
+        eventually(f"`cert list` shows `{text}`", lambda: text in self.mesh.server().skein("cert", "list"))
+
+
+def main() -> None:
+    with sandbox(isolated=True) as box:
+        knot, site = start_name_servers(box), Site(box)
+        site.apply(["example.com"], key="AAAA", rfc2136=RFC2136)
+        site.wait_error("BADSIG")
+        site.apply(["example.com", "*.example.com", "*.alias.example.com", "*.hosted.example.com"], rfc2136=RFC2136)
+        site.wait_served("example.com", "a.example.com", "a.alias.example.com", "a.hosted.example.com")
+        # A failed validation would have needed another order.
+        check_equal("the CA's orders", site.ca.count_orders(), 4)
+        check_equal("the shared name", txt(box, "_acme-challenge.example.com"), ['"not ours"'])
+        check_equal("the alias's target", txt(box, "delegated.example.com"), [])
+        saved = b"".join(it.read_bytes() for it in site.agent.data_dir.rglob("*") if it.is_file())
+        check(b"VirtualHost" in saved and b'"tsig' not in saved and b"/tsig" not in saved, "the agent has the Secret")
+
+        leader, name = site.mesh.leader(), "_acme-challenge.failover.example.com"
+        knot.send_signal(signal.SIGSTOP)
+        site.apply(["*.failover.example.com"], rfc2136=RFC2136)
+        until("the primary has the record", lambda: txt(box, name))
+        leader.kill()
+        knot.send_signal(signal.SIGCONT)
+        site.wait_served("a.failover.example.com")
+        check_equal("the orders and the records", (site.ca.count_orders(), txt(box, name)), (5, []))
+        passed("the next leader finishes the order, and removes the record")
+
+        at_knot = {**RFC2136, "server": f"{KNOT}:53", "algorithm": "hmac-sha512"}
+        site.apply(["example.org", "*.example.org"], rfc2136=at_knot, resolvers=[f"{KNOT}:53"])
+        site.wait_served("example.org", "a.example.org")
+        site.mesh.server().skein("cert", "renew", "*.example.org")
+        check_equal("Knot's records", txt(box, "_acme-challenge.example.org", KNOT), [])
+
+        site.apply([f"{it}.example.com" for it in ["run", "*.run", "denied", "loop"]], use_command=True)
+        site.wait_served("run.example.com", "a.run.example.com")
+        check_equal("the command's records", txt(box, "_acme-challenge.run.example.com"), [])
+        site.wait_error("the provider refuses")
+        site.wait_error("is in a loop")
+        print(site.mesh.server().skein("cert", "list"), end="")
+
+
+if __name__ == "__main__":
+    main()
