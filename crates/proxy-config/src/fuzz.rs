@@ -26,6 +26,7 @@ use crate::pipeline::set::{Change, ConfigSet};
 use crate::policy::access_log::format::{LogFormat, Segment, Template};
 use crate::policy::access_log::operator::Operator;
 use crate::policy::access_log::path::LogPath;
+use crate::policy::error_pages::template::{Format, PageTemplate};
 use crate::policy::hash::CookieName;
 use crate::policy::headers::template::HeaderTemplate;
 use crate::policy::rewrite::substitution::{SearchPattern, TemplateText};
@@ -273,6 +274,9 @@ fn values(bytes: &[u8]) {
     round_trip::<AlpnName>(text);
     round_trip::<CookieName>(text);
     round_trip::<HeaderTemplate>(text);
+    if let Ok(template) = PageTemplate::parse(text, Format::Json) {
+        template.render(text.as_bytes(), &|_, out| out.extend(text.bytes()));
+    }
     if let Ok(value) = text.parse::<SecretValue>() {
         let json = serde_json::to_string(&value).expect("a value has a JSON form");
         assert_eq!(serde_json::from_str::<SecretValue>(&json).ok(), Some(value));

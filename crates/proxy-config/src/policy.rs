@@ -14,6 +14,7 @@ pub(crate) mod connections;
 pub(crate) mod default_authorization;
 pub(crate) mod direct_response;
 pub(crate) mod edition;
+pub(crate) mod error_pages;
 pub(crate) mod files;
 pub(crate) mod forwarded;
 pub(crate) mod hash;

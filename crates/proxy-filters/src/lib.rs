@@ -27,9 +27,11 @@ mod headers;
 mod jwks;
 mod jwt;
 mod node;
+mod oidc;
 mod password_checks;
 mod permits;
 mod rate_limit;
+pub mod session_store;
 pub mod shares;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -45,11 +47,11 @@ pub use api::log::{FilterLog, PluginProperties, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
 pub use api::reply::{Flag, Reply};
 pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};
-pub use compress::negotiate::choose_encoding;
+pub use compress::negotiate::{choose_encoding, parse_weight};
 pub use grpc_web::is_grpc_web_call;
 pub use headers::list_items;
 pub use jwks::KeySets;
-pub use node::{DialPolicy, NodeContext};
+pub use node::{DialPolicy, NodeContext, SecretOpener};
 pub use password_checks::PasswordChecks;
 
 /// Creates the node-wide state of a built-in filter. Returns `None` for a plugin. It may read
@@ -69,6 +71,7 @@ pub fn start(
         FilterKind::Fault(settings) => fault::start(id, settings, node),
         FilterKind::GrpcWeb(_) => Ok(grpc_web::start(node)),
         FilterKind::Jwt(settings) => jwt::start(id, settings, node),
+        FilterKind::Oidc(settings) => oidc::start(id, settings, node),
         FilterKind::RateLimit(settings) => rate_limit::start(id, settings, node),
         FilterKind::Wasm(_) => return None,
     })

@@ -5,12 +5,14 @@
 //! - [`reply`]: responses that Skein generates itself.
 //! - [`request`]: the context, deadlines and record of one request.
 //! - [`filter`]: the filter chain and the built-in filters.
+//! - [`error_page`]: replaces the bodies of errors.
 //! - [`forward`]: attempts, retries, hedging, mirroring and tunnels.
 //! - [`files`]: responses from static files.
 //! - [`trace`]: the span of a request.
 //! - [`pipeline`]: runs the above in order.
 //! - [`inbound`]: takes the place of the pipeline for calls that arrive at the service port.
 
+mod error_page;
 mod files;
 pub(crate) mod filter;
 pub(crate) mod forward;

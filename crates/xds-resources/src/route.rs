@@ -43,7 +43,11 @@ pub(crate) fn translate(
         limits,
         upgrades,
         headers: [_, own_headers],
+        error_pages,
     } = route;
+    if error_pages.iter().any(|it| !it.entries().is_empty()) {
+        cx.differs(at.field("error_pages"), "Envoy sends the original bodies");
+    }
     let mut mutations = match action.split().and_then(common_headers) {
         Some(of_clusters) => headers::mutations(&headers::combined(own_headers, of_clusters))?,
         None => headers::mutations(own_headers)?,

@@ -22,6 +22,7 @@ use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterKind, FilterSpec};
 use crate::kind::resource::{Metadata, Resource};
 use crate::kind::secret::header_dependencies;
+use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::headers::HeadersSpec;
 use crate::validation::Validator;
 use crate::value::host::Authority;
@@ -61,6 +62,12 @@ pub struct VirtualHostSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
+    /// Error pages, which take precedence over the listener's. They also apply if no route matches.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub error_pages: Vec<ErrorPageSpec>,
     /// Routing tests. A change that makes one fail is rejected.
     ///
     /// Default: none.
@@ -79,6 +86,7 @@ impl ResourceKind for VirtualHostSpec {
             filters,
             routes,
             headers,
+            error_pages,
             expect,
         } = self;
         at.field("listeners").reject_if(
@@ -92,6 +100,7 @@ impl ResourceKind for VirtualHostSpec {
         );
         at.field("domains").unique(domains);
         headers.validate(at.field("headers"));
+        ErrorPageSpec::validate_all(error_pages, at.field("error_pages"));
         FilterSpec::validate_all(filters, at.field("filters"));
         at.field("routes")
             .reject_if(routes.is_empty(), "the list is empty; add a route");
@@ -154,10 +163,12 @@ impl ResourceKind for VirtualHostSpec {
             filters,
             routes: specs,
             headers,
+            error_pages,
             expect: _,
         } = self;
         let filters = FilterSpec::compile_all(filters, None, context)?;
-        let mut compiler = RouteCompiler::new(headers.compile(context)?, filters, context);
+        let pages = ErrorPageSpec::compile_all(error_pages);
+        let mut compiler = RouteCompiler::new(headers.compile(context)?, filters, pages, context);
         let mut routes = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter().enumerate() {
             routes.push(Arc::new(compiler.compile(index, spec)?));

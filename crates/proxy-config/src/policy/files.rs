@@ -64,10 +64,7 @@ impl FilesSpec {
             precompressed,
             content_types,
         } = self;
-        at.field("root").reject_if(
-            !is_path(root.strip_suffix('/').unwrap_or(root)),
-            "invalid directory; write an absolute path without `.` or `..`, such as /srv/www",
-        );
+        validate_root(root, at.field("root"));
         let index = index.as_deref().unwrap_or_default();
         for (field, names, example) in [
             ("extensions", &**extensions, "html"),
@@ -85,10 +82,7 @@ impl FilesSpec {
         }
         if let Some(fallback) = fallback {
             let at = at.field("fallback");
-            at.reject_if(
-                !is_path(fallback) || fallback.contains('?') || fallback.split('/').any(|it| Files::hides(it.as_bytes())),
-                "invalid file; write its path below `root`, such as /index.html, without a query or a hidden name",
-            );
+            validate_file(fallback, at);
             at.reject_if(
                 forwards,
                 "the route already falls back to `to`; remove one of them",
@@ -125,6 +119,20 @@ impl FilesSpec {
     }
 }
 
+pub(super) fn validate_root(root: &str, at: Validator<'_>) {
+    at.reject_if(
+        !is_path(root.strip_suffix('/').unwrap_or(root)),
+        "invalid directory; write an absolute path without `.` or `..`, such as /srv/www",
+    );
+}
+
+pub(super) fn validate_file(path: &str, at: Validator<'_>) {
+    at.reject_if(
+        !is_path(path) || path.contains('?') || path.split('/').any(|it| Files::hides(it.as_bytes())),
+        "invalid file; write its path below `root`, such as /index.html, without a query or a hidden name",
+    );
+}
+
 fn is_name(text: &str) -> bool {
     !matches!(text, "" | "." | "..")
         && text.len() <= NAME_BYTES_MAX
@@ -154,6 +162,18 @@ pub struct Files {
 }
 
 impl Files {
+    /// The settings that serve the file at `path` for `/`.
+    pub(super) fn single(root: &str, path: &str) -> Self {
+        Self {
+            root: root.trim_end_matches('/').into(),
+            suffixes: Vec::new(),
+            index: Vec::new(),
+            fallback: Some(path.to_owned()),
+            precompressed: Vec::new(),
+            content_types: BTreeMap::new(),
+        }
+    }
+
     /// Whether a file or directory of this name is never served.
     pub fn hides(name: &[u8]) -> bool {
         name.starts_with(b".") && name != b".well-known"

@@ -9,6 +9,7 @@ mod compiling;
 mod connections;
 mod databases;
 mod dns_endpoints;
+mod error_pages;
 mod examples;
 mod explaining;
 mod files;

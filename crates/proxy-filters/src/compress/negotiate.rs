@@ -46,8 +46,8 @@ pub fn choose_encoding<'a>(
     (weight(best) >= threshold).then_some(best)
 }
 
-/// Parses `q=0.5`.
-fn parse_weight(parameter: &[u8]) -> Option<Weight> {
+/// Parses `q=0.5` into thousandths.
+pub fn parse_weight(parameter: &[u8]) -> Option<Weight> {
     let (whole, fraction) = match parameter.trim_ascii() {
         [b'q' | b'Q', b'=', whole @ (b'0' | b'1')] => (whole, &[][..]),
         [

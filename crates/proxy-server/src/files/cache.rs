@@ -6,10 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::HeaderValue;
 use proxy_config::compiled::Files;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::error::FileError;
+use super::name::FileName;
 use super::node::{Content, FileRequest, NodeFiles, Representation};
 
 /// The whole cache is emptied this often, so a change on disk shows within this time.
@@ -20,6 +23,9 @@ const BYTES_MAX: usize = 8 << 20;
 const ENTRY_BYTES: usize = 512;
 /// A worker logs at most one error in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// An error page is held in memory, and delays its response.
+const PAGE_BYTES_MAX: u64 = 1 << 20;
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(crate) struct WorkerFiles {
@@ -89,6 +95,49 @@ impl WorkerFiles {
             );
         }
         Ok(file)
+    }
+
+    /// The content and the type of the `fallback` of `files`. A failure is logged.
+    pub(crate) async fn read_error_page(&self, files: &Arc<Files>) -> Option<(Bytes, HeaderValue)> {
+        let now = Instant::now();
+        let error = match timeout(PAGE_TIMEOUT, self.read_fallback(files, now)).await {
+            Ok(Ok(Some(page))) => return Some(page),
+            Ok(Ok(None)) => "the file is larger than 1 MiB".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => FileError::Timeout.to_string(),
+        };
+        if self.next_warning.get() <= Some(now) {
+            self.next_warning.set(Some(now + WARNING_INTERVAL));
+            let path = files.fallback.as_deref();
+            tracing::warn!(root = %files.root, path, %error, "failed to read an error page");
+        }
+        None
+    }
+
+    /// `None` if it is too large.
+    async fn read_fallback(
+        &self,
+        files: &Arc<Files>,
+        now: Instant,
+    ) -> Result<Option<(Bytes, HeaderValue)>, FileError> {
+        let request = FileRequest {
+            name: FileName::ROOT,
+            encodings: Default::default(),
+        };
+        let file = self.open(files, request, now).await?;
+        let content = match &file.content {
+            Content::Read(content) => content.clone(),
+            Content::Open(_) if file.size > PAGE_BYTES_MAX => return Ok(None),
+            Content::Open(open) => {
+                let mut content = Vec::with_capacity(file.size as usize);
+                while (content.len() as u64) < file.size {
+                    let chunk = open.read(content.len() as u64..file.size).await?;
+                    content.extend_from_slice(&chunk);
+                }
+                content.into()
+            }
+        };
+        Ok(Some((content, file.content_type.clone())))
     }
 
     fn warn(&self, files: &Files, error: FileError, now: Instant) {

@@ -12,6 +12,8 @@ use super::error::FileError;
 pub(crate) struct FileName(Vec<u8>);
 
 impl FileName {
+    pub(super) const ROOT: Self = Self(Vec::new());
+
     /// `path` is the request's, after any rewrite.
     pub(crate) fn of_request(method: &Method, path: &str) -> Result<Self, FileError> {
         if !matches!(*method, Method::GET | Method::HEAD) {

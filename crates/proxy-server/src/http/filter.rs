@@ -11,7 +11,7 @@ pub(crate) mod body_prefix;
 pub(crate) mod chain;
 mod configured;
 mod forgeries;
-mod header_edits;
+pub(super) mod header_edits;
 pub(crate) mod hold;
 mod response_rewrite;
 mod stage;

@@ -3,7 +3,7 @@
 //! 1. Route it, unless it asks for a pending ACME challenge.
 //! 2. Run the request filters.
 //! 3. Forward it, or send its route's file, redirect or direct response.
-//! 4. Run the response filters.
+//! 4. Substitute any error page, and run the response filters.
 //! 5. Log it.
 //!
 //! A downstream connection first identifies the client (`request::origin`). It calls [`handle`] for
@@ -35,7 +35,7 @@ use super::request::record::RequestRecord;
 use super::request::report::{report, track_filters};
 use super::request::target::Target;
 use super::request::upload_state::UploadState;
-use super::{files, trace};
+use super::{error_page, files, trace};
 use crate::certificates::managed::HTTP_CHALLENGE_PATH;
 use crate::context::{Routing, Worker};
 use crate::net::timer::Timer;
@@ -70,7 +70,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
         Err(error) => {
             record.request_id = request_id;
             let reason = ReplyReason::InvalidHead(error);
-            return Outcome::Reply(reject(reason, worker, head, record));
+            return Box::pin(reject_unrouted(reason, request, record)).await;
         }
     };
     if target.path.full().starts_with(HTTP_CHALLENGE_PATH)
@@ -81,7 +81,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     }
     if let Some(reason) = refusal(request, &target) {
         record.request_id = request_id;
-        return Outcome::Reply(reject(reason, worker, head, record));
+        return Box::pin(reject_unrouted(reason, request, record)).await;
     }
     let headers = request.trusted_headers(&target);
     let Some(matched) = headers.find_match(listener, &head.method, &target) else {
@@ -90,7 +90,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
             Some(local) => local.no_route(&request.routing.config.services, target.host),
             None => ReplyReason::NoRoute,
         };
-        return Outcome::Reply(reject(reason, worker, head, record));
+        return Box::pin(reject_unrouted(reason, request, record)).await;
     };
     let route = matched.route;
     record.route = Some(route);
@@ -117,6 +117,17 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     }
     record.request_id = context.request_id.into_owned();
     outcome
+}
+
+/// [`reject`], with any error page. Callers box it, to keep the future of other requests small.
+async fn reject_unrouted(
+    reason: ReplyReason,
+    request: &IncomingRequest<'_, '_>,
+    record: &mut RequestRecord<'_>,
+) -> Outcome {
+    let mut reply = reject(reason, &request.connection.worker, request.head, record);
+    error_page::replace_unrouted(request, &record.request_id, &mut reply).await;
+    Outcome::Reply(reply)
 }
 
 /// Why the request must not be routed on its connection.
@@ -319,6 +330,9 @@ async fn filter_local_reply(
     loop {
         record.share_flags(reply.flag);
         let status = reply.status;
+        if let Some(entry) = error_page::find(context, status) {
+            Box::pin(error_page::replace_routed(entry, context, reply)).await;
+        }
         reply.add_standard_headers(&context.request_id, context.worker().clock().date());
         record.grpc_status = (context.is_grpc).then(|| reply.convert_to_grpc(context.received));
         match filters.on_local_reply(context, reply, status, timer).await {

@@ -211,6 +211,7 @@ impl ServiceSockets {
         let http = HttpListener {
             router: config.services.router().clone(),
             headers: HeaderChanges::default(),
+            error_pages: Default::default(),
             filters: Arc::default(),
             http2: Default::default(),
             clients: ClientSettings::for_service_calls(config.edition()),

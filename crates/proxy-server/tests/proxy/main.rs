@@ -11,6 +11,7 @@ mod connection_pool;
 mod databases;
 mod discovery;
 mod dns_endpoints;
+mod error_pages;
 mod examples;
 mod files;
 mod framing;

@@ -72,6 +72,10 @@ pub(super) fn chains(
         let at = Place::new(Kind::Listener, &listener.name).field("sni_domains");
         cx.differs(at, "Envoy serves every host on every connection");
     }
+    if !http.error_pages.entries().is_empty() {
+        let at = Place::new(Kind::Listener, &listener.name).field("error_pages");
+        cx.differs(at, "Envoy sends the original bodies");
+    }
     let shared = shared_settings(listener, http, &config.defaults, routes, cx);
     let chain = |peers: forwarded::Peers| {
         let filter = json!({

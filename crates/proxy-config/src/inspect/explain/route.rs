@@ -11,6 +11,7 @@ use crate::kind::listener::HttpListener;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::route::Route;
+use crate::policy::error_pages::ErrorPages;
 use crate::policy::hash::HashOn;
 use crate::policy::headers::ExplainedHeaders;
 use crate::policy::retry::ExplainedRetry;
@@ -50,6 +51,9 @@ pub struct ExplainedRoute {
     /// The header mutations of the listener, the virtual host and the route.
     #[serde(default)]
     pub headers: ExplainedHeaders,
+    /// The error pages, from the most specific level.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub error_pages: Vec<String>,
     /// The mirror clusters with their percentages.
     #[serde(default)]
     pub mirror: Vec<String>,
@@ -77,6 +81,7 @@ impl ExplainedRoute {
             hash,
             mirror,
             headers: [host_headers, route_headers],
+            error_pages: [host_pages, route_pages],
             filters: _,
         } = route;
         let RouteLimits {
@@ -103,6 +108,11 @@ impl ExplainedRoute {
                 ("listener", &http.headers),
                 ("virtual host", host_headers),
                 ("route", route_headers),
+            ]),
+            error_pages: ErrorPages::explain([
+                ("route", route_pages),
+                ("virtual host", host_pages),
+                ("listener", &http.error_pages),
             ]),
             mirror: mirror.iter().map(ToString::to_string).collect(),
             targets: to.map_or_else(Vec::new, |to| explain_targets(to, Some(request), live)),
@@ -140,6 +150,9 @@ impl ExplainedRoute {
 impl fmt::Display for ExplainedRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.headers.fmt(f)?;
+        for page in &self.error_pages {
+            writeln!(f, "error page for {page}")?;
+        }
         let has_limits = self.idle_timeout.or(self.max_stream_duration).is_some();
         if self.targets.is_empty() && !has_limits {
             return Ok(());

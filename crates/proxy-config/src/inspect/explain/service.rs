@@ -112,6 +112,7 @@ impl Explanation {
         let http = HttpListener {
             router: router.into(),
             headers: HeaderChanges::default(),
+            error_pages: Default::default(),
             filters: [].into(),
             http2: Default::default(),
             clients: ClientSettings::for_service_calls(config.edition()),

@@ -8,6 +8,7 @@ use super::passthrough::TlsRoutes;
 use crate::kind::filter::FilterList;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::router::Router;
+use crate::policy::error_pages::ErrorPages;
 use crate::policy::headers::HeaderChanges;
 use crate::policy::http2::Http2Options;
 
@@ -42,6 +43,8 @@ pub struct HttpListener {
     pub router: Arc<Router>,
     /// The listener's header mutations, which are applied first.
     pub headers: HeaderChanges,
+    /// The listener's error pages, which are tried last.
+    pub error_pages: ErrorPages,
     /// The listener's filters, which run first.
     pub filters: FilterList,
     /// Settings for downstream clients.

@@ -6,6 +6,7 @@ use crate::kind::Spec;
 use crate::kind::filter::FilterSpec;
 use crate::kind::listener::passthrough::TlsRouteSpec;
 use crate::kind::resource::Resource;
+use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::forwarded::validate_trusted_proxies;
 use crate::policy::headers::HeadersSpec;
 use crate::policy::sni_domains::SniDomains;
@@ -33,6 +34,7 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         http2: _,
         connection_keepalive: _,
         headers,
+        error_pages,
         filters,
     } = spec;
     FilterSpec::validate_all(filters, at.field("filters"));
@@ -40,6 +42,7 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         validate_connection_filters(filters, at.field("filters"));
     }
     headers.validate(at.field("headers"));
+    ErrorPageSpec::validate_all(error_pages, at.field("error_pages"));
     if let Some(tls) = tls {
         tls.fields().validate(spec.is_http(), at.field("tls"));
     }
@@ -149,6 +152,7 @@ fn validate_client_settings(spec: &ListenerSpec, at: Validator<'_>) {
         ("trusted_hops", spec.trusted_hops.is_some()),
         ("escaped_slashes", spec.escaped_slashes.is_some()),
         ("http2", spec.http2 != Default::default()),
+        ("error_pages", !spec.error_pages.is_empty()),
         ("lenient_urls", spec.lenient_urls.is_some()),
     ] {
         at.field(field)

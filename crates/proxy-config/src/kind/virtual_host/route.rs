@@ -3,6 +3,8 @@
 //! A new route field is added here and in `inspect::explain::route`. The compiler points out every
 //! place, because each function destructures the spec or the compiled route without `..`.
 
+mod compiled;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,23 +20,25 @@ use crate::kind::service::{Service, ServiceSpec};
 use crate::kind::split::{RouteSubset, Targets, Traffic};
 use crate::kind::virtual_host::action::{Action, FilesAction};
 use crate::kind::virtual_host::limits::RouteLimits;
-use crate::kind::virtual_host::mirror::{Mirror, MirrorSpec};
+use crate::kind::virtual_host::mirror::MirrorSpec;
 use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::matching::spec::MatchSpec;
 use crate::policy::direct_response::RespondSpec;
+use crate::policy::error_pages::{ErrorPageSpec, ErrorPages};
 use crate::policy::files::FilesSpec;
-use crate::policy::hash::{HashPolicy, HashSpec};
+use crate::policy::hash::HashSpec;
 use crate::policy::headers::{HeaderChanges, HeadersSpec};
 use crate::policy::redirect::RedirectSpec;
 use crate::policy::retry::RetrySpec;
-use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
+use crate::policy::retry::compiled::PolicySource;
 use crate::policy::rewrite::{Rewrite, RewriteSpec};
 use crate::policy::upgrade::Upgrades;
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::UpgradeName;
 use crate::value::is_default;
-use crate::value::name::{Name, ResourceName};
+use crate::value::name::Name;
 use crate::value::units::{Size, Time};
+pub use compiled::Route;
 
 const FORWARD_ONLY: &str = "applies only to routes that forward; remove it, or set `to`";
 
@@ -163,6 +167,12 @@ pub struct RouteSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
+    /// Error pages, which take precedence over those of the virtual host and the listener.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub error_pages: Box<[ErrorPageSpec]>,
 }
 
 impl RouteSpec {
@@ -188,6 +198,7 @@ impl RouteSpec {
             mirror,
             subset,
             headers,
+            error_pages,
         } = self;
         at.reject_if(
             !exactly_one(&[
@@ -230,6 +241,7 @@ impl RouteSpec {
         at.field("max_stream_duration")
             .nonzero_time(*max_stream_duration);
         headers.validate(at.field("headers"));
+        ErrorPageSpec::validate_all(error_pages, at.field("error_pages"));
         HashSpec::validate_all(hash, at.field("hash"));
         at.field("subset").label_names(subset);
     }
@@ -257,6 +269,7 @@ impl RouteSpec {
             mirror,
             subset,
             headers,
+            error_pages: _,
         } = self;
         for (field, is_set) in [
             ("timeout", timeout.is_some()),
@@ -323,6 +336,7 @@ pub(super) struct RouteCompiler<'a> {
     context: &'a CompileContext<'a>,
     defaults: Arc<CompiledDefaults>,
     host_headers: Arc<HeaderChanges>,
+    host_pages: ErrorPages,
     /// For the routes that neither add nor skip a filter.
     host_filters: Arc<RouteFilters>,
     no_headers: Arc<HeaderChanges>,
@@ -334,12 +348,14 @@ impl<'a> RouteCompiler<'a> {
     pub(super) fn new(
         host_headers: HeaderChanges,
         host_filters: FilterList,
+        host_pages: ErrorPages,
         context: &'a CompileContext<'a>,
     ) -> Self {
         Self {
             context,
             defaults: CompiledDefaults::from_outputs(context.outputs),
             host_headers: Arc::new(host_headers),
+            host_pages,
             host_filters: Arc::new(RouteFilters {
                 host: host_filters,
                 ..RouteFilters::default()
@@ -373,6 +389,7 @@ impl<'a> RouteCompiler<'a> {
             mirror,
             subset,
             headers,
+            error_pages,
         } = spec;
         let to = match to {
             Some(to) => Some(to.compile(subset, self.context)?),
@@ -387,6 +404,7 @@ impl<'a> RouteCompiler<'a> {
         let service = self.called_service(&action);
         let limits = self.limits(spec, service.is_some());
         let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
+        let own_pages = ErrorPageSpec::compile_all(error_pages);
         Some(Route {
             virtual_host: self.context.resource.name(),
             index,
@@ -408,6 +426,7 @@ impl<'a> RouteCompiler<'a> {
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
             mirror: mirrors.collect::<Option<_>>()?,
             headers: self.headers(headers)?,
+            error_pages: [self.host_pages.clone(), own_pages],
             filters: self.filters(
                 &name.clone().map_or(RouteKey::Index(index), RouteKey::Name),
                 filters,
@@ -466,33 +485,4 @@ impl<'a> RouteCompiler<'a> {
             skip: skip.into(),
         }))
     }
-}
-
-/// A compiled route.
-#[derive(Debug)]
-pub struct Route {
-    /// The virtual host that it belongs to.
-    pub virtual_host: ResourceName,
-    /// The position in the virtual host's `routes`, from 0.
-    pub index: usize,
-    /// The name, which is unique in the virtual host.
-    pub name: Option<Arc<str>>,
-    /// What the route does with a request.
-    pub action: Action,
-    /// The path and host rewrite. Shared by all routes that have none.
-    pub rewrite: Arc<Rewrite>,
-    /// Timeouts and size limits. Shared by adjacent routes with the same values.
-    pub limits: Arc<RouteLimits>,
-    /// The retry policy. Shared by all routes that use the default.
-    pub retry: Arc<RetryPolicy>,
-    /// The allowed protocol upgrades.
-    pub upgrades: Upgrades,
-    /// The hash policies, for clusters that use consistent hashing.
-    pub hash: Box<[HashPolicy]>,
-    /// The clusters that receive copies of requests.
-    pub mirror: Box<[Mirror]>,
-    /// The header mutations of the virtual host, then those of the route.
-    pub headers: [Arc<HeaderChanges>; 2],
-    /// The filters of the virtual host and the route.
-    pub filters: Arc<RouteFilters>,
 }

@@ -29,9 +29,11 @@ pub(super) fn changed_routes(
         filters,
         routes,
         headers,
+        error_pages,
         expect: _,
     } = own;
     if (domains, filters, headers) != (&other.domains, &other.filters, &other.headers)
+        || *error_pages != other.error_pages
         || matching_filters(own) != matching_filters(other)
     {
         return None;

@@ -38,6 +38,7 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
     let protocol = Protocol::Http(HttpListener {
         router: Arc::new(Router::new([Arc::new(host)])),
         headers: HeaderChanges::default(),
+        error_pages: Default::default(),
         filters: Arc::default(),
         http2: Default::default(),
         clients: ClientSettings::for_service_port(),
@@ -87,6 +88,7 @@ fn unlimited_route(virtual_host: &ResourceName, to: Split) -> Route {
         hash: Box::default(),
         mirror: Box::default(),
         headers: Default::default(),
+        error_pages: Default::default(),
         filters: Arc::default(),
     }
 }

@@ -115,7 +115,7 @@ impl Variable {
         matches!(self, Self::Endpoint | Self::Status)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if let Some(name) = text
             .strip_prefix("REQ(")
             .and_then(|it| it.strip_suffix(')'))

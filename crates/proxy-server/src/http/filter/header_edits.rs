@@ -80,14 +80,8 @@ impl Stage for HeaderEdits {
         if edits().next().is_none() {
             return Decision::Continue;
         }
-        let variables = Variables {
-            context,
-            cluster,
-            response: Some(ResponseVariables {
-                status: response.status.as_u16(),
-                endpoint: response.endpoint.unwrap_or_default(),
-            }),
-        };
+        let endpoint = response.endpoint.unwrap_or_default();
+        let variables = Variables::for_response(context, response.status.as_u16(), endpoint);
         remove_connection_fields(response.headers);
         for edit in edits() {
             edit.apply(response.headers, &|variable, out| {
@@ -103,8 +97,8 @@ fn overrides(edit: &HeaderChange, name: &HeaderName) -> bool {
     matches!(edit, HeaderChange::Remove(_) | HeaderChange::Set(..)) && edit.name() == name
 }
 
-/// The values of the variables in header templates.
-struct Variables<'a> {
+/// The values of the variables in header templates and error pages.
+pub(crate) struct Variables<'a> {
     context: &'a RequestContext<'a>,
     cluster: Option<&'a Cluster>,
     response: Option<ResponseVariables<'a>>,
@@ -115,9 +109,21 @@ struct ResponseVariables<'a> {
     endpoint: &'a str,
 }
 
-impl Variables<'_> {
+impl<'a> Variables<'a> {
+    pub(crate) fn for_response(
+        context: &'a RequestContext<'a>,
+        status: u16,
+        endpoint: &'a str,
+    ) -> Self {
+        Self {
+            context,
+            cluster: context.upstream.as_ref().map(|upstream| &*upstream.cluster),
+            response: Some(ResponseVariables { status, endpoint }),
+        }
+    }
+
     /// Appends the value of `variable`, or nothing if it has none.
-    fn write(&self, variable: &Variable, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, variable: &Variable, out: &mut Vec<u8>) {
         let (context, response) = (self.context, self.response.as_ref());
         let (peer_ip, target) = (&context.connection.peer_ip, context.target);
         match variable {
@@ -168,7 +174,7 @@ impl Variables<'_> {
 }
 
 /// Appends what `X-Forwarded-Client-Cert` has under `key`. Multiple names are joined by commas.
-fn write_certificate_field(identity: &PeerIdentity, key: &str, out: &mut Vec<u8>) {
+pub(crate) fn write_certificate_field(identity: &PeerIdentity, key: &str, out: &mut Vec<u8>) {
     let names = match key {
         "Hash" => return append(out, Some(&identity.fingerprint)),
         "Subject" => return append(out, identity.subject.as_ref()),
@@ -182,7 +188,7 @@ fn write_certificate_field(identity: &PeerIdentity, key: &str, out: &mut Vec<u8>
     }
 }
 
-fn append(out: &mut Vec<u8>, value: Option<impl Display>) {
+pub(crate) fn append(out: &mut Vec<u8>, value: Option<impl Display>) {
     if let Some(value) = value {
         write!(out, "{value}").expect("writing to a Vec cannot fail");
     }

@@ -20,6 +20,7 @@ use super::retry_state::RetryState;
 use super::reuse::{UpstreamReuse, reuse_after};
 use super::span::TracedAttempt;
 use super::upload::UploadError;
+use crate::http::error_page::{self, upstream::ReplaceableBody};
 use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::filter::hold::EarlyBody;
 use crate::http::reply::{LocalReply, ReplyReason};
@@ -119,17 +120,16 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         }
         self.retries.release_retry_permit();
 
-        // Without a 100, the upstream may take a body that was sent anyway for the next request.
-        let is_body_unexpected = request.forwards_expect
-            && !self.has_received_continue
-            && request.head.headers.contains_key(header::EXPECT);
-        let reuse = match is_body_unexpected {
-            true => UpstreamReuse::No,
-            false => reuse_after(response, framing),
-        };
+        let reuse = self.reuse(framing);
         let status = response.status;
         let grpc_status = request.is_grpc.then(|| grpc::status(&response.headers));
-        let (source, mut body_filters) = (&mut reader.body(framing), BodyFilters::default());
+        let source = &mut ReplaceableBody::new(reader.body(framing), framing);
+        let page = error_page::find(request.context, status);
+        if let Some(page) = page.filter(|it| it.upstream && !request.is_mirror) {
+            let endpoint = &request.upstream.endpoints[self.endpoint].label;
+            Box::pin(source.replace(page, request.context, self.client.response, endpoint)).await;
+        }
+        let (framing, mut body_filters) = (source.framing, BodyFilters::default());
         if !request.filters.is_empty() {
             let body = (framing != Framing::Empty).then_some::<&mut dyn EarlyBody>(source);
             let filtering = pin!(self.filter_response(status, body));
@@ -140,19 +140,17 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             }
         }
         self.add_affinity_cookie();
-        request.context.set_phase(Phase::Streaming);
-        self.record.upstream_status = status.as_u16();
-        self.record.status = self.client.response.status.as_u16();
-        self.record.grpc_status = grpc_status.flatten();
-        let headers = &self.client.response.headers;
-        self.record.note_response(request.context.worker(), headers);
+        self.record_head(status, grpc_status.flatten());
         let _sampled = match request.is_mirror {
             true => None,
             false => (request.context).sample(self.record.status, self.record.grpc_status),
         };
 
         match self.relay(source, uploading, framing, body_filters).await {
-            Ok(()) if request.context.upload.is_complete() => ExchangeEnd::Complete(reuse),
+            Ok(()) if request.context.upload.is_complete() => match source.is_abandoned {
+                true => ExchangeEnd::Complete(UpstreamReuse::No),
+                false => ExchangeEnd::Complete(reuse),
+            },
             Ok(()) => {
                 // The client is still sending a body that will not be read.
                 self.record.connection = ConnectionOption::Close;
@@ -160,6 +158,29 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             }
             Err(interruption) => self.interrupt(interruption),
         }
+    }
+
+    /// Whether the connection can be reused after a complete response.
+    fn reuse(&self, framing: Framing) -> UpstreamReuse {
+        // Without a 100, the upstream may take a body that was sent anyway for the next request.
+        let is_body_unexpected = self.request.forwards_expect
+            && !self.has_received_continue
+            && self.request.head.headers.contains_key(header::EXPECT);
+        match is_body_unexpected {
+            true => UpstreamReuse::No,
+            false => reuse_after(self.client.response, framing),
+        }
+    }
+
+    /// Records the head that is about to be relayed. `status` is the one before any filter.
+    fn record_head(&mut self, status: StatusCode, grpc_status: Option<u16>) {
+        self.request.context.set_phase(Phase::Streaming);
+        self.record.upstream_status = status.as_u16();
+        self.record.status = self.client.response.status.as_u16();
+        self.record.grpc_status = grpc_status;
+        let headers = &self.client.response.headers;
+        self.record
+            .note_response(self.request.context.worker(), headers);
     }
 
     /// Records that the exchange has ended, and returns the time.

@@ -1,10 +1,10 @@
-//! Lists the checks for the roots and fallbacks that a change brings to this node.
+//! Lists the checks for the roots, fallbacks and error pages that a change brings to this node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mesh_report::report::CheckFinding;
-use proxy_config::compiled::{CompiledConfig, Files};
+use proxy_config::compiled::{CompiledConfig, ErrorPages, Files, Protocol};
 
 use super::check::{Check, Expected, Test};
 
@@ -24,18 +24,39 @@ pub(super) fn checks(before: &CompiledConfig, after: &CompiledConfig) -> Vec<Che
     added.map(check).collect()
 }
 
-/// The `files` of all routes, by a description of what is checked.
+/// The `files` of all routes and error pages, by a description of what is checked.
 fn served(config: &CompiledConfig) -> BTreeMap<String, Arc<Files>> {
     let routers = config.listeners.values().filter_map(|it| it.router());
     let mut served = BTreeMap::new();
+    let mut add = |files: &Arc<Files>, owner: String| {
+        let fallback = files.fallback.as_deref().unwrap_or_default();
+        served.insert(
+            format!("{}{fallback} of {owner}", files.root),
+            files.clone(),
+        );
+    };
     for router in routers.chain([config.services.router()]) {
-        for host in router.virtual_hosts() {
-            for files in host.routes().filter_map(|(_, route)| route.action.files()) {
-                let fallback = files.fallback.as_deref().unwrap_or_default();
-                let subject = format!("{}{fallback} of VirtualHost/{}", files.root, host.name());
-                served.insert(subject, files.clone());
+        for (_, route) in router
+            .virtual_hosts()
+            .into_iter()
+            .flat_map(|it| it.routes())
+        {
+            let pages = route.error_pages.iter().flat_map(page_files);
+            for files in pages.chain(route.action.files()) {
+                add(files, format!("VirtualHost/{}", route.virtual_host));
+            }
+        }
+    }
+    for listener in config.listeners.values() {
+        if let Protocol::Http(http) = &listener.protocol {
+            for files in page_files(&http.error_pages) {
+                add(files, format!("Listener/{}", listener.name));
             }
         }
     }
     served
+}
+
+fn page_files(pages: &ErrorPages) -> impl Iterator<Item = &Arc<Files>> {
+    pages.entries().iter().filter_map(|it| it.file.as_ref())
 }

@@ -42,6 +42,7 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
                 hash: Box::new([]),
                 mirror: Box::default(),
                 headers: Default::default(),
+                error_pages: Default::default(),
                 filters: Arc::default(),
             }),
         )
