@@ -61,7 +61,7 @@ fn settings_are_checked_compared_exported_and_shown() {
         diff.stdout
     );
 
-    let mut run = mesh.nodes[0].run(&["api", "--settings-dir"]);
+    let mut run = mesh.nodes[0].run(&["api", "--follow-settings", "--settings-dir"]);
     run.arg(mesh.dir.path().join("settings"))
         .args(["--", "sleep", "600"]);
     let _run = Lines::spawn(run.env("SKEIN_PARENT_PID", std::process::id().to_string()));

@@ -48,6 +48,8 @@ impl Application {
         command.arg("--settings-dir").arg(directory);
         if journal == INSTANCES {
             command.args(["--port", &address.port().to_string()]);
+        } else {
+            command.arg("--follow-settings");
         }
         command.args([
             "--",

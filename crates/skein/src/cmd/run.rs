@@ -111,6 +111,7 @@ impl Run {
             },
             directory: directory.map(|it| Rc::new(RefCell::new(it))),
             allowed_variables: self.settings_env.clone(),
+            is_one_off: !is_instance && !self.follow_settings,
         };
         let mut settings = Follower::new(target, &first, None);
         drop(first);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use service_local::protocol::Settings;
+use tokio::time::Instant;
 
 use super::member::Member;
 use super::permit::has_failed;
@@ -102,7 +103,19 @@ impl Group {
         }
     }
 
+    fn note_replacements(&mut self, now: Instant) {
+        let mut later = Vec::<&Member>::new();
+        for member in self.members.values_mut().rev() {
+            if member.ended.is_none() {
+                later.push(member);
+            } else if later.iter().any(|it| it.replaces(member, now)) {
+                member.is_outdated = true;
+            }
+        }
+    }
+
     pub(super) fn forget_ended(&mut self) {
+        self.note_replacements(Instant::now());
         let ended = self
             .members
             .iter()
@@ -183,7 +196,6 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use service_local::protocol::{SettingsPhase, SettingsState};
-    use tokio::time::Instant;
 
     use super::*;
 
@@ -245,6 +257,22 @@ mod tests {
         assert_eq!(group.offers(), "bba");
         group.audience = Audience::All;
         assert_eq!(group.offers(), "bbb");
+    }
+
+    #[test]
+    fn a_crash_is_listed_until_a_replacement_has_run_its_version() {
+        let mut group = Group::default();
+        let reason = String::new();
+        group.report(1, "b", SettingsPhase::Current);
+        group.report(2, "b", SettingsPhase::Failed { reason });
+        group.member(2).ended = Some(Instant::now());
+        for (pid, version, seconds, is_listed) in
+            [(3, "a", 20, true), (4, "b", 0, true), (4, "b", 20, false)]
+        {
+            group.report(pid, version, SettingsPhase::Current);
+            group.note_replacements(Instant::now() + Duration::from_secs(seconds));
+            assert_eq!(group.members[&2].is_listed(), is_listed);
+        }
     }
 
     #[test]

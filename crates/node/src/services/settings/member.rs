@@ -13,6 +13,8 @@ use super::restarts::TEXT_BYTES_MAX;
 
 /// The instance of a new session counts as down only after this long, since it is yet to be probed.
 const FIRST_PROBE_TIME: Duration = Duration::from_secs(5);
+/// A crash is listed until its replacement has been healthy for this long, so a roll-out sees it.
+const RECOVERY_TIME: Duration = Duration::from_secs(15);
 
 /// What a session sends to its holder.
 #[derive(Clone, Default)]
@@ -45,7 +47,7 @@ pub(crate) struct Member {
     /// It was not down when it was restarted for its offer, so a failure stops that version.
     pub(super) was_restarted: bool,
     pub(super) ended: Option<Instant>,
-    /// It has ended, and the Service's version has changed since.
+    /// It has ended, and has been replaced, or the Service's version has changed since.
     pub(super) is_outdated: bool,
     /// When its health last changed, or it was restarted.
     since: Instant,
@@ -170,6 +172,16 @@ impl Member {
             None if self.state.is_none() => false,
             None => !self.is_draining || self.is_trying() || self.failure().is_some(),
         }
+    }
+
+    /// Whether it shows that the version on which `crashed` ended does work in its place.
+    pub(super) fn replaces(&self, crashed: &Self, now: Instant) -> bool {
+        crashed.ended.is_some_and(|ended| ended <= self.since)
+            && self.listen == crashed.listen
+            && self.condition.is_healthy
+            && self.since + RECOVERY_TIME <= now
+            && self.phase() == Phase::Current
+            && self.offered() == crashed.offered()
     }
 
     pub(super) fn phase(&self) -> Phase {

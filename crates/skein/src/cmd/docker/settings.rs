@@ -82,6 +82,7 @@ impl<'a> Delivery<'a> {
                     },
                     directory: Some(self.directory.clone()),
                     allowed_variables: None,
+                    is_one_off: false,
                 };
                 self.follower = Some(Follower::new(target, settings, self.taken.take()));
             }

@@ -91,6 +91,9 @@ pub(crate) struct Run {
     /// Directory for the files of Settings [default: a private one, in $SKEIN_SETTINGS_DIR]
     #[arg(long, value_name = "PATH")]
     pub(super) settings_dir: Option<PathBuf>,
+    /// Restart or signal the command for new Settings although it has no port, as for a worker
+    #[arg(long, conflicts_with = "no_settings")]
+    pub(super) follow_settings: bool,
     /// Ignore the Service's Settings
     #[arg(long, conflicts_with_all = ["settings_env", "settings_dir"])]
     pub(super) no_settings: bool,

@@ -18,6 +18,8 @@ use super::session::{Event, Session};
 
 /// Longer durations are cut to this, so that no deadline overflows.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+const NOT_FOLLOWED: &str = "the settings have changed, but the command keeps its own; without a \
+    port, it is restarted or signalled only with --follow-settings";
 
 /// The first process of a command or container.
 pub(crate) trait Reloadable {
@@ -34,6 +36,9 @@ pub(crate) struct Target {
     pub(crate) directory: Option<Rc<RefCell<Directory>>>,
     /// `--settings-env`.
     pub(crate) allowed_variables: Option<Vec<String>>,
+    /// It may be a migration or a shell, so it is never restarted or signalled. It reports no state,
+    /// so it gets no permit, and no change waits for it or fails over it.
+    pub(crate) is_one_off: bool,
 }
 
 /// Follows the Settings of one command or container.
@@ -137,7 +142,7 @@ impl Follower {
 
     /// The command was stopped on purpose, so its failure no longer holds the other instances back.
     pub(crate) fn withdraw_failure(&self, session: &mut Session) {
-        if self.failure().is_some() {
+        if self.failure().is_some() && !self.target.is_one_off {
             let phase = SettingsPhase::AwaitsStart;
             session.set_settings_state(&SettingsState {
                 phase,
@@ -149,15 +154,24 @@ impl Follower {
     /// Sends the state to the node. Returns a line for the log if there is news.
     pub(crate) fn report(&mut self, session: &mut Session) -> Option<String> {
         let state = self.machine.state();
-        session.set_settings_state(&state);
+        if !self.target.is_one_off {
+            session.set_settings_state(&state);
+        }
         let is_new = state.offered != self.reported.offered || state.phase != self.reported.phase;
         self.reported = state;
-        is_new.then(|| describe(&self.reported))
+        is_new.then(|| match self.reported.phase {
+            SettingsPhase::WantsRestart if self.target.is_one_off => NOT_FOLLOWED.to_owned(),
+            _ => describe(&self.reported),
+        })
     }
 }
 
 impl Target {
     fn offer(&self, settings: &Settings) -> Offer {
+        let on_change = match &settings.on_change {
+            OnChange::Signal(_) if self.is_one_off => &OnChange::Restart,
+            other => other,
+        };
         Offer {
             version: settings.version.clone(),
             env: match self.subject.is_container {
@@ -166,8 +180,8 @@ impl Target {
             },
             files: settings.files.clone().into(),
             rules: Rules {
-                restarts: settings.on_change == OnChange::Restart,
-                signal: reload_signal(&settings.on_change).unwrap_or_default(),
+                restarts: *on_change == OnChange::Restart,
+                signal: reload_signal(on_change).unwrap_or_default(),
                 start_timeout: settings.start_timeout.min(MAX_DURATION),
                 min_healthy_time: settings.min_healthy_time.min(MAX_DURATION),
             },

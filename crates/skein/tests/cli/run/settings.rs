@@ -160,7 +160,7 @@ fn a_restart_follows_a_revert_and_ends_with_sigterm() {
 #[test]
 fn a_command_without_a_port_takes_settings_that_are_created_later() {
     let node = FakeNode::new();
-    let mut run = node.spawn(&[], &["sh", "-c", APP], Stdio::piped());
+    let mut run = node.spawn(&["--follow-settings"], &["sh", "-c", APP], Stdio::piped());
     let mut session = node.accept_with(Settings::default());
     let [_, directory] = run.starts_with(" ");
     assert_eq!(session.outcome(), Current);
@@ -199,6 +199,33 @@ fn a_command_without_a_port_takes_settings_that_are_created_later() {
     run.starts_with(" ");
     run.signal(Signal::TERM);
     run.wait();
+}
+
+#[test]
+fn a_one_off_command_is_neither_signalled_nor_restarted() {
+    let node = FakeNode::new();
+    let script = r#"
+        trap 'echo hup' HUP; echo start
+        until grep -qs last "$SKEIN_SETTINGS_DIR/conf/a"; do sleep 0.02; done"#;
+    let with = |on_change, file| Settings {
+        on_change,
+        ..settings("a", file)
+    };
+    let mut run = node.spawn(&[], &["sh", "-c", script], Stdio::null());
+    let mut session = node.accept_with(with(OnChange::Signal("HUP".into()), "1"));
+    assert_eq!(run.line().unwrap(), "start");
+    for next in [
+        Settings::default(),
+        with(OnChange::Signal("HUP".into()), "2"),
+        with(OnChange::Restart, "3"),
+        with(OnChange::None, "last"),
+    ] {
+        session.send(&NodeMessage::Settings(next));
+    }
+    // It has asked for no permit.
+    assert_eq!(session.receive(), RunMessage::Close);
+    drop(session);
+    assert_eq!((run.wait().code(), run.line()), (Some(0), None));
 }
 
 #[test]

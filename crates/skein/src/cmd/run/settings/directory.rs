@@ -81,6 +81,12 @@ impl Directory {
         let path: PathBuf = std::path::absolute(path)?.components().collect();
         let is_created = create_private(&path)?;
         let lock = lock(&path)?;
+        // Its links would be taken for this process's own, and removed.
+        if generation(&path).is_none() && path.join(CURRENT).symlink_metadata().is_ok() {
+            return Err(io::Error::other(
+                "another program keeps a volume there; choose an empty directory",
+            ));
+        }
         if readers == Readers::Containers {
             lock.set_permissions(Permissions::from_mode(0o755))?;
         }
@@ -321,6 +327,17 @@ mod tests {
         assert_eq!(resolved.metadata().unwrap().mode() & 0o077, 0);
         drop(directory);
         assert_eq!(Vec::from_iter(entries(&path)), [path.join("mine")]);
+    }
+
+    #[test]
+    fn the_volume_of_another_program_is_left_alone() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("volume");
+        create_private(&path).unwrap();
+        symlink("..2026_01_01", path.join(CURRENT)).unwrap();
+        symlink("..data/a", path.join("a")).unwrap();
+        assert!(Directory::open(&path, Readers::Command).is_err());
+        assert_eq!(entries(&path).count(), 2);
     }
 
     #[tokio::test]

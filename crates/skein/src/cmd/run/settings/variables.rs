@@ -18,8 +18,14 @@ const PROTECTED: &str = "\
     DOTNET_STARTUP_HOOKS DOTNET_ADDITIONAL_DEPS DOTNET_ROOT* DOTNET_PROFILER* CORECLR_* \
     GOFLAGS RUSTC* GIT_CONFIG* GIT_SSH* GIT_EXEC_PATH GIT_PROXY_COMMAND GIT_EXTERNAL_DIFF \
     GTK_MODULES GIO_EXTRA_MODULES QT_PLUGIN_PATH SASL_PATH KRB5_CONFIG DOCKER_HOST DOCKER_CONFIG \
-    OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE *_CA_BUNDLE *_PROXY \
+    OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE *_CA_BUNDLE \
+    *HTTP_PROXY *HTTPS_PROXY *FTP_PROXY *GRPC_PROXY ALL_PROXY NO_PROXY SOCKS*_PROXY WS*_PROXY RSYNC_PROXY \
     NOTIFY_SOCKET LISTEN_PID* LISTEN_FD* WATCHDOG_PID WATCHDOG_USEC SKEIN_*";
+/// The exceptions: common variables that only set a mode.
+const HARMLESS: &str = "\
+    PYTHONUNBUFFERED PYTHONDONTWRITEBYTECODE PYTHONFAULTHANDLER PYTHONHASHSEED PYTHONIOENCODING \
+    PYTHONUTF8 PYTHONOPTIMIZE PYTHONASYNCIODEBUG PYTHONTRACEMALLOC PYTHON_ENV \
+    NPM_CONFIG_LOGLEVEL NPM_CONFIG_PRODUCTION LD_SDK_KEY";
 
 /// Parses one entry of `--settings-env`. An empty one matches nothing.
 pub(crate) fn pattern(text: &str) -> Result<String, &'static str> {
@@ -32,11 +38,16 @@ pub(crate) fn pattern(text: &str) -> Result<String, &'static str> {
 /// Fails with the reason, which never contains the value. `allowed` is `--settings-env`.
 pub(super) fn check(name: &str, value: &[u8], allowed: Option<&[String]>) -> Result<(), String> {
     let upper = name.to_ascii_uppercase();
-    let is_protected = PROTECTED.split(' ').any(|it| matches(it, &upper));
+    let is_in = |list: &str| list.split(' ').any(|it| matches(it, &upper));
+    let is_protected = is_in(PROTECTED) && !is_in(HARMLESS);
     let problem = if !is_valid_variable_name(name) {
         "has an invalid name"
     } else if is_protected && !allowed.is_some_and(|all| all.iter().any(|it| it == name)) {
-        "can load code or redirect the command; to allow it, name it in `skein run --settings-env`"
+        // The name alone would refuse all other variables.
+        let others = allowed.map_or_else(|| "*".to_owned(), |all| all.join(","));
+        &format!(
+            "can load code or redirect the command; to allow it, use `skein run --settings-env '{others},{name}'`"
+        )
     } else if allowed.is_some_and(|all| !all.iter().any(|it| matches(it, name))) {
         "is not allowed by `skein run --settings-env`"
     } else if value.contains(&0) {
@@ -72,6 +83,8 @@ mod tests {
             "https_proxy",
             "_JAVA_OPTIONS",
             "SKEIN_A",
+            "PYTHONPATH",
+            "PYTHONWARNINGS",
         ] {
             assert!(
                 check(name, b"", None).is_err() && !allows("*,LD_*", name),
@@ -79,13 +92,21 @@ mod tests {
             );
             assert!(allows(name, name));
         }
-        for name in ["LOG_LEVEL", "NODE_ENV", "LISTEN_ADDR", "LDAP_URL"] {
+        for name in [
+            "LOG_LEVEL",
+            "NODE_ENV",
+            "LISTEN_ADDR",
+            "LDAP_URL",
+            "PYTHONUNBUFFERED",
+            "TRUST_PROXY",
+        ] {
             assert!(
                 check(name, b"", None).is_ok() && allows("A, *", name),
                 "{name}"
             );
             assert!(!allows("", name) && !allows("APP_*", name));
         }
+        assert!(check("PATH", b"", None).unwrap_err().contains("'*,PATH'"));
         assert!(check("A=B", b"", None).is_err() && check("A", b"\0", None).is_err());
         assert!(check("A", &vec![1; MAX_VARIABLE_BYTES], None).is_err());
     }
