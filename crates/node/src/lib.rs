@@ -11,6 +11,7 @@
 //! | `config` | Admission, history, staging and activation of the config |
 //! | `acme` | Obtaining, renewing and serving managed certificates |
 //! | `services` | Instances, certificates and names of services |
+//! | `oidc` | Storing the sessions of `oidc` filters |
 //! | `agent` | The feed from servers to agents, at both ends |
 //! | `xds` | Serving the config to Envoys and gRPC clients |
 //! | `observe` | Status, metrics, events and the views of the dashboard and the CLI |
@@ -28,6 +29,7 @@ mod config;
 pub mod fuzz;
 mod mesh;
 mod observe;
+mod oidc;
 mod rollouts;
 mod runtime;
 mod services;

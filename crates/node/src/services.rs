@@ -26,7 +26,7 @@ mod permission;
 pub(crate) mod problems;
 mod registrar;
 pub(crate) mod registration;
-mod servers;
+pub(crate) mod servers;
 pub(crate) mod sessions;
 pub(crate) mod settings;
 mod static_owner;

@@ -1,6 +1,6 @@
 //! What `jwt`, `basic_auth` and `api_key` do before and after they verify credentials.
 
-mod source;
+pub(crate) mod source;
 
 use std::borrow::Cow;
 use std::fmt::Write;

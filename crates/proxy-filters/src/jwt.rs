@@ -23,9 +23,10 @@ use crate::api::request::Request;
 use crate::credentials::{AuthResults, Authenticator, Presented, auth_results, redact};
 use crate::jwks::RemoteKeys;
 use crate::node::NodeContext;
-use cache::TokenCache;
+pub(crate) use cache::TokenCache;
 use rejection::Rejection;
 use verifier::{Verified, Verifier};
+pub(crate) use verifier::{claim_header, verify_once};
 
 /// How long a request waits for a key set to be fetched.
 const KEY_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -6,9 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proxy_client::Permits;
+use proxy_config::ValueError;
+use proxy_config::secret::SecretValueSource;
 
+use crate::api::factory::StartError;
 use crate::jwks::KeySets;
 use crate::password_checks::PasswordChecks;
+use crate::session_store::Realms;
 use crate::shares::ShareExchange;
 
 /// What a node provides to its filters.
@@ -28,6 +32,16 @@ pub struct NodeContext {
     pub password_checks: Arc<PasswordChecks>,
     /// Restricts the URLs that filters call.
     pub dial_policy: Option<Arc<dyn DialPolicy>>,
+    /// The sessions of `oidc` filters.
+    pub realms: Arc<Realms>,
+    /// `None` can use only values that are not sealed.
+    pub secrets: Option<Arc<dyn SecretOpener>>,
+}
+
+/// Decrypts the values of Secrets.
+pub trait SecretOpener: Debug + Send + Sync {
+    /// The plain value, unless this node lacks its data key.
+    fn open_secret(&self, source: &SecretValueSource) -> Result<Vec<u8>, ValueError>;
 }
 
 /// Keeps the filters of one namespace from the instances of another.
@@ -37,6 +51,14 @@ pub trait DialPolicy: Debug + Send + Sync {
 }
 
 impl NodeContext {
+    pub(crate) fn open_secret(&self, source: &SecretValueSource) -> Result<Vec<u8>, StartError> {
+        let opened = match &self.secrets {
+            Some(secrets) => secrets.open_secret(source),
+            None => source.open(|_, _| None),
+        };
+        opened.map_err(|error| StartError(error.to_string()))
+    }
+
     pub(crate) fn permits_of(&self, namespace: &Arc<str>) -> Option<Permits> {
         let (policy, namespace) = (self.dial_policy.clone()?, namespace.clone());
         Some(Arc::new(move |address| policy.permits(&namespace, address)))
@@ -54,6 +76,8 @@ impl Default for NodeContext {
             key_sets: Arc::default(),
             password_checks: Arc::default(),
             dial_policy: None,
+            realms: Arc::default(),
+            secrets: None,
         }
     }
 }

@@ -182,6 +182,7 @@ fn steps(kind: &FilterKind, at: &Place, cx: &mut Context<'_>) -> Result<Vec<Step
             steps.push(identity::jwt(settings, at, cx));
             Ok(steps)
         }
+        FilterKind::Oidc(_) => Err(Refusal::new("", "OIDC sessions work only in Skein")),
         FilterKind::RateLimit(settings) => Ok(vec![rate_limit::step(settings, at, cx)?]),
         FilterKind::Wasm(_) => Err(Refusal::new("", "plugins run only in Skein")),
     }

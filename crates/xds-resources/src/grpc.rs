@@ -207,6 +207,7 @@ fn is_unprotected(listener: &Listener, route: &Route, cx: &mut Context<'_>) -> b
             | FilterKind::BasicAuth(_)
             | FilterKind::ExtAuthz(_)
             | FilterKind::Jwt(_)
+            | FilterKind::Oidc(_)
             | FilterKind::Wasm(_) => true,
         };
         is_unprotected &= !protects;

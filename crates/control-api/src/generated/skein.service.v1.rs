@@ -291,6 +291,92 @@ pub struct CoordinateResponse {
     #[prost(bool, tag = "3")]
     pub is_stopped: bool,
 }
+/// An operation on the sessions of one filter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OidcSessionRequest {
+    /// Derived from the filter's secret, so only a node that has it can name these sessions.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub realm_token: ::prost::bytes::Bytes,
+    /// What to do.
+    #[prost(enumeration = "oidc_session_request::Action", tag = "2")]
+    pub action: i32,
+    /// The session, as 32 hex digits. The first ten are its expiry in Unix seconds.
+    #[prost(string, tag = "3")]
+    pub id: ::prost::alloc::string::String,
+    /// The expected revision; 0 for a new session.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    /// The encrypted session, or a cursor.
+    #[prost(string, tag = "5")]
+    pub value: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `OidcSessionRequest`.
+pub mod oidc_session_request {
+    /// What to do.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        /// Invalid.
+        Unspecified = 0,
+        /// Returns a session.
+        Get = 1,
+        /// Writes `value` if the session is at `revision` and has not ended, and then returns it.
+        Swap = 2,
+        /// Deletes a session, lists it as ended, and returns its last value.
+        End = 3,
+        /// Lists the sessions that have ended since the cursor in `value`.
+        ListEnded = 4,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ACTION_UNSPECIFIED",
+                Self::Get => "ACTION_GET",
+                Self::Swap => "ACTION_SWAP",
+                Self::End => "ACTION_END",
+                Self::ListEnded => "ACTION_LIST_ENDED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+                "ACTION_GET" => Some(Self::Get),
+                "ACTION_SWAP" => Some(Self::Swap),
+                "ACTION_END" => Some(Self::End),
+                "ACTION_LIST_ENDED" => Some(Self::ListEnded),
+                _ => None,
+            }
+        }
+    }
+}
+/// The result of an operation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OidcSessionResponse {
+    /// The encrypted session, or the next cursor.
+    #[prost(string, tag = "1")]
+    pub value: ::prost::alloc::string::String,
+    /// The revision of the session's last change; 0 if it does not exist.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    /// The ids of ended sessions.
+    #[prost(string, repeated, tag = "3")]
+    pub ended: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Generated server implementations.
 pub mod issuance_server {
     #![allow(missing_docs)]
@@ -826,6 +912,186 @@ pub mod restarts_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.service.v1.Restarts", "Coordinate"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod oidc_sessions_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// The sessions of `oidc` filters. Agents call it, and a server uses its own store.
+    pub trait OidcSessions: Send + Sync + 'static {
+        /// Reads or changes the sessions of one filter. It can be repeated. Needs a quorum.
+        fn execute(
+            &self,
+            request: tonic::Request<super::OidcSessionRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::OidcSessionResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`OidcSessions`].
+    #[derive(Debug)]
+    pub struct OidcSessionsServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> OidcSessionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for OidcSessionsServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: OidcSessions> rpc::Service for OidcSessionsServer<T> {
+        const NAME: &'static str = "skein.service.v1.OidcSessions";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Execute" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.execute(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod oidc_sessions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The sessions of `oidc` filters. Agents call it, and a server uses its own store.
+    #[derive(Debug, Clone)]
+    pub struct OidcSessionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl OidcSessionsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> OidcSessionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> OidcSessionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            OidcSessionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reads or changes the sessions of one filter. It can be repeated. Needs a quorum.
+        pub async fn execute(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OidcSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OidcSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.service.v1.OidcSessions/Execute",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.service.v1.OidcSessions", "Execute"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -53,6 +53,7 @@ const ROUTINE: &[(&str, &[&str])] = &[
     ("Issuance", &["Issue"]),
     ("Instances", &["Register"]),
     ("Restarts", &["Coordinate"]),
+    ("OidcSessions", &["Execute"]),
 ];
 
 /// Whether a call is recorded only if it is denied.

@@ -14,6 +14,7 @@ use crate::base::state::feed::FeedStatus;
 use crate::base::state::phase::{Phase, PhaseHandle};
 use crate::config::persist;
 use crate::mesh::reports::attach_to_servers;
+use crate::oidc;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, tasks};
 use crate::trust::identity::keeper::{Keeper, Source};
@@ -148,5 +149,7 @@ impl<'a> Agent<'a> {
         tasks.spawn("feed client", client.run());
         let reports = attach_to_servers(self.identity.clone(), node.reporters.local().clone());
         tasks.spawn("report streams", reports);
+        let sessions = oidc::serve_agent(data_plane.realms.clone(), self.identity.clone());
+        tasks.spawn("OIDC sessions", sessions);
     }
 }

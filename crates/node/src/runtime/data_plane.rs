@@ -10,6 +10,7 @@ use mesh_identity::CredentialsDir;
 use proxy_config::compiled::TargetNode;
 use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
+use proxy_filters::session_store::Realms;
 use proxy_filters::shares::ShareExchange;
 use proxy_server::{ProxyOptions, ProxyServer, ServiceOptions};
 use tls::service::ServiceCertificates;
@@ -42,6 +43,7 @@ pub(super) struct DataPlane {
     pub(super) proxy: Arc<ProxyServer>,
     pub(super) traffic: TrafficLog,
     pub(super) shares: Arc<ShareExchange>,
+    pub(super) realms: Arc<Realms>,
     pub(super) gossip_keys: KeyRing,
     pub(super) data_keys: DataKeys,
     pub(super) certificates: LocalCertificates,
@@ -62,7 +64,7 @@ impl DataPlane {
             None => KeyRing::development(),
         };
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
-        let shares = Arc::new(ShareExchange::new(hash_secret(options, &gossip_keys)));
+        let filters = filter_context(options, &gossip_keys, &data_keys);
         let modules = Arc::new(ModuleCache::new(&options.data_dir));
         let (sessions, service_tls) = (Sessions::new(), ServiceCertificates::default());
         let proxy = Arc::new(ProxyServer::start(ProxyOptions {
@@ -72,12 +74,7 @@ impl DataPlane {
             data_dir: Some(options.data_dir.clone()),
             private_keys: Arc::new(data_keys.clone()),
             modules: modules.clone(),
-            node: NodeContext {
-                name: options.name.to_string().into(),
-                cache_dir: Some(options.data_dir.join("filters")),
-                shares: shares.clone(),
-                ..NodeContext::default()
-            },
+            node: filters.clone(),
             service_certificates: service_tls.clone(),
             services: service_options(options, &sessions),
             ..ProxyOptions::default()
@@ -113,7 +110,8 @@ impl DataPlane {
             services: Arc::new(ServiceHost::start(options, sources)?),
             traffic: TrafficLog::new(proxy.metrics(), active.subscribe()),
             proxy,
-            shares,
+            shares: filters.shares,
+            realms: filters.realms,
             gossip_keys,
             data_keys,
             certificates,
@@ -149,6 +147,16 @@ impl DataPlane {
             dns: Arc::new(dns),
             ..self.clone()
         }
+    }
+}
+
+fn filter_context(options: &NodeOptions, gossip_keys: &KeyRing, keys: &DataKeys) -> NodeContext {
+    NodeContext {
+        name: options.name.to_string().into(),
+        cache_dir: Some(options.data_dir.join("filters")),
+        shares: Arc::new(ShareExchange::new(hash_secret(options, gossip_keys))),
+        secrets: Some(Arc::new(keys.clone())),
+        ..NodeContext::default()
     }
 }
 

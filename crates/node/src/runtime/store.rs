@@ -98,6 +98,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
         shutdown.clone(),
     );
     tasks::start_store_server(node, store, &server);
+    let oidc_sessions = tasks::start_oidc(node, &server);
     tasks::start_rollouts(node, &server, ports.status());
     (node.tasks).spawn("member liveness", liveness.run(store.clone()));
     let secure = node.identity.as_ref().map(|identity| {
@@ -132,6 +133,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                 };
                 let services = (identity.services(&authority, config.clone(), shutdown))
                     .with(RestartService::server(authority.clone(), config))
+                    .with(oidc_sessions)
                     .with(IssuanceServer::new(tasks::issuer(node)))
                     .with(registration.into_server());
                 let reporting = node.reporters.agent_service(shutdown);

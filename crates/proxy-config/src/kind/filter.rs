@@ -13,6 +13,7 @@ pub mod ext_authz;
 pub mod fault;
 pub mod grpc_web;
 pub mod jwt;
+pub mod oidc;
 pub mod rate_limit;
 pub mod wasm;
 
@@ -52,6 +53,8 @@ filters! {
     grpc_web: GrpcWeb(grpc_web::GrpcWebSpec, grpc_web::GrpcWeb) since "0.3",
     /// Requires a valid JSON Web Token.
     jwt: Jwt(jwt::JwtSpec, jwt::Jwt),
+    /// Signs browsers in at an OpenID Connect provider.
+    oidc: Oidc(oidc::OidcSpec, oidc::Oidc) since "0.3",
     /// Limits the rate of requests.
     rate_limit: RateLimit(rate_limit::RateLimitSpec, rate_limit::RateLimit),
     /// Runs a proxy-wasm plugin.
@@ -206,6 +209,7 @@ impl FilterKind {
             Self::ApiKey(settings) => settings.trusted_headers(),
             Self::BasicAuth(settings) => settings.trusted_headers(),
             Self::Jwt(settings) => settings.trusted_headers(),
+            Self::Oidc(settings) => &settings.trusted_headers,
             _ => &[],
         }
     }
@@ -230,19 +234,22 @@ impl FilterSpec {
             }
             // Otherwise `skip_filters` with that type would also skip this filter.
             let name = spec.name.as_ref().map_or("", Name::as_str);
-            // Version 0.2 accepted the name `grpc_web`.
-            let is_reserved = FilterKind::TYPES.contains(&name) && name != "grpc_web";
+            // Version 0.2 accepted these names.
+            let is_reserved =
+                FilterKind::TYPES.contains(&name) && !matches!(name, "grpc_web" | "oidc");
             at.field("name").reject_if(
                 is_reserved && spec.types().all(|own| own != name),
                 format_args!("`{name}` is another type of filter; choose a different name"),
             );
         }
-        let first_jwt = specs.iter().position(|spec| spec.jwt.is_some());
-        for (index, spec) in specs[..first_jwt.unwrap_or(0)].iter().enumerate() {
+        let first_verifier = specs
+            .iter()
+            .position(|spec| spec.jwt.is_some() || spec.oidc.is_some());
+        for (index, spec) in specs[..first_verifier.unwrap_or(0)].iter().enumerate() {
             at.item(index).reject_if(
                 spec.authorize.as_ref().is_some_and(|it| it.uses_claims())
                     || spec.rate_limit.as_ref().is_some_and(|it| it.uses_claims()),
-                "this uses claims before any token is verified; move the filter after `jwt`",
+                "this uses claims before any token is verified; move the filter after `jwt` or `oidc`",
             );
         }
         if specs.iter().all(|spec| spec.types().count() == 1) {

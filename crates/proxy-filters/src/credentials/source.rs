@@ -118,7 +118,7 @@ fn without_parameter(query: &str, name: &str) -> String {
     }
 }
 
-fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(COOKIE).into_iter();
     let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     cookies
@@ -127,7 +127,7 @@ fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The value of `cookie` without any quotes, if its name is `name`.
-fn cookie_value<'c>(cookie: &'c [u8], name: &str) -> Option<&'c [u8]> {
+pub(crate) fn cookie_value<'c>(cookie: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let rest = cookie.strip_prefix(name.as_bytes())?.trim_ascii_start();
     Some(match rest.strip_prefix(b"=")?.trim_ascii_start() {
         [b'"', quoted @ .., b'"'] => quoted,

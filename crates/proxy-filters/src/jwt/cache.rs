@@ -8,7 +8,7 @@ type Tail = [u8; 16];
 
 /// Keeps the recently used tokens, in two halves. When the newer half is full, the older one is
 /// dropped; a token that is used again moves to the newer half.
-pub(super) struct TokenCache<T> {
+pub(crate) struct TokenCache<T> {
     newer: HashMap<Tail, Entry<T>>,
     older: HashMap<Tail, Entry<T>>,
     newer_bytes: usize,
@@ -22,7 +22,7 @@ struct Entry<T> {
 
 impl<T: Clone> TokenCache<T> {
     /// `bytes_max` limits the total length of the tokens.
-    pub(super) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         Self {
             newer: HashMap::new(),
             older: HashMap::new(),
@@ -31,7 +31,7 @@ impl<T: Clone> TokenCache<T> {
         }
     }
 
-    pub(super) fn get(&mut self, token: &[u8]) -> Option<T> {
+    pub(crate) fn get(&mut self, token: &[u8]) -> Option<T> {
         let tail: &Tail = token.last_chunk()?;
         // Only the holder of a token knows its tail, so the time that this takes reveals nothing.
         let is_same = |entry: &&Entry<T>| *entry.token == *token;
@@ -44,7 +44,7 @@ impl<T: Clone> TokenCache<T> {
         Some(value)
     }
 
-    pub(super) fn insert(&mut self, token: &[u8], value: T) {
+    pub(crate) fn insert(&mut self, token: &[u8], value: T) {
         let Some(tail) = token
             .last_chunk()
             .filter(|_| token.len() <= self.half_bytes_max)

@@ -41,7 +41,7 @@ impl Rejection {
         unauthorized(rule, rule, challenge("Bearer", &parameters))
     }
 
-    fn rule(self) -> &'static str {
+    pub(super) fn rule(self) -> &'static str {
         match self {
             Self::Missing => "missing token",
             Self::Conflicting => "conflicting credentials",

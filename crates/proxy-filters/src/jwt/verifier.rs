@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use http::HeaderValue;
 use proxy_config::filter::jwt::{Jwks, Jwt, KeySet, Provider, find_claim};
@@ -137,7 +138,20 @@ impl Verifier {
     }
 }
 
-fn claim_header(claim: &Value) -> HeaderValue {
+/// Checks only the signature and the lifetime. The error is the rule that the token breaks.
+pub(crate) fn verify_once(
+    token: &str,
+    keys: &KeySet,
+    skew: Duration,
+) -> Result<Claims, &'static str> {
+    let token = Token::parse(token.as_bytes()).map_err(Rejection::rule)?;
+    signature::verify(&token, keys, 0).map_err(Rejection::rule)?;
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    token.lifetime.check(now, skew).map_err(Rejection::rule)?;
+    Ok(token.claims)
+}
+
+pub(crate) fn claim_header(claim: &Value) -> HeaderValue {
     match claim {
         Value::Array(items) => list_header_value(items.iter().map(claim_text)),
         other => header_value(&claim_text(other)),

@@ -71,6 +71,7 @@ impl Input<'_> {
             FilterKind::ApiKey(settings) => self.authenticate(&settings.policy),
             FilterKind::BasicAuth(settings) => self.authenticate(&settings.policy),
             FilterKind::Jwt(settings) => self.authenticate(&settings.policy),
+            FilterKind::Oidc(_) => self.require_cookie(),
             FilterKind::Authorize(settings) => self.authorize(settings),
             FilterKind::Cors(settings) => self.cors(settings),
             FilterKind::Fault(settings) => self.fault(settings),
@@ -110,6 +111,16 @@ impl Input<'_> {
         }
     }
 
+    /// A browser would get a redirect instead of the 401, but not its page either.
+    fn require_cookie(&self) -> Option<Prediction> {
+        let has_cookie = self
+            .unedited()?
+            .sampled
+            .redacted
+            .has(Field::Header("cookie"))?;
+        (!has_cookie).then_some(Prediction::Deny(401, "no session for"))
+    }
+
     fn authorize(&self, settings: &Authorize) -> Option<Prediction> {
         let any_of = |rules: &[NamedRule]| any(rules.iter().map(|it| self.matches(&it.rule)));
         let is_listed = settings.allow.as_deref().map_or(Some(true), any_of);
@@ -137,7 +148,7 @@ impl Input<'_> {
         let verifies_tokens = self
             .earlier
             .iter()
-            .any(|it| matches!(it, FilterKind::Jwt(_)));
+            .any(|it| matches!(it, FilterKind::Jwt(_) | FilterKind::Oidc(_)));
         // Identities and claims are not sampled, but there are none unless they are verified.
         let unsampled =
             |is_needed: bool, is_verified: bool| (!is_needed || !is_verified).then_some(!is_needed);

@@ -13,14 +13,14 @@ const GUIDE: &str = include_str!("../../../../docs/traffic/filters/jwt.md");
 const UNAVAILABLE: u16 = 14;
 const UNAUTHENTICATED: u16 = 16;
 
-struct Issuer(Ed25519KeyPair);
+pub(crate) struct Issuer(Ed25519KeyPair);
 
 impl Issuer {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Ed25519KeyPair::generate().unwrap())
     }
 
-    fn key_set(&self) -> String {
+    pub(crate) fn key_set(&self) -> String {
         let key =
             json!({ "kty": "OKP", "crv": "Ed25519", "x": BASE64.encode(self.0.public_key()) });
         json!({ "keys": [key] }).to_string()
@@ -34,7 +34,7 @@ impl Issuer {
         )
     }
 
-    fn token(&self, claims: &Value) -> String {
+    pub(crate) fn token(&self, claims: &Value) -> String {
         let [header, payload] =
             [&json!({ "alg": "EdDSA" }), claims].map(|it| BASE64.encode(it.to_string()));
         let message = format!("{header}.{payload}");

@@ -22,6 +22,7 @@ mod ext_authz;
 mod fault;
 mod grpc_web;
 mod jwt;
+mod oidc;
 mod rate_limit;
 mod response_rewrite;
 mod route_metrics;

@@ -27,6 +27,9 @@ pub(super) fn trusted_header_removals(kind: &FilterKind) -> Result<Vec<Value>, R
         FilterKind::ApiKey(settings) => &settings.policy,
         FilterKind::BasicAuth(settings) => &settings.policy,
         FilterKind::Jwt(settings) => &settings.policy,
+        FilterKind::Oidc(settings) => {
+            return removals(settings.trusted_headers.iter().map(|name| name.as_str()));
+        }
         FilterKind::ExtAuthz(settings) => {
             let names = settings.upstream_headers.iter();
             return removals(names.filter(|name| !CREDENTIAL_HEADERS.contains(name)));

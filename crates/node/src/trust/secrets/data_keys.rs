@@ -20,6 +20,7 @@ use mesh_gossip::KeyRing;
 use proxy_config::compiled::ResourceName;
 use proxy_config::secret::SecretValueSource;
 use proxy_config::{PrivateKey, ValueError};
+use proxy_filters::SecretOpener;
 use proxy_server::PrivateKeys;
 use tls::{LoadError, PemSource};
 use tokio::sync::watch;
@@ -290,6 +291,12 @@ impl DataKeys {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl SecretOpener for DataKeys {
+    fn open_secret(&self, source: &SecretValueSource) -> Result<Vec<u8>, ValueError> {
+        self.open_value(source)
     }
 }
 

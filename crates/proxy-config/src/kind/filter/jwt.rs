@@ -127,8 +127,8 @@ impl FilterSettings for JwtSpec {
             forward: _,
             clock_skew,
             require_expiration: _,
-            claims_to_headers: _,
-            payload_header: _,
+            claims_to_headers,
+            payload_header,
         } = self;
         if providers.is_empty() {
             provider::validate_claims(issuer.as_deref(), audiences, at);
@@ -153,7 +153,8 @@ impl FilterSettings for JwtSpec {
         CredentialSourceSpec::validate_all(from, at.field("from"));
         let skews = Time(Duration::ZERO)..=Time(CLOCK_SKEW_MAX);
         at.field("clock_skew").in_range(*clock_skew, skews);
-        self.validate_headers(at);
+        let remedy = "use `payload_header`";
+        validate_claim_headers(claims_to_headers, payload_header.as_ref(), remedy, at);
     }
 
     fn references(&self, namespace: &Arc<str>, path: &str) -> Vec<Dependency<'_>> {
@@ -191,12 +192,6 @@ impl FilterSettings for JwtSpec {
                 .map(|it| it.compile(context))
                 .collect::<Option<_>>()?,
         };
-        let claim_header = |(claim, header): (&String, &HeaderName)| {
-            Some(ClaimHeader {
-                claim: claim.as_str().into(),
-                header: header.to_http()?,
-            })
-        };
         let headers = claims_to_headers.values().chain(payload_header);
         Some(Jwt {
             providers,
@@ -208,43 +203,43 @@ impl FilterSettings for JwtSpec {
             },
             clock_skew: clock_skew.map_or(CLOCK_SKEW_DEFAULT, |time| time.0),
             requires_expiration: *require_expiration,
-            claim_headers: claims_to_headers.iter().filter_map(claim_header).collect(),
+            claim_headers: ClaimHeader::compile_all(claims_to_headers),
             payload_header: payload_header.as_ref().and_then(HeaderName::to_http),
         })
     }
 }
 
-impl JwtSpec {
-    fn validate_headers(&self, at: Validator<'_>) {
-        let mut seen = HashSet::new();
-        let mut validate = |header: &HeaderName, at: Validator<'_>| {
-            validate_trusted_header(header, at);
-            if !seen.insert(header.as_str().replace('_', "-")) {
-                at.reject_duplicate(header);
-            }
-        };
-        let at_claims = at.field("claims_to_headers");
-        at_claims.max_entries(
-            self.claims_to_headers.len(),
-            CLAIM_HEADERS_MAX,
-            "use `payload_header`",
+/// `remedy` is for too many claims.
+pub(super) fn validate_claim_headers(
+    claims: &BTreeMap<String, HeaderName>,
+    payload: Option<&HeaderName>,
+    remedy: &str,
+    at: Validator<'_>,
+) {
+    let mut seen = HashSet::new();
+    let mut validate = |header: &HeaderName, at: Validator<'_>| {
+        validate_trusted_header(header, at);
+        if !seen.insert(header.as_str().replace('_', "-")) {
+            at.reject_duplicate(header);
+        }
+    };
+    let at_claims = at.field("claims_to_headers");
+    at_claims.max_entries(claims.len(), CLAIM_HEADERS_MAX, remedy);
+    for (claim, header) in claims {
+        let at = at_claims.field(claim);
+        at.reject_if(
+            claim.is_empty(),
+            "the claim's name is empty; use a name such as sub",
         );
-        for (claim, header) in &self.claims_to_headers {
-            let at = at_claims.field(claim);
-            at.reject_if(
-                claim.is_empty(),
-                "the claim's name is empty; use a name such as sub",
-            );
-            // If they are swapped, the header that the upstream trusts is unprotected.
-            at.reject_if(
-                claim.to_ascii_lowercase().starts_with("x-") && !header.as_str().contains('-'),
-                format_args!("the claim comes before the header; write `{header}: {claim}`"),
-            );
-            validate(header, at);
-        }
-        if let Some(header) = &self.payload_header {
-            validate(header, at.field("payload_header"));
-        }
+        // If they are swapped, the header that the upstream trusts is unprotected.
+        at.reject_if(
+            claim.to_ascii_lowercase().starts_with("x-") && !header.as_str().contains('-'),
+            format_args!("the claim comes before the header; write `{header}: {claim}`"),
+        );
+        validate(header, at);
+    }
+    if let Some(header) = payload {
+        validate(header, at.field("payload_header"));
     }
 }
 
@@ -288,6 +283,18 @@ pub struct ClaimHeader {
     pub claim: Box<str>,
     /// The header.
     pub header: http::HeaderName,
+}
+
+impl ClaimHeader {
+    pub(super) fn compile_all(claims: &BTreeMap<String, HeaderName>) -> Box<[Self]> {
+        let claim_header = |(claim, header): (&String, &HeaderName)| {
+            Some(Self {
+                claim: claim.as_str().into(),
+                header: header.to_http()?,
+            })
+        };
+        claims.iter().filter_map(claim_header).collect()
+    }
 }
 
 /// Looks up a claim. A dot selects a nested claim, unless it is part of a claim's own name, as in

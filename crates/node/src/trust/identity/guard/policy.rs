@@ -215,6 +215,7 @@ mod tests {
             ("/skein.service.v1.Issuance/Issue", "sg"),
             ("/skein.service.v1.Instances/Register", "sg"),
             ("/skein.service.v1.Restarts/Coordinate", "sg"),
+            ("/skein.service.v1.OidcSessions/Execute", "sg"),
             ("/version", "ntfsavmg"),
             ("/v3/watch", "tfsav"),
             ("/v3/kv/txn", "tfsav"),

@@ -1,0 +1,333 @@
+//! The `oidc` filter: OpenID Connect's authorization code flow, for browsers.
+//!
+//! A request needs only its encrypted cookie and the node's list of ended sessions. The store is
+//! called for a login, a refresh and a logout.
+
+mod cookies;
+mod flow;
+mod provider;
+mod sealed;
+mod sessions;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+
+use http::{HeaderName, HeaderValue, header};
+use proxy_client::{Client, ClientOptions};
+use proxy_config::filter::FilterId;
+use proxy_config::filter::jwt::find_claim;
+use proxy_config::filter::oidc::Oidc;
+use proxy_config::secret::trim_value;
+use tokio::runtime::Handle;
+
+use crate::api::factory::{FilterFactory, StartError, WorkerContext};
+use crate::api::filter::{Decision, Filter, Response};
+use crate::api::metrics::{MetricSink, Results};
+use crate::api::reply::{Flag, Reply};
+use crate::api::request::{Claims, Request};
+use crate::jwt::{TokenCache, claim_header};
+use crate::node::NodeContext;
+use crate::session_store::{SessionId, now};
+use cookies::Cookies;
+use flow::{Flow, failure_reply, site};
+use provider::{Failure, Provider};
+use sealed::{Keys, Session};
+use sessions::{Refreshed, Sessions};
+
+/// The total length of the cookies that one worker caches for one filter.
+const CACHE_BYTES_MAX: usize = 2 << 20;
+const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
+const RESULTS: [&str; 7] = [
+    "allowed",
+    "stale",
+    "redirected",
+    "login",
+    "logout",
+    "denied",
+    "failed",
+];
+
+pub(crate) fn start(
+    id: &Arc<FilterId>,
+    settings: &Arc<Oidc>,
+    node: &NodeContext,
+) -> Result<Arc<dyn FilterFactory>, StartError> {
+    let options = ClientOptions {
+        ca: settings.trusted_ca.clone(),
+        ..ClientOptions::default()
+    };
+    let client = Client::new(options).map_err(|error| StartError(error.to_string()))?;
+    let client = client.restricted(node.permits_of(&id.resource.name.namespace));
+    let runtime = Handle::try_current().map_err(|error| StartError(error.to_string()))?;
+    let client_secret = settings
+        .client_secret
+        .as_ref()
+        .map(|it| node.open_secret(it))
+        .transpose()?;
+    let client_secret =
+        client_secret.map(|it| String::from_utf8_lossy(trim_value(&it)).into_owned());
+    // Changing the form of these texts would end all sessions in an upgrade.
+    let route = id
+        .route
+        .as_ref()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let filter = format!("{}\n{route}\n{}", id.resource.key(), id.name);
+    let scope = format!("{filter}\n{}\n{}", settings.issuer, settings.client_id);
+    let keys = Keys::derive(&node.open_secret(&settings.cookie_secret)?, &scope);
+    Ok(Arc::new(Factory {
+        sessions: Arc::new(Sessions {
+            settings: settings.clone(),
+            provider: Provider::new(settings.clone(), client_secret, client),
+            realm: node.realms.open(
+                keys.realm_token.clone(),
+                node.cache_dir.as_deref(),
+                &runtime,
+            ),
+            keys,
+            runtime,
+            refreshes: Mutex::default(),
+        }),
+        http: Cookies::new(&filter, false),
+        https: Cookies::new(&filter, true),
+        results: Results::new(RESULTS, node.workers),
+    }))
+}
+
+struct Factory {
+    sessions: Arc<Sessions>,
+    http: Cookies,
+    https: Cookies,
+    results: Results<7>,
+}
+
+impl FilterFactory for Factory {
+    fn for_worker(self: Arc<Self>, worker: &WorkerContext) -> Rc<dyn Filter> {
+        OidcFilter::on(Rc::new(Worker {
+            shared: self,
+            index: worker.index,
+            cache: RefCell::new(TokenCache::new(CACHE_BYTES_MAX)),
+        }))
+    }
+
+    fn metrics(&self, sink: &mut dyn MetricSink) {
+        self.results.report(sink);
+    }
+}
+
+/// A decrypted session, prepared for its requests.
+struct User {
+    id: SessionId,
+    site: String,
+    expires: u64,
+    refresh_at: u64,
+    subject: Option<Arc<str>>,
+    claims: Rc<Claims>,
+    headers: Vec<(HeaderName, HeaderValue)>,
+    /// The realm's generation in which the session had not ended, which saves taking its lock.
+    checked: Cell<Option<u64>>,
+}
+
+impl User {
+    fn new(session: Session, settings: &Oidc) -> Self {
+        let Session {
+            id,
+            site,
+            started,
+            refresh_at,
+            claims,
+            access_token,
+        } = session;
+        let headers = settings.claim_headers.iter().filter_map(|it| {
+            let claim = find_claim(&claims, &it.claim).filter(|value| !value.is_null())?;
+            Some((it.header.clone(), claim_header(claim)))
+        });
+        let bearer = access_token
+            .filter(|_| settings.forwards_access_token)
+            .and_then(|token| {
+                let mut value = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+                value.set_sensitive(true);
+                Some((header::AUTHORIZATION, value))
+            });
+        Self {
+            id,
+            site,
+            expires: id
+                .expires()
+                .min(started.saturating_add(settings.session_lifetime.as_secs())),
+            refresh_at,
+            subject: claims.get("sub").and_then(|it| it.as_str()).map(Into::into),
+            headers: headers.chain(bearer).collect(),
+            claims: Rc::new(claims),
+            checked: Cell::new(None),
+        }
+    }
+}
+
+struct Worker {
+    shared: Arc<Factory>,
+    index: usize,
+    cache: RefCell<TokenCache<Rc<User>>>,
+}
+
+impl Worker {
+    fn cookies(&self, request: &dyn Request) -> &Cookies {
+        match request.scheme() {
+            "https" => &self.shared.https,
+            _ => &self.shared.http,
+        }
+    }
+
+    /// The error is the rule for the access log.
+    fn authenticate(&self, request: &dyn Request) -> Result<Rc<User>, &'static str> {
+        let (sessions, mut cache) = (&self.shared.sessions, self.cache.borrow_mut());
+        let sealed = self
+            .cookies(request)
+            .session(request)
+            .ok_or("missing session")?;
+        let user = cache.get(&sealed).or_else(|| {
+            let user = Rc::new(User::new(sessions.keys.open(&sealed)?, &sessions.settings));
+            cache.insert(&sealed, user.clone());
+            Some(user)
+        });
+        let user = user
+            .filter(|it| it.site == site(request))
+            .ok_or("invalid session")?;
+        let generation = Some(sessions.realm.generation());
+        if user.checked.get() != generation && sessions.realm.has_ended(user.id) {
+            return Err("session ended");
+        }
+        user.checked.set(generation);
+        (now() < user.expires)
+            .then_some(user)
+            .ok_or("session expired")
+    }
+
+    fn allow(&self, request: &mut dyn Request, user: &User, result: &'static str) -> Decision<'_> {
+        self.cookies(request).remove(request);
+        if self.shared.sessions.settings.forwards_access_token {
+            request.remove_header(&header::AUTHORIZATION);
+        }
+        for (name, value) in &user.headers {
+            request.headers_mut().insert(name, value.clone());
+        }
+        request.set_claims(user.claims.clone());
+        let mut log = request.log();
+        (log.user, log.user_header) = (user.subject.clone(), None);
+        self.shared.results.count(self.index, result);
+        Decision::Continue
+    }
+
+    fn reply(&self, reply: Result<Box<Reply>, Failure>, success: &'static str) -> Decision<'_> {
+        let mut reply = reply.unwrap_or_else(|failure| failure_reply(&failure));
+        reply.headers.insert(header::CACHE_CONTROL, NO_STORE);
+        let result = match reply.flag {
+            None => success,
+            Some(Flag::Failed) => "failed",
+            Some(_) => "denied",
+        };
+        self.shared.results.count(self.index, result);
+        Decision::Reply(reply)
+    }
+}
+
+struct OidcFilter {
+    worker: Rc<Worker>,
+    /// The session that was refreshed for this request, and its new cookies.
+    refreshed: Cell<Option<(SessionId, Vec<HeaderValue>)>>,
+}
+
+impl Filter for OidcFilter {
+    fn for_request(&self) -> Option<Rc<dyn Filter>> {
+        Some(Self::on(self.worker.clone()))
+    }
+
+    fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
+        self.redact(request);
+        let settings = &self.worker.shared.sessions.settings;
+        let is_own =
+            request.path() == settings.callback_path || request.path() == settings.logout_path;
+        match self.worker.authenticate(request) {
+            Ok(user) if !is_own && now() < user.refresh_at => {
+                self.worker.allow(request, &user, "allowed")
+            }
+            user => Decision::Wait(Box::pin(self.decide(request, user))),
+        }
+    }
+
+    fn on_response<'a>(
+        &'a self,
+        request: &'a dyn Request,
+        response: &'a mut Response<'_>,
+    ) -> Decision<'a> {
+        self.redact(request);
+        // A slow response must not replace the cookies of a later login.
+        if let Some((id, cookies)) = self.refreshed.take()
+            && !self.worker.shared.sessions.realm.has_ended(id)
+        {
+            response.headers.insert(header::CACHE_CONTROL, NO_STORE);
+            for cookie in cookies {
+                response.headers.append(header::SET_COOKIE, cookie);
+            }
+        }
+        Decision::Continue
+    }
+}
+
+impl OidcFilter {
+    fn on(worker: Rc<Worker>) -> Rc<dyn Filter> {
+        Rc::new(Self {
+            worker,
+            refreshed: Cell::new(None),
+        })
+    }
+
+    /// Keeps the authorization code out of the access log and traces.
+    fn redact(&self, request: &dyn Request) {
+        if request.path() == self.worker.shared.sessions.settings.callback_path {
+            request.log().redacted_query = Some("".into());
+        }
+    }
+
+    async fn decide<'a>(
+        &'a self,
+        request: &'a mut dyn Request,
+        user: Result<Rc<User>, &'static str>,
+    ) -> Decision<'a> {
+        let (worker, sessions) = (&self.worker, &self.worker.shared.sessions);
+        let flow = Flow {
+            sessions,
+            cookies: worker.cookies(request),
+            request: &*request,
+        };
+        if request.path() == sessions.settings.callback_path {
+            let is_signed_in = user.is_ok_and(|it| now() < it.refresh_at);
+            return worker.reply(flow.callback(is_signed_in).await, "login");
+        }
+        if request.path() == sessions.settings.logout_path {
+            request.log().user = user.as_ref().ok().and_then(|it| it.subject.clone());
+            return worker.reply(Ok(flow.logout(user.ok().map(|it| it.id)).await), "logout");
+        }
+        let rule = match user {
+            Err(rule) => rule.to_owned(),
+            Ok(user) => match sessions.refresh(user.id).await {
+                Refreshed::Current(session) => {
+                    self.refreshed
+                        .set(Some((user.id, flow.session_cookies(&session))));
+                    let user = User::new(Session::clone(&session), &sessions.settings);
+                    return worker.allow(request, &user, "allowed");
+                }
+                Refreshed::Postponed => return worker.allow(request, &user, "stale"),
+                Refreshed::Overloaded => {
+                    return worker.reply(
+                        Err(Failure::Unavailable("too many refreshes".into())),
+                        "failed",
+                    );
+                }
+                Refreshed::Ended(reason) => reason,
+            },
+        };
+        worker.reply(flow.require_login(rule).await, "redirected")
+    }
+}

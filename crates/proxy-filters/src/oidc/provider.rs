@@ -1,0 +1,308 @@
+//! Calls to the provider: discovery, tokens, keys and UserInfo (OpenID Connect Core 1.0).
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use http::request::Builder;
+use http::{Request, header};
+use proxy_client::{Client, Limits};
+use proxy_config::filter::jwt::KeySet;
+use proxy_config::filter::oidc::Oidc;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::api::request::Claims;
+use crate::jwt::verify_once;
+use crate::session_store::lock;
+
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(10),
+    body_bytes_max: 1 << 20,
+};
+/// How long the discovery document and the keys are used.
+const METADATA_LIFETIME: Duration = Duration::from_secs(600);
+const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
+const CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// Further logins get a 503. Any client can start one, so refreshes do not share this limit.
+const LOGINS_MAX: usize = 256;
+
+/// Why a login or a refresh failed. The text is for logs, and holds no token.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum Failure {
+    /// A later attempt may work.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// The discovery document.
+#[derive(Deserialize)]
+pub(super) struct Metadata {
+    pub(super) issuer: String,
+    pub(super) authorization_endpoint: String,
+    pub(super) end_session_endpoint: Option<String>,
+    token_endpoint: String,
+    jwks_uri: String,
+    userinfo_endpoint: Option<String>,
+    token_endpoint_auth_methods_supported: Option<Vec<String>>,
+    #[serde(skip)]
+    keys: Mutex<Option<Arc<KeySet>>>,
+}
+
+/// A response of the token endpoint.
+#[derive(Deserialize)]
+pub(super) struct Tokens {
+    pub(super) access_token: String,
+    pub(super) id_token: Option<String>,
+    pub(super) refresh_token: Option<String>,
+    /// Some providers send a string.
+    #[serde(default)]
+    expires_in: Value,
+}
+
+impl Tokens {
+    pub(super) fn expires_in(&self) -> Option<u64> {
+        let seconds = self.expires_in.as_f64().map(|it| it as u64);
+        seconds
+            .or_else(|| self.expires_in.as_str()?.parse().ok())
+            .filter(|it| *it > 0)
+    }
+}
+
+struct Discovered {
+    result: Result<Arc<Metadata>, Failure>,
+    until: Instant,
+}
+
+pub(super) struct Provider {
+    settings: Arc<Oidc>,
+    client_secret: Option<String>,
+    client: Client,
+    discovered: tokio::sync::Mutex<Option<Discovered>>,
+    pub(super) logins: Semaphore,
+}
+
+impl Provider {
+    pub(super) fn new(settings: Arc<Oidc>, client_secret: Option<String>, client: Client) -> Self {
+        Self {
+            settings,
+            client_secret,
+            client,
+            discovered: None.into(),
+            logins: Semaphore::new(LOGINS_MAX),
+        }
+    }
+
+    pub(super) async fn metadata(&self) -> Result<Arc<Metadata>, Failure> {
+        let mut discovered = self.discovered.lock().await;
+        if let Some(known) = discovered.as_ref().filter(|it| Instant::now() < it.until) {
+            return known.result.clone();
+        }
+        let (result, lifetime) = match self.discover().await {
+            Ok(metadata) => (Ok(Arc::new(metadata)), METADATA_LIFETIME),
+            Err(error) => {
+                if discovered.as_ref().is_none_or(|it| it.result.is_ok()) {
+                    tracing::warn!(issuer = %self.settings.issuer, %error, "OIDC discovery failed");
+                }
+                (
+                    Err(Failure::Unavailable(error.to_string())),
+                    DISCOVERY_RETRY_DELAY,
+                )
+            }
+        };
+        let until = Instant::now() + lifetime;
+        discovered
+            .insert(Discovered { result, until })
+            .result
+            .clone()
+    }
+
+    async fn discover(&self) -> Result<Metadata, Failure> {
+        let issuer = self.settings.issuer.to_string();
+        let issuer = issuer.trim_end_matches('/');
+        let request = Request::get(format!("{issuer}/.well-known/openid-configuration"));
+        let found: Metadata = self.json("discovery", request, String::new()).await?;
+        if found.issuer.trim_end_matches('/') != issuer {
+            let other = quoted(&found.issuer);
+            return Err(Failure::Refused(format!(
+                "the provider's issuer is {other}; set `issuer` to that"
+            )));
+        }
+        let is_safe = |url: &String| {
+            url.starts_with("https://")
+                || (url.starts_with("http://") && !self.settings.issuer.is_https())
+        };
+        let required = [
+            &found.authorization_endpoint,
+            &found.token_endpoint,
+            &found.jwks_uri,
+        ];
+        let optional = found
+            .userinfo_endpoint
+            .iter()
+            .chain(&found.end_session_endpoint);
+        let insecure = required
+            .into_iter()
+            .chain(optional)
+            .find(|url| !is_safe(url));
+        match insecure {
+            Some(url) => Err(Failure::Refused(format!(
+                "the endpoint {} is not an https URL",
+                quoted(url)
+            ))),
+            None => Ok(found),
+        }
+    }
+
+    /// Exchanges a code or a refresh token.
+    pub(super) async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, Failure> {
+        let (metadata, id) = (self.metadata().await?, self.settings.client_id.as_str());
+        let mut request = Request::post(&metadata.token_endpoint)
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
+        let has_basic = methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));
+        let mut fields = grant.to_vec();
+        match self.client_secret.as_deref() {
+            Some(secret) if has_basic => {
+                // RFC 6749, 2.3.1: both parts are form-encoded first.
+                let pair = BASE64_STANDARD.encode(form(&[(id, secret)]).replace('=', ":"));
+                request = request.header(header::AUTHORIZATION, format!("Basic {pair}"));
+            }
+            Some(secret) => fields.extend([("client_id", id), ("client_secret", secret)]),
+            None => fields.push(("client_id", id)),
+        }
+        self.json("token", request, form(&fields)).await
+    }
+
+    /// The claims of a valid ID token (3.1.3.7). The caller checks the nonce.
+    pub(super) async fn verify(&self, token: &str) -> Result<Claims, Failure> {
+        let metadata = self.metadata().await?;
+        let invalid = |rule: &str| Failure::Refused(format!("invalid ID token: {rule}"));
+        let keys = lock(&metadata.keys).clone();
+        let claims = match keys.and_then(|keys| verify_once(token, &keys, CLOCK_SKEW).ok()) {
+            Some(claims) => claims,
+            // Tokens come only from the provider, so no client can force this fetch.
+            None => {
+                let body = self
+                    .send("key", Request::get(&metadata.jwks_uri), String::new())
+                    .await;
+                let body = body.map_err(|error| Failure::Unavailable(error.to_string()))?;
+                let keys = KeySet::from_fetched(&body);
+                let keys = Arc::new(
+                    keys.map_err(|error| Failure::Unavailable(error.to_string()))?
+                        .0,
+                );
+                *lock(&metadata.keys) = Some(keys.clone());
+                verify_once(token, &keys, CLOCK_SKEW).map_err(invalid)?
+            }
+        };
+        check_claims(&claims, &metadata.issuer, &self.settings.client_id).map_err(invalid)?;
+        Ok(claims)
+    }
+
+    pub(super) async fn userinfo(&self, access_token: &str) -> Result<Claims, Failure> {
+        let Some(url) = self.metadata().await?.userinfo_endpoint.clone() else {
+            return Err(Failure::Refused(
+                "there is no UserInfo endpoint; remove `userinfo`".into(),
+            ));
+        };
+        let request =
+            Request::get(url).header(header::AUTHORIZATION, format!("Bearer {access_token}"));
+        self.json("UserInfo", request, String::new()).await
+    }
+
+    async fn json<T: DeserializeOwned>(
+        &self,
+        endpoint: &str,
+        request: Builder,
+        body: String,
+    ) -> Result<T, Failure> {
+        // The decoder's error may quote a token.
+        serde_json::from_slice(&self.send(endpoint, request, body).await?).map_err(|_| {
+            Failure::Refused(format!("the {endpoint} endpoint sent an invalid response"))
+        })
+    }
+
+    async fn send(&self, endpoint: &str, request: Builder, body: String) -> Result<Bytes, Failure> {
+        let failed =
+            |error: String| Failure::Unavailable(format!("the {endpoint} endpoint: {error}"));
+        let request = request
+            .header(header::ACCEPT, "application/json, */*")
+            .body(body.into());
+        let request = request.map_err(|error| failed(error.to_string()))?;
+        // A request on a reused connection may be sent twice, and a grant works only once.
+        let response = self
+            .client
+            .with_own_connections()
+            .send(request, LIMITS)
+            .await;
+        let response = response.map_err(|error| failed(error.to_string()))?;
+        if response.status.is_success() {
+            return Ok(response.body);
+        }
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let code = body["error"]
+            .as_str()
+            .map(|it| format!(": {}", quoted(it)))
+            .unwrap_or_default();
+        let text = format!(
+            "the {endpoint} endpoint responded with {}{code}",
+            response.status
+        );
+        Err(match response.status.as_u16() {
+            400 | 401 | 403 => Failure::Refused(text),
+            _ => Failure::Unavailable(text),
+        })
+    }
+}
+
+fn check_claims(claims: &Claims, issuer: &str, client: &str) -> Result<(), &'static str> {
+    let text = |name: &str| claims.get(name).and_then(Value::as_str);
+    let audiences = claims.get("aud").and_then(Value::as_array);
+    let is_listed = audiences.is_some_and(|all| all.iter().any(|it| it == client));
+    let checks = [
+        (text("iss") == Some(issuer), "issuer not allowed"),
+        (
+            is_listed || text("aud") == Some(client),
+            "audience not allowed",
+        ),
+        (
+            text("azp").is_none_or(|it| it == client),
+            "issued to another client",
+        ),
+        (
+            text("sub").is_some_and(|it| !it.is_empty()),
+            "missing subject",
+        ),
+        (
+            claims.get("exp").is_some_and(Value::is_number),
+            "missing expiration",
+        ),
+    ];
+    checks
+        .into_iter()
+        .try_for_each(|(holds, rule)| holds.then_some(()).ok_or(rule))
+}
+
+/// `url` with further query parameters.
+pub(super) fn with_query(url: &str, fields: &[(&str, &str)]) -> String {
+    let separator = if url.contains('?') { '&' } else { '?' };
+    format!("{url}{separator}{}", form(fields))
+}
+
+/// Untrusted text for a log.
+pub(super) fn quoted(text: &str) -> String {
+    format!("{:?}", text.chars().take(200).collect::<String>())
+}
+
+fn form(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields)
+        .finish()
+}

@@ -1,0 +1,122 @@
+//! What the filter entrusts to browsers, the provider and the store, and its encryption.
+
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hmac;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::api::request::Claims;
+use crate::session_store::SessionId;
+
+/// A login in progress, which travels in the `state` parameter. Times are seconds since the epoch.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Login {
+    /// The value of a cookie, so that only the browser that started the login can finish it.
+    pub(super) browser: String,
+    /// The PKCE code verifier (RFC 7636).
+    pub(super) verifier: String,
+    pub(super) origin: String,
+    /// The path and query to return to.
+    pub(super) target: String,
+    pub(super) expires: u64,
+}
+
+/// The content of the session cookie: all that a request needs.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Session {
+    pub(super) id: SessionId,
+    /// The scheme and host. A listener's filter serves hosts of several namespaces.
+    pub(super) site: String,
+    pub(super) started: u64,
+    pub(super) refresh_at: u64,
+    pub(super) claims: Claims,
+    pub(super) access_token: Option<String>,
+}
+
+/// The value of a session in the store.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stored {
+    pub(super) session: Session,
+    pub(super) refresh_token: Option<String>,
+    pub(super) logout_hint: Option<String>,
+    /// A node is refreshing the session until then.
+    pub(super) locked_until: u64,
+}
+
+/// A type that is encrypted. Its purpose keeps it from being taken for another.
+pub(super) trait Sealed: Serialize + DeserializeOwned {
+    const PURPOSE: &'static str;
+}
+
+impl Sealed for Login {
+    const PURPOSE: &'static str = "login";
+}
+
+impl Sealed for Session {
+    const PURPOSE: &'static str = "session";
+}
+
+impl Sealed for Stored {
+    const PURPOSE: &'static str = "stored";
+}
+
+impl Login {
+    pub(super) fn nonce(&self) -> String {
+        digest(&format!("nonce {}", self.verifier))
+    }
+}
+
+/// The keys of one filter.
+pub(super) struct Keys {
+    /// GCM-SIV, because any client can make the filter use up random nonces.
+    cipher: LessSafeKey,
+    pub(super) realm_token: Vec<u8>,
+}
+
+impl Keys {
+    /// Filters with another `scope` get unrelated keys from the same secret.
+    pub(super) fn derive(secret: &[u8], scope: &str) -> Self {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret);
+        let derive = |usage: &str| hmac::sign(&secret, format!("{usage}\n{scope}").as_bytes());
+        let key = UnboundKey::new(&AES_256_GCM_SIV, derive("cipher").as_ref());
+        Self {
+            cipher: LessSafeKey::new(key.expect("SHA-256 has the key's length")),
+            realm_token: derive("realm").as_ref().to_vec(),
+        }
+    }
+
+    /// Each call returns a different text.
+    pub(super) fn seal<T: Sealed>(&self, value: &T) -> String {
+        let mut bytes = serde_json::to_vec(value).expect("it is plain data");
+        let random: [u8; NONCE_LEN] = rand::random();
+        let nonce = Nonce::assume_unique_for_key(random);
+        let sealed = self
+            .cipher
+            .seal_in_place_append_tag(nonce, Aad::from(T::PURPOSE), &mut bytes);
+        sealed.expect("it is far below the cipher's limit");
+        bytes.extend(random);
+        BASE64.encode(bytes)
+    }
+
+    pub(super) fn open<T: Sealed>(&self, text: &[u8]) -> Option<T> {
+        let mut bytes = BASE64.decode(text).ok()?;
+        let (bytes, nonce) = bytes.split_last_chunk_mut::<NONCE_LEN>()?;
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let json = self
+            .cipher
+            .open_in_place(nonce, Aad::from(T::PURPOSE), bytes);
+        serde_json::from_slice(json.ok()?).ok()
+    }
+}
+
+/// SHA-256 in base64url.
+pub(super) fn digest(text: &str) -> String {
+    BASE64.encode(Sha256::digest(text))
+}
+
+/// 256 bits in base64url.
+pub(super) fn random_text() -> String {
+    BASE64.encode(rand::random::<[u8; 32]>())
+}

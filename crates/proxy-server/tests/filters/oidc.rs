@@ -1,0 +1,234 @@
+//! Tests of `oidc` through the proxy. The system check `oidc_login` has a real browser and store.
+
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::join_all;
+use proxy_filters::session_store::{Operation, Outcome, SessionStore, StoreCall};
+use proxy_server::ProxyOptions;
+use serde_json::{Value, json};
+
+use crate::harness::TIMEOUT;
+use crate::jwt::Issuer;
+use crate::support::{Gateway, PROTOCOLS, Protocol, Reply, Server, body, with_host};
+
+const PAGE: &str = "//other.test/a%20b?c=d";
+
+/// Holds one session.
+#[derive(Default)]
+struct Store(Mutex<Outcome>);
+
+impl SessionStore for Store {
+    fn call<'a>(&'a self, _: &'a [u8], operation: Operation) -> StoreCall<'a> {
+        let mut state = self.0.lock().unwrap();
+        match operation {
+            Operation::Swap(_, revision, value) if revision == state.revision => {
+                (state.revision, state.value) = (revision + 1, value);
+            }
+            Operation::End(id) => state.ended.push(id),
+            _ => {}
+        }
+        Box::pin(std::future::ready(Ok(state.clone())))
+    }
+}
+
+/// Its ID token is the authorization code. The first access token lasts a second.
+struct Provider {
+    issuer: Issuer,
+    server: Server,
+    store: Arc<dyn SessionStore>,
+}
+
+impl Provider {
+    async fn start() -> Self {
+        let issuer = Issuer::new();
+        let keys: Value = serde_json::from_str(&issuer.key_set()).unwrap();
+        let server = Server::start(move |request| {
+            let url = format!("http://{}", request.headers()["host"].to_str().unwrap());
+            let form = str::from_utf8(request.body()).unwrap();
+            let response = match request.uri().path() {
+                "/keys" => keys.clone(),
+                "/token" if form.contains("refresh_token=") => {
+                    json!({ "access_token": "second", "expires_in": "3600" })
+                }
+                "/token" => json!({
+                    "access_token": "first", "expires_in": 1, "refresh_token": "r",
+                    "id_token": parameter(form, "code"),
+                }),
+                _ => json!({
+                    "issuer": url, "authorization_endpoint": format!("{url}/login"),
+                    "token_endpoint": format!("{url}/token"), "jwks_uri": format!("{url}/keys"),
+                }),
+            };
+            std::future::ready(http::Response::new(body(response.to_string())))
+        });
+        Self {
+            issuer,
+            server: server.await,
+            store: Arc::new(Store::default()),
+        }
+    }
+
+    async fn node(&self, filter_name: &str) -> Gateway {
+        let yaml = with_host(&format!(
+            "filters: [{{ name: {filter_name}, oidc: {{ issuer: 'http://{}', client_id: app, \
+             cookie_secret: {{ secret: login, key: cookie }}, forward_access_token: true, \
+             claims_to_headers: {{ sub: x-user, email: x-email }} }} }}]\nroutes: [{{ to: api }}]\n\
+             ---\n{{ kind: Secret, name: login, values: {{ cookie: {} }} }}",
+            self.server.address(),
+            "k".repeat(32)
+        ));
+        let options = ProxyOptions::default();
+        options.node.realms.connect(&self.store);
+        Gateway::start_with(options, Server::ok().await, &yaml).await
+    }
+
+    /// The callback for a redirect, with one claim replaced.
+    fn callback(&self, redirect: &Reply, signer: &Issuer, claim: &str, value: Value) -> String {
+        let url = redirect.header("location");
+        let mut claims = json!({
+            "iss": format!("http://{}", self.server.address()), "aud": ["app"], "sub": "ann",
+            "exp": 1_u64 << 36, "nonce": parameter(url, "nonce"),
+        });
+        claims[claim] = value;
+        format!(
+            "/oauth2/callback?code={}&state={}",
+            signer.token(&claims),
+            parameter(url, "state")
+        )
+    }
+}
+
+fn parameter<'a>(form: &'a str, name: &str) -> &'a str {
+    form.split('&')
+        .find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
+        .unwrap()
+}
+
+fn cookies(reply: &Reply) -> String {
+    let lines = reply.headers.get_all("set-cookie").iter();
+    Vec::from_iter(lines.filter_map(|it| it.to_str().unwrap().split(';').next())).join("; ")
+}
+
+async fn get(node: &Gateway, target: &str, cookie: &str) -> Reply {
+    node.get(Protocol::Http1, target, &[("cookie", cookie)])
+        .await
+}
+
+async fn navigate(node: &Gateway) -> Reply {
+    node.get(Protocol::Http1, PAGE, &[("accept", "text/html")])
+        .await
+}
+
+async fn until(mut holds: impl AsyncFnMut() -> bool) {
+    let polling = async {
+        while !holds().await {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, polling).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_login_needs_its_own_browser_and_a_valid_token() {
+    let provider = Provider::start().await;
+    let node = provider.node("oidc").await;
+    for protocol in PROTOCOLS {
+        node.get(protocol, "/", &[])
+            .await
+            .assert_rejected(protocol, 401, 16);
+    }
+    let redirect = navigate(&node).await;
+    let refused = async |target: &str, cookie: &str, reason: &str| {
+        let reply = get(&node, target, cookie).await;
+        assert_eq!((reply.status, &*cookies(&reply)), (403, ""), "{reason}");
+        let line = node.log_line(reply.header("x-request-id")).await;
+        assert!(line["details"].to_string().contains(reason), "{line}");
+        assert_eq!(line["path"], "/oauth2/callback");
+    };
+    let browser = cookies(&redirect);
+    for (claim, value, reason) in [
+        ("iss", json!("other"), "issuer not allowed"),
+        ("aud", json!("other"), "audience not allowed"),
+        ("azp", json!("other"), "another client"),
+        ("nonce", json!("other"), "wrong nonce"),
+        ("sub", Value::Null, "missing subject"),
+        ("exp", Value::Null, "missing expiration"),
+        ("exp", json!(1), "token expired"),
+        ("name", json!("n".repeat(18_000)), "request fewer claims"),
+    ] {
+        refused(
+            &provider.callback(&redirect, &provider.issuer, claim, value),
+            &browser,
+            reason,
+        )
+        .await;
+    }
+    let [valid, forged] = [&provider.issuer, &Issuer::new()]
+        .map(|it| provider.callback(&redirect, it, "name", Value::Null));
+    refused(&forged, &browser, "invalid signature").await;
+    refused(&valid, &cookies(&navigate(&node).await), "login cookie").await;
+    refused(&format!("{valid}AAAA"), &browser, "invalid state").await;
+    refused(&format!("{valid}&iss=other"), &browser, "issuer").await;
+    refused(&format!("{valid}&error=denied"), &browser, "denied").await;
+    assert!(node.upstream.requests().is_empty());
+}
+
+#[tokio::test]
+async fn nodes_share_a_session_its_refresh_and_its_logout() {
+    let provider = Provider::start().await;
+    let (first, second) = (provider.node("oidc").await, provider.node("oidc").await);
+    let redirect = navigate(&first).await;
+    let target = provider.callback(
+        &redirect,
+        &provider.issuer,
+        "name",
+        json!("n".repeat(16_000)),
+    );
+    let login = get(&second, &target, &cookies(&redirect)).await;
+    assert!(
+        login
+            .header("location")
+            .starts_with("http://api.example.com/")
+    );
+    assert!(login.header("location").ends_with(&PAGE[1..]));
+    let cookie = &*format!("a=b; {}", cookies(&login));
+
+    until(async || {
+        let replies =
+            join_all([&first, &second, &first, &second].map(|it| get(it, "/", cookie))).await;
+        replies.iter().for_each(Reply::assert_ok);
+        replies.iter().all(|it| !cookies(it).is_empty())
+    })
+    .await;
+    for protocol in PROTOCOLS {
+        let headers = [("cookie", cookie), ("x-user", "x"), ("x-email", "x")];
+        first.get(protocol, "/", &headers).await.assert_ok();
+        let seen = ["cookie", "x-user", "x-email", "authorization"]
+            .map(|it| first.upstream.last_header(it).concat());
+        assert_eq!(seen, ["a=b", "ann", "", "Bearer second"]);
+    }
+    let calls = provider.server.requests();
+    assert_eq!(calls.iter().filter(|it| it.uri() == "/token").count(), 2);
+
+    let other = provider.node("other").await;
+    let [own, theirs] = [&redirect, &navigate(&other).await]
+        .map(|it| cookies(it).split_once("login-").unwrap().0.to_owned());
+    assert_eq!(
+        get(&other, "/", &cookie.replace(&own, &theirs))
+            .await
+            .status,
+        401
+    );
+    for (target, header, status) in [
+        ("/", ("host", "other.test"), 401),
+        ("/oauth2/logout", ("sec-fetch-site", "cross-site"), 403),
+        ("/oauth2/logout", ("sec-fetch-site", "same-origin"), 200),
+        ("/", ("accept", "*/*"), 401),
+    ] {
+        let reply = first
+            .get(Protocol::Http1, target, &[("cookie", cookie), header])
+            .await;
+        assert_eq!(reply.status, status, "{header:?}");
+    }
+    until(async || get(&second, "/", cookie).await.status == 401).await;
+}
