@@ -72,6 +72,7 @@ class Node:
         command = [self.skein, *subcommand, "--name", data.name, "--data-dir", data, "--advertise", ip,
                    "--proxy-ip", ip, "--workers", 1, "--service-range", f"{subnet}.{number}.0/24",
                    "--service-dns", "off", "--service-socket", self.socket]
+        self.ip = ip
         self.process: Process = stage.start(data.name, command, data.with_suffix(".log"))
 
         def is_ready() -> bool:
