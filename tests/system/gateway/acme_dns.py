@@ -4,7 +4,8 @@
 # needs: ip unshare openssl pebble named knotd dig nsupdate
 """Checks DNS-01 against pebble.
 
-BIND is the primary of example.com. Knot is its lagging secondary, and the primary of example.org. The CA asks only Knot.
+BIND is the primary of example.com. Knot is its lagging secondary, and the primary of example.org.
+The CA asks only Knot.
 """
 
 import base64

@@ -27,7 +27,8 @@ wait
 
 
 def apply(node: Node, word: str) -> None:
-    node.apply(f"{{ kind: Settings, name: api, env: {{ WORD: {word} }}, files: {{ a: {word} }}, min_healthy_time: 1s }}")
+    values = f"env: {{ WORD: {word} }}, files: {{ a: {word} }}"
+    node.apply(f"{{ kind: Settings, name: api, {values}, min_healthy_time: 1s }}")
 
 
 def start_instances(box: Sandbox) -> list[Process]:
