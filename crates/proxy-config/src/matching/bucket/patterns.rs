@@ -253,7 +253,7 @@ mod tests {
             "(a.b)",
             ".*",
             r"\b",
-            "(?u:(?i)é)",
+            "(?u:[éÉ])",
         ];
         let parts = prop::collection::vec(prop::sample::select(parts.to_vec()), 0..4);
         parts.prop_map(|parts| parts.concat().parse().unwrap())
