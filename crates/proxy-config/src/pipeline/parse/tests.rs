@@ -47,9 +47,9 @@ fn reports_every_unknown_field_with_position_and_suggestion() {
              did you mean `timeout`? (in.yaml:8:3)",
             "VirtualHost/shop: routes[1].colour: unknown field `colour`; use one of: name, \
              match, filters, skip_filters, to, \
-             rewrite, redirect, respond, timeout, idle_timeout, max_stream_duration, \
-             grpc_timeout_max, max_request_body, retry, upgrades, hash, mirror, subset, headers \
-             (in.yaml:10:3)",
+             rewrite, redirect, respond, files, timeout, idle_timeout, max_stream_duration, \
+             grpc_timeout_max, max_request_body, retry, upgrades, hash, mirror, subset, headers, \
+             error_pages (in.yaml:10:3)",
         ]
     );
 }
