@@ -197,8 +197,9 @@ async fn without_quorum_requests_fail_in_time_as_not_proposed() {
         ..Limits::default()
     };
     let mut mesh = Mesh::form_with(3, limits).await;
-    mesh.node(0).kv().put(put("a", "1")).await.unwrap();
     let alone = mesh.follower().await;
+    // Only the node that takes a write is certain to have applied it.
+    mesh.node(alone).kv().put(put("a", "1")).await.unwrap();
     for index in (0..3).filter(|place| *place != alone) {
         mesh.kill(index);
     }
