@@ -8,11 +8,12 @@ use service_local::protocol::{OnChange, SettingBytes, Settings, SettingsPhase};
 
 use super::*;
 
-/// Prints its variable and its file at the start and on SIGHUP. It ends with the test's input.
+/// Prints its variable and its file at the start and on SIGUSR1. It ends with the test's input.
+/// Under `nohup`, a shell could not trap SIGHUP.
 const APP: &str = r#"
     show() { file=; read file <"$SKEIN_SETTINGS_DIR/conf/a"; echo "$1 $A $file"; }
     [ "$A" = crash ] && exit 1
-    trap 'show hup' HUP
+    trap 'show usr1' USR1
     [ "$A" = stubborn ] && trap '' TERM
     exec 3<&0; read line <&3 >/dev/null &
     echo "$! $SKEIN_SETTINGS_DIR"; show start
@@ -169,10 +170,10 @@ fn a_command_without_a_port_takes_settings_that_are_created_later() {
         ..settings("a", file)
     };
     assert_eq!(
-        session.offer(with(OnChange::Signal("HUP".into()), "1")),
+        session.offer(with(OnChange::Signal("USR1".into()), "1")),
         AwaitsStart
     );
-    assert_eq!(run.line().unwrap(), "hup  1");
+    assert_eq!(run.line().unwrap(), "usr1  1");
     session.permit(settings("a", "2"));
     run.starts_with("a 2");
     assert_eq!(session.outcome(), Current);
@@ -205,18 +206,18 @@ fn a_command_without_a_port_takes_settings_that_are_created_later() {
 fn a_one_off_command_is_neither_signalled_nor_restarted() {
     let node = FakeNode::new();
     let script = r#"
-        trap 'echo hup' HUP; echo start
+        trap 'echo usr1' USR1; echo start
         until grep -qs last "$SKEIN_SETTINGS_DIR/conf/a"; do sleep 0.02; done"#;
     let with = |on_change, file| Settings {
         on_change,
         ..settings("a", file)
     };
     let mut run = node.spawn(&[], &["sh", "-c", script], Stdio::null());
-    let mut session = node.accept_with(with(OnChange::Signal("HUP".into()), "1"));
+    let mut session = node.accept_with(with(OnChange::Signal("USR1".into()), "1"));
     assert_eq!(run.line().unwrap(), "start");
     for next in [
         Settings::default(),
-        with(OnChange::Signal("HUP".into()), "2"),
+        with(OnChange::Signal("USR1".into()), "2"),
         with(OnChange::Restart, "3"),
         with(OnChange::None, "last"),
     ] {
