@@ -80,6 +80,9 @@ fn a_team_changes_and_undoes_its_namespace_during_the_rollout_of_another() {
     let policy = "{kind: RolloutPolicy, stages: [{count: 1}], bake: 1h, hold_timeout: 1ms}";
     let hosts = shop.host("s1") + &bank.host("b1");
     mesh.apply(&format!("{LISTENER}\n---\n{policy}\n{hosts}"));
+    let settings = "[{kind: Service, name: api, ports: [8000]}, {kind: Settings, name: api}]";
+    let unseen = shop.apply(settings, "--namespace shop --wait");
+    assert_reports(unseen, 0, "did not wait for instances");
     bank.deploy("b2", "--rollout --detach").ok();
     until("the first stage runs", || bank.serving("b2") == 1);
 

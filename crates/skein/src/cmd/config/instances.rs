@@ -14,7 +14,7 @@ use store_client::prefix_end;
 use crate::client::session::Session;
 use crate::cmd::config::changes::Change;
 use crate::cmd::inspect::views::{ViewQuery, short_name};
-use crate::error::{CommandError, ErrorKind};
+use crate::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
 use crate::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,7 +43,7 @@ impl InstanceWait<'_> {
         };
         match waited.await {
             // The caller may write config without the right to see instances.
-            Err(error) if error.kind != ErrorKind::NotApplied => {
+            Err(error) if error.message.ends_with(PERMISSION_REMEDY) => {
                 output.note(&format!(
                     "warning: did not wait for instances to take their settings: {}",
                     error.message
