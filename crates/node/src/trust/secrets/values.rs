@@ -34,7 +34,7 @@ pub(super) fn check_sealed(
 }
 
 /// Replaces each plain value that equals the `stored` one with its sealed form, so that writing it
-/// again is no change. The result confirms a guess, so call this only for an authorized write, and
+/// again changes nothing. The result confirms a guess, so call this only for an authorized write, and
 /// never for a dry run.
 pub(crate) fn keep_unchanged(keys: &DataKeys, secret: &mut Resource, stored: Option<&Bytes>) {
     let id = secret.id();

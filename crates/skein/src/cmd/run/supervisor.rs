@@ -265,7 +265,7 @@ impl<'a> Supervisor<'a> {
             }
             self.report_settings();
             tokio::select! {
-                // systemd may signal both processes, and that exit is no crash.
+                // systemd may signal both processes, and that exit is not a crash.
                 biased;
                 received = self.signals.next() => if let Some(wake) = self.on_signal(received?) {
                     return Ok(wake);
