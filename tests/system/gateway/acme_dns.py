@@ -8,41 +8,29 @@ BIND is the primary of example.com. Knot is its lagging secondary, and the prima
 The CA asks only Knot.
 """
 
-import base64
 import json
-import os
 import signal
 
+from harness.acme import TSIG_KEY, Pebble, start_bind
 from harness.checks import check, check_equal, eventually, passed, until
 from harness.client import request
 from harness.hosts import Process
 from harness.meshes import Mesh, loopback_nodes
 from harness.sandbox import Sandbox, sandbox
-from pebble import Pebble
 
 BIND, KNOT = "127.0.0.1", "127.0.0.2"
-KEY = base64.b64encode(os.urandom(32)).decode()
 RFC2136 = {"server": f"{BIND}:53", "key_name": "skein", "key": {"secret": "tsig", "key": "key"}}
 ZONE = f"""$TTL 60
 @ SOA knot ops 1 3 3 86400 1
 @ NS knot
 knot A {KNOT}
 """
-RECORDS = f"""@ NS bind
-bind A {BIND}
+RECORDS = f"""@ NS knot
+knot A {KNOT}
 _acme-challenge TXT "not ours"
 _acme-challenge.alias CNAME delegated
 _acme-challenge.loop CNAME _acme-challenge.loop
 *.hosted CNAME balancer.example.net.
-"""
-NAMED_CONF = """
-options {{
-  directory "{home}"; pid-file none; session-keyfile none; listen-on {{ {bind}; }}; listen-on-v6 {{ none; }};
-  recursion no; dnssec-validation no; notify no; allow-transfer {{ any; }};
-}};
-controls {{ }};
-key skein {{ algorithm hmac-sha256; secret "{key}"; }};
-zone example.com {{ type primary; file "com.zone"; update-policy {{ grant skein zonesub TXT; }}; }};
 """
 KNOT_CONF = """
 server:
@@ -73,7 +61,7 @@ COMMAND = f"""#!/bin/sh
 case $2 in *.denied.*) echo "the provider refuses" >&2; exit 3;; esac
 case $1 in present) change=add;; cleanup) change=delete;; esac
 printf 'server {BIND}\\nzone %s\\n%s %s 1 TXT "%s"\\nsend\\n' "$SKEIN_DNS_ZONE" $change "$2" "$3" |
-  nsupdate -y hmac-sha256:skein:{KEY}
+  nsupdate -y hmac-sha256:skein:{TSIG_KEY}
 """
 CONFIG = """
 {{ kind: Defaults, acme: {acme} }}
@@ -93,11 +81,9 @@ def txt(box: Sandbox, name: str, server: str = BIND) -> list[str]:
 def start_name_servers(box: Sandbox) -> Process:
     """Returns Knot."""
     box.replace_file("/etc/resolv.conf", f"nameserver {BIND}\n")
-    values = {"home": box.home, "bind": BIND, "knot": KNOT, "key": KEY}
-    box.write("com.zone", ZONE + RECORDS)
+    values = {"home": box.home, "bind": BIND, "knot": KNOT, "key": TSIG_KEY}
+    start_bind(box, BIND, RECORDS)
     box.write("org.zone", ZONE)
-    config = box.write("named.conf", NAMED_CONF.format(**values))
-    box.start("bind", "named", "-g", "-n1", "-c", config).wait_for("all zones loaded")
     knot = box.start("knot", "knotd", "-c", box.write("knot.conf", KNOT_CONF.format(**values)))
     until("Knot has the zone", lambda: txt(box, "_acme-challenge.example.com", KNOT))
     return knot
@@ -113,7 +99,7 @@ class Site:
         *servers, self.agent = loopback_nodes(box, 4, f"--acme-dns-command={command}")
         self.mesh = Mesh(servers, [self.agent]).init()
 
-    def apply(self, domains: list[str], key: str = KEY, **dns: object) -> None:
+    def apply(self, domains: list[str], key: str = TSIG_KEY, **dns: object) -> None:
         acme = json.dumps({**self.ca.settings, "dns": dns})
         self.mesh.server().apply(CONFIG.format(acme=acme, key=key, domains=json.dumps(domains)))
 

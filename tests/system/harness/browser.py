@@ -19,14 +19,14 @@ TAB, ENTER, ESCAPE, LEFT, RIGHT = "\ue004", "\ue007", "\ue00c", "\ue012", "\ue01
 class Browser:
     """Chromium, driven over the WebDriver protocol."""
 
-    def __init__(self, box: Sandbox, screenshots: Path | None) -> None:
+    def __init__(self, box: Sandbox, screenshots: Path | None, quic: tuple[str, ...] = ("--disable-quic",)) -> None:
         self.screenshots = screenshots
         port = Ports()["driver"]
         box.start("chromedriver", "chromedriver", f"--port={port}", env={"TMPDIR": str(box.home)})
         self.url = f"http://127.0.0.1:{port}"
         until("chromedriver runs", lambda: self.call("/status"))
         flags = [
-            "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
+            "--headless", "--disable-gpu", *quic, "--no-first-run", "--disable-background-networking",
             "--disable-component-update", "--disable-sync", f"--user-data-dir={box.home / 'chromium'}",
             *(["--no-sandbox"] if os.geteuid() == 0 else []),
         ]

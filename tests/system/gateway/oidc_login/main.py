@@ -15,7 +15,6 @@ import socketserver
 import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 from harness.browser import Browser
@@ -25,9 +24,9 @@ from harness.client import Response, request
 from harness.manual import code_blocks
 from harness.meshes import Mesh, loopback_nodes
 from harness.nodes import Node
-from harness.paths import NODE_MODULES
 from harness.sandbox import Sandbox, sandbox
 from harness.upstreams import Handler, Upstream
+from provider import start_provider, submit_login
 
 HOST, ISSUER, SECOND_ISSUER = "app.example.com", "http://127.0.0.1:9400", "http://127.0.0.1:9401"
 APP, PAGE = f"https://{HOST}", "/docs/a%20b?q=1%262&next=//x+y"
@@ -100,11 +99,7 @@ class Site:
         return "; ".join(f"{it['name']}={it['value']}" for it in cookies)
 
     def enter(self, user: str) -> None:
-        self.browser.expect("input[name=login]")
-        self.browser.script("const [it] = document.forms; it.login.value = it.password.value = arguments[0]", user)
-        self.browser.click("button")
-        self.browser.expect("body", "Authorize")
-        self.browser.click("button")
+        submit_login(self.browser, user)
         self.browser.expect("body", f'"x-user": "{user}"')
 
     def sign_in(self, user: str) -> str:
@@ -197,11 +192,8 @@ def check_second_provider(site: Site) -> None:
 def main() -> None:
     with sandbox(isolated=True) as box:
         Upstream(port=9000, handler=Application)
-        (box.home / "node_modules").symlink_to(NODE_MODULES)
-        script = box.write("provider.mjs", Path(__file__).with_name("provider.mjs").read_text())
-        box.start("provider", "node", script, ISSUER, APP, CLIENT_SECRET)
         box.start("second-provider", "oidc-provider-mock", "--host=127.0.0.1", "--port=9401")
-        until("the provider runs", provider)
+        start_provider(box, ISSUER, APP, CLIENT_SECRET)
         site = Site(box)
         check_refresh(site, check_login(site))
         check_outages(site, check_endings(site))

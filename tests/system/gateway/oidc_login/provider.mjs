@@ -4,7 +4,7 @@ import { createServer } from "node:http";
 import Provider from "oidc-provider";
 
 const [issuer, app, secret] = process.argv.slice(2);
-const state = { refreshes: 0, errors: 0, domain: "example.com", disabled: "", down: "" };
+const state = { visits: 0, refreshes: 0, errors: 0, domain: "example.com", disabled: "", down: "" };
 // Enough for several cookies.
 const teams = Array.from({ length: 200 }, () => crypto.randomUUID());
 
@@ -31,6 +31,7 @@ provider.on("grant.error", () => state.errors++);
 const serve = provider.callback();
 createServer((request, response) => {
   const url = new URL(request.url, issuer);
+  state.visits += url.pathname === "/auth";
   // Its pages would load a web font.
   response.setHeader("content-security-policy", "style-src 'unsafe-inline'");
   if (url.pathname === "/state") {
@@ -40,4 +41,4 @@ createServer((request, response) => {
   } else {
     serve(request, response);
   }
-}).listen(new URL(issuer).port, "127.0.0.1");
+}).listen(new URL(issuer).port, new URL(issuer).hostname);
