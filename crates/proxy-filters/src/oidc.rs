@@ -28,7 +28,7 @@ use crate::api::reply::{Flag, Reply};
 use crate::api::request::{Claims, Request};
 use crate::jwt::{TokenCache, claim_header};
 use crate::node::NodeContext;
-use crate::session_store::{SessionId, now};
+use crate::session_store::{SessionId, UserId, now};
 use cookies::Cookies;
 use flow::{Flow, failure_reply, site};
 use provider::{Failure, Provider};
@@ -119,7 +119,9 @@ impl FilterFactory for Factory {
 /// A decrypted session, prepared for its requests.
 struct User {
     id: SessionId,
+    owner: UserId,
     site: String,
+    started: u64,
     expires: u64,
     refresh_at: u64,
     subject: Option<Arc<str>>,
@@ -130,7 +132,8 @@ struct User {
 }
 
 impl User {
-    fn new(session: Session, settings: &Oidc) -> Self {
+    fn new(session: Session, sessions: &Sessions) -> Self {
+        let settings = &sessions.settings;
         let Session {
             id,
             site,
@@ -152,7 +155,9 @@ impl User {
             });
         Self {
             id,
+            owner: sessions.keys.user_id(&claims),
             site,
+            started,
             expires: id
                 .expires()
                 .min(started.saturating_add(settings.session_lifetime.as_secs())),
@@ -187,7 +192,7 @@ impl Worker {
             .session(request)
             .ok_or("missing session")?;
         let user = cache.get(&sealed).or_else(|| {
-            let user = Rc::new(User::new(sessions.keys.open(&sealed)?, &sessions.settings));
+            let user = Rc::new(User::new(sessions.keys.open(&sealed)?, sessions));
             cache.insert(&sealed, user.clone());
             Some(user)
         });
@@ -195,7 +200,10 @@ impl Worker {
             .filter(|it| it.site == site(request))
             .ok_or("invalid session")?;
         let generation = Some(sessions.realm.generation());
-        if user.checked.get() != generation && sessions.realm.has_ended(user.id) {
+        if user.checked.get() != generation
+            && (sessions.realm.has_ended(user.id)
+                || user.started < sessions.realm.earliest_start(user.owner))
+        {
             return Err("session ended");
         }
         user.checked.set(generation);
@@ -307,7 +315,8 @@ impl OidcFilter {
         }
         if request.path() == sessions.settings.logout_path {
             request.log().user = user.as_ref().ok().and_then(|it| it.subject.clone());
-            return worker.reply(Ok(flow.logout(user.ok().map(|it| it.id)).await), "logout");
+            let session = user.ok().map(|it| (it.id, it.owner));
+            return worker.reply(Ok(flow.logout(session).await), "logout");
         }
         let rule = match user {
             Err(rule) => rule.to_owned(),
@@ -315,7 +324,7 @@ impl OidcFilter {
                 Refreshed::Current(session) => {
                     self.refreshed
                         .set(Some((user.id, flow.session_cookies(&session))));
-                    let user = User::new(Session::clone(&session), &sessions.settings);
+                    let user = User::new(Session::clone(&session), sessions);
                     return worker.allow(request, &user, "allowed");
                 }
                 Refreshed::Postponed => return worker.allow(request, &user, "stale"),

@@ -2,6 +2,9 @@
 //!
 //! A *realm* holds the sessions of one filter. Its token is derived from the filter's secret, so only
 //! a node that has this secret can name it.
+//!
+//! A logout of all of a user's sessions is listed as one more ended session, whose id holds the user
+//! and the time. So it also covers sessions that the store has never seen.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -12,6 +15,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, fs, io};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use proxy_config::filter::oidc::LIFETIME_MAX;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::runtime::Handle;
@@ -27,16 +31,40 @@ pub struct SessionId(pub u128);
 
 impl SessionId {
     const RANDOM_BITS: u32 = 88;
+    /// The first of those bits is set if the others are a [`UserId`].
+    const USER_FLAG: u128 = 1 << (Self::RANDOM_BITS - 1);
 
     /// A random id of a session that expires at this time.
     pub fn new(expires: u64) -> Self {
-        let random = rand::random::<u128>() >> (u128::BITS - Self::RANDOM_BITS);
+        let random = rand::random::<u128>() % Self::USER_FLAG;
         Self((u128::from(expires) << Self::RANDOM_BITS) | random)
     }
 
     /// In seconds since the epoch.
     pub fn expires(self) -> u64 {
         (self.0 >> Self::RANDOM_BITS) as u64
+    }
+
+    /// Stands for the sessions that `user` has started up to `time`, and outlasts all of them.
+    fn of_user(user: UserId, time: u64) -> Self {
+        let expires = u128::from(time + LIFETIME_MAX.as_secs());
+        Self((expires << Self::RANDOM_BITS) | Self::USER_FLAG | user.0)
+    }
+
+    /// The inverse of [`Self::of_user`].
+    fn as_user(self) -> Option<(UserId, u64)> {
+        let time = self.expires().saturating_sub(LIFETIME_MAX.as_secs());
+        (self.0 & Self::USER_FLAG != 0).then_some((UserId::new(self.0), time))
+    }
+}
+
+/// Identifies a user within a realm.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct UserId(u128);
+
+impl UserId {
+    pub(crate) fn new(digest: u128) -> Self {
+        Self(digest % SessionId::USER_FLAG)
     }
 }
 
@@ -108,11 +136,13 @@ impl Realms {
         let saved = file
             .as_ref()
             .and_then(|it| serde_json::from_slice(&fs::read(it).ok()?).ok());
+        let mut ended: Ended = saved.unwrap_or_default();
+        ended.users = ended.all.iter().filter_map(|id| id.as_user()).collect();
         let realm = Arc::new(Realm {
             realms: self.clone(),
             token: token.clone(),
             file,
-            ended: Mutex::new(saved.unwrap_or_default()),
+            ended: Mutex::new(ended),
             generation: AtomicU64::new(0),
             is_reachable: AtomicBool::new(true),
         });
@@ -142,6 +172,19 @@ struct Ended {
     all: BTreeSet<SessionId>,
     /// Ended on this node, and not yet in the store.
     unsent: BTreeSet<SessionId>,
+    /// An index of `all`: when each user last logged out everywhere.
+    #[serde(skip)]
+    users: HashMap<UserId, u64>,
+}
+
+impl Ended {
+    fn insert(&mut self, id: SessionId) {
+        self.all.insert(id);
+        if let Some((user, time)) = id.as_user() {
+            let latest = self.users.entry(user).or_default();
+            *latest = time.max(*latest);
+        }
+    }
 }
 
 impl Realm {
@@ -166,10 +209,24 @@ impl Realm {
         lock(&self.ended).all.contains(&id)
     }
 
+    /// The sessions of `user` that started before this time have ended.
+    pub(crate) fn earliest_start(&self, user: UserId) -> u64 {
+        lock(&self.ended)
+            .users
+            .get(&user)
+            .map_or(0, |time| time + 1)
+    }
+
+    /// Ends all sessions of `user`, as [`Self::end`] ends one.
+    pub(crate) async fn end_user(&self, user: UserId) {
+        let time = now().max(self.earliest_start(user));
+        self.end(SessionId::of_user(user, time)).await;
+    }
+
     /// Ends a session here at once, and elsewhere when the store allows. Returns its last value.
     pub(crate) async fn end(&self, id: SessionId) -> Option<String> {
         self.edit(|ended| {
-            ended.all.insert(id);
+            ended.insert(id);
             ended.unsent.insert(id);
         });
         match self.is_reachable() {
@@ -189,7 +246,11 @@ impl Realm {
         change(ended);
         for ids in [&mut ended.all, &mut ended.unsent] {
             while ids.first().is_some_and(|id| id.expires() < now) {
-                ids.pop_first();
+                if let Some((user, time)) = ids.pop_first().and_then(SessionId::as_user)
+                    && ended.users.get(&user) == Some(&time)
+                {
+                    ended.users.remove(&user);
+                }
             }
         }
         self.generation.fetch_add(1, Ordering::Release);
@@ -208,7 +269,7 @@ impl Realm {
         };
         *cursor = listed.value;
         if !listed.ended.is_empty() {
-            self.edit(|ended| ended.all.extend(listed.ended));
+            self.edit(|ended| listed.ended.into_iter().for_each(|id| ended.insert(id)));
         }
         let unsent = lock(&self.ended).unsent.clone();
         for id in unsent {

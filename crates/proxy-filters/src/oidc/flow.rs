@@ -1,18 +1,21 @@
 //! The replies that take a browser through a login and a logout.
 
+use std::borrow::Cow;
+
 use http::{HeaderValue, Method, StatusCode, header};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use subtle::ConstantTimeEq;
 
 use super::cookies::Cookies;
-use super::provider::{Failure, quoted, with_query};
+use super::provider::{Failure, with_query};
 use super::sealed::{Login, Session, Stored, digest, random_text};
 use super::sessions::Sessions;
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
 use crate::credentials::{challenge, unauthorized, unavailable};
+use crate::discovery::quoted;
 use crate::headers::list_items;
-use crate::session_store::{SessionId, now};
+use crate::session_store::{SessionId, UserId, now};
 
 /// How long a user may take at the provider.
 const LOGIN_SECONDS: u64 = 3600;
@@ -35,8 +38,7 @@ impl Flow<'_> {
             request,
         } = *self;
         if !is_navigation(request) {
-            let challenge = challenge("OIDC", &[("realm", request.host())]);
-            return Ok(unauthorized(rule, "login required", challenge));
+            return Ok(login_required(request, rule));
         }
         let metadata = sessions.provider.metadata().await?;
         let target = format!("{}{}", request.forwarded_path(), request.query());
@@ -78,11 +80,7 @@ impl Flow<'_> {
             request,
         } = *self;
         let refused = |rule: &str| Failure::Refused(rule.to_owned());
-        let parameter = |name: &str| {
-            let mut all =
-                form_urlencoded::parse(request.query().trim_start_matches('?').as_bytes());
-            all.find(|(other, _)| other == name).map(|(_, value)| value)
-        };
+        let parameter = |name: &str| query_parameter(request, name);
         let login = parameter("state").and_then(|it| sessions.keys.open::<Login>(it.as_bytes()));
         let login = login
             .filter(|it| it.origin == origin(request))
@@ -118,7 +116,7 @@ impl Flow<'_> {
         Ok(with_cookies(back, self.session_cookies(&session)))
     }
 
-    pub(super) async fn logout(&self, session: Option<SessionId>) -> Box<Reply> {
+    pub(super) async fn logout(&self, session: Option<(SessionId, UserId)>) -> Box<Reply> {
         let Self {
             sessions,
             cookies,
@@ -132,8 +130,15 @@ impl Flow<'_> {
             let rule = "a logout needs a link or a form on this site";
             return Reply::reject(StatusCode::FORBIDDEN, Flag::Denied, rule, rule);
         }
+        if query_parameter(request, "everywhere").is_some_and(|it| it != "false") {
+            // The other sessions would continue, so this must not look like a success.
+            let Some((_, user)) = session else {
+                return login_required(request, "a logout everywhere needs a session".into());
+            };
+            sessions.realm.end_user(user).await;
+        }
         let stored = match session {
-            Some(id) => sessions.realm.end(id).await,
+            Some((id, _)) => sessions.realm.end(id).await,
             None => None,
         };
         let hint = stored.and_then(|it| sessions.keys.open::<Stored>(it.as_bytes())?.logout_hint);
@@ -175,6 +180,16 @@ pub(super) fn failure_reply(failure: &Failure) -> Box<Reply> {
     reply
 }
 
+fn login_required(request: &dyn Request, rule: String) -> Box<Reply> {
+    let challenge = challenge("OIDC", &[("realm", request.host())]);
+    unauthorized(rule, "login required", challenge)
+}
+
+fn query_parameter<'a>(request: &'a dyn Request, name: &str) -> Option<Cow<'a, str>> {
+    let mut all = form_urlencoded::parse(request.query().trim_start_matches('?').as_bytes());
+    all.find(|(other, _)| other == name).map(|(_, value)| value)
+}
+
 /// The scheme and the host without its port, which cookies ignore.
 pub(super) fn site(request: &dyn Request) -> String {
     let mut site = origin(request);
@@ -197,8 +212,9 @@ fn origin(request: &dyn Request) -> String {
 fn is_navigation(request: &dyn Request) -> bool {
     let headers = request.headers();
     let is_page = match headers.get("sec-fetch-mode") {
-        Some(mode) => mode == "navigate",
-        None => list_items(headers, &header::ACCEPT).any(|it| it.starts_with(b"text/html")),
+        Some(mode) if mode != "same-origin" => mode == "navigate",
+        // A navigation that a service worker passes on can have the mode `same-origin`.
+        _ => list_items(headers, &header::ACCEPT).any(|it| it.starts_with(b"text/html")),
     };
     is_page && request.method() == Method::GET
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::api::request::Claims;
-use crate::session_store::SessionId;
+use crate::session_store::{SessionId, UserId};
 
 /// A login in progress, which travels in the `state` parameter. Times are seconds since the epoch.
 #[derive(Serialize, Deserialize)]
@@ -41,6 +41,9 @@ pub(super) struct Stored {
     pub(super) session: Session,
     pub(super) refresh_token: Option<String>,
     pub(super) logout_hint: Option<String>,
+    /// The names in the last UserInfo response.
+    #[serde(default)]
+    pub(super) userinfo_claims: Vec<String>,
     /// A node is refreshing the session until then.
     pub(super) locked_until: u64,
 }
@@ -72,6 +75,7 @@ impl Login {
 pub(super) struct Keys {
     /// GCM-SIV, because any client can make the filter use up random nonces.
     cipher: LessSafeKey,
+    users: hmac::Key,
     pub(super) realm_token: Vec<u8>,
 }
 
@@ -83,8 +87,17 @@ impl Keys {
         let key = UnboundKey::new(&AES_256_GCM_SIV, derive("cipher").as_ref());
         Self {
             cipher: LessSafeKey::new(key.expect("SHA-256 has the key's length")),
+            users: hmac::Key::new(hmac::HMAC_SHA256, derive("users").as_ref()),
             realm_token: derive("realm").as_ref().to_vec(),
         }
+    }
+
+    /// It is keyed, so that the store does not learn the subject.
+    pub(super) fn user_id(&self, claims: &Claims) -> UserId {
+        let subject = claims.get("sub").and_then(|it| it.as_str());
+        let tag = hmac::sign(&self.users, subject.unwrap_or_default().as_bytes());
+        let half = tag.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+        UserId::new(u128::from_be_bytes(*half))
     }
 
     /// Each call returns a different text.

@@ -91,13 +91,18 @@ impl Sessions {
         let session = Session {
             id,
             site,
-            started: now(),
+            // A logout everywhere may have been in this same second.
+            started: now().max(self.realm.earliest_start(self.keys.user_id(&claims))),
             refresh_at: 0,
             claims,
             access_token: None,
         };
+        let mut userinfo_claims = Vec::new();
         let stored = Stored {
-            session: self.complete(session, &tokens).await?,
+            session: self
+                .complete(session, &tokens, &mut userinfo_claims)
+                .await?,
+            userinfo_claims,
             refresh_token: tokens.refresh_token,
             logout_hint: tokens
                 .id_token
@@ -118,7 +123,12 @@ impl Sessions {
     }
 
     /// Adds what comes from the access token.
-    async fn complete(&self, mut session: Session, tokens: &Tokens) -> Result<Session, Failure> {
+    async fn complete(
+        &self,
+        mut session: Session,
+        tokens: &Tokens,
+        userinfo_claims: &mut Vec<String>,
+    ) -> Result<Session, Failure> {
         let expires = session.claims.get("exp").and_then(Value::as_u64);
         let seconds = tokens.expires_in().or_else(|| expires?.checked_sub(now()));
         let seconds = seconds.unwrap_or(TOKEN_SECONDS_DEFAULT);
@@ -126,10 +136,14 @@ impl Sessions {
         if self.settings.uses_userinfo {
             let mut claims = self.provider.userinfo(&tokens.access_token).await?;
             require_same_subject(&claims, &session)?;
-            // Without a new ID token, earlier claims would hide that UserInfo has dropped one.
-            if tokens.id_token.is_some() {
-                claims.append(&mut session.claims);
+            // Without a new ID token, the claims that only the last one had still hold.
+            if tokens.id_token.is_none() {
+                session.claims.retain(|name, _| {
+                    !userinfo_claims.contains(name) && !claims.contains_key(name)
+                });
             }
+            *userinfo_claims = claims.keys().cloned().collect();
+            claims.append(&mut session.claims);
             session.claims = claims;
         }
         session.access_token = self
@@ -246,7 +260,9 @@ impl Sessions {
             session.claims = self.provider.verify(token).await?;
             require_same_subject(&session.claims, &stored.session)?;
         }
-        stored.session = self.complete(session, &tokens).await?;
+        stored.session = self
+            .complete(session, &tokens, &mut stored.userinfo_claims)
+            .await?;
         Ok(())
     }
 }

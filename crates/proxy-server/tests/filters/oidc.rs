@@ -1,9 +1,10 @@
 //! Tests of `oidc` through the proxy. The system check `oidc_login` has a real browser and store.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
-use proxy_filters::session_store::{Operation, Outcome, SessionStore, StoreCall};
+use proxy_filters::session_store::{Operation, Outcome, SessionId, SessionStore, StoreCall};
 use proxy_server::ProxyOptions;
 use serde_json::{Value, json};
 
@@ -13,13 +14,16 @@ use crate::support::{Gateway, PROTOCOLS, Protocol, Reply, Server, body, with_hos
 
 const PAGE: &str = "//other.test/a%20b?c=d";
 
-/// Holds one session.
 #[derive(Default)]
-struct Store(Mutex<Outcome>);
+struct Store(Mutex<HashMap<Option<SessionId>, Outcome>>);
 
 impl SessionStore for Store {
     fn call<'a>(&'a self, _: &'a [u8], operation: Operation) -> StoreCall<'a> {
-        let mut state = self.0.lock().unwrap();
+        let mut all = self.0.lock().unwrap();
+        let state = match operation {
+            Operation::Get(id) | Operation::Swap(id, ..) => all.entry(Some(id)).or_default(),
+            Operation::End(_) | Operation::ListEnded(_) => all.entry(None).or_default(),
+        };
         match operation {
             Operation::Swap(_, revision, value) if revision == state.revision => {
                 (state.revision, state.value) = (revision + 1, value);
@@ -36,6 +40,7 @@ struct Provider {
     issuer: Issuer,
     server: Server,
     store: Arc<dyn SessionStore>,
+    userinfo: bool,
 }
 
 impl Provider {
@@ -46,6 +51,10 @@ impl Provider {
             let url = format!("http://{}", request.headers()["host"].to_str().unwrap());
             let form = str::from_utf8(request.body()).unwrap();
             let response = match request.uri().path() {
+                "/me" if request.headers()["authorization"] == "Bearer first" => {
+                    json!({ "sub": "ann", "email": "dropped@later.test" })
+                }
+                "/me" => json!({ "sub": "ann" }),
                 "/keys" => keys.clone(),
                 "/token" if form.contains("refresh_token=") => {
                     json!({ "access_token": "second", "expires_in": "3600" })
@@ -57,6 +66,7 @@ impl Provider {
                 _ => json!({
                     "issuer": url, "authorization_endpoint": format!("{url}/login"),
                     "token_endpoint": format!("{url}/token"), "jwks_uri": format!("{url}/keys"),
+                    "userinfo_endpoint": format!("{url}/me"),
                 }),
             };
             std::future::ready(http::Response::new(body(response.to_string())))
@@ -65,6 +75,7 @@ impl Provider {
             issuer,
             server: server.await,
             store: Arc::new(Store::default()),
+            userinfo: true,
         }
     }
 
@@ -72,9 +83,11 @@ impl Provider {
         let yaml = with_host(&format!(
             "filters: [{{ name: {filter_name}, oidc: {{ issuer: 'http://{}', client_id: app, \
              cookie_secret: {{ secret: login, key: cookie }}, forward_access_token: true, \
-             claims_to_headers: {{ sub: x-user, email: x-email }} }} }}]\nroutes: [{{ to: api }}]\n\
+             userinfo: {}, claims_to_headers: {{ sub: x-user, email: x-email, exp: x-exp }} }} }}]\n\
+             routes: [{{ to: api }}]\n\
              ---\n{{ kind: Secret, name: login, values: {{ cookie: {} }} }}",
             self.server.address(),
+            self.userinfo,
             "k".repeat(32)
         ));
         let options = ProxyOptions::default();
@@ -136,6 +149,16 @@ async fn a_login_needs_its_own_browser_and_a_valid_token() {
         node.get(protocol, "/", &[])
             .await
             .assert_rejected(protocol, 401, 16);
+    }
+    for (mode, accept, status) in [
+        ("navigate", "*/*", 303),
+        ("same-origin", "text/html", 303),
+        ("same-origin", "*/*", 401),
+        ("cors", "text/html", 401),
+    ] {
+        let headers = [("sec-fetch-mode", mode), ("accept", accept)];
+        let reply = node.get(Protocol::Http1, "/", &headers).await;
+        assert_eq!(reply.status, status, "{headers:?}");
     }
     let redirect = navigate(&node).await;
     let refused = async |target: &str, cookie: &str, reason: &str| {
@@ -206,6 +229,8 @@ async fn nodes_share_a_session_its_refresh_and_its_logout() {
         let seen = ["cookie", "x-user", "x-email", "authorization"]
             .map(|it| first.upstream.last_header(it).concat());
         assert_eq!(seen, ["a=b", "ann", "", "Bearer second"]);
+        // Only the ID token has this claim, and the refresh brought no new one.
+        assert_eq!(first.upstream.last_header("x-exp").len(), 1);
     }
     let calls = provider.server.requests();
     assert_eq!(calls.iter().filter(|it| it.uri() == "/token").count(), 2);
@@ -231,4 +256,42 @@ async fn nodes_share_a_session_its_refresh_and_its_logout() {
         assert_eq!(reply.status, status, "{header:?}");
     }
     until(async || get(&second, "/", cookie).await.status == 401).await;
+}
+
+#[tokio::test]
+async fn a_logout_everywhere_ends_the_earlier_sessions_of_one_user() {
+    const EVERYWHERE: &str = "/oauth2/logout?everywhere";
+    let provider = Provider {
+        userinfo: false,
+        ..Provider::start().await
+    };
+    let (first, second) = (provider.node("oidc").await, provider.node("oidc").await);
+    let sign_in = async |user: &str| {
+        let redirect = navigate(&first).await;
+        let target = provider.callback(&redirect, &provider.issuer, "sub", json!(user));
+        cookies(&get(&first, &target, &cookies(&redirect)).await)
+    };
+    let bob = sign_in("bob").await;
+    let mut ended = Vec::new();
+    // The second round normally starts within the second of the first logout.
+    for _ in 0..2 {
+        let phone = sign_in("ann").await;
+        get(&first, "/oauth2/logout", &sign_in("ann").await)
+            .await
+            .assert_ok();
+        get(&second, "/", &phone).await.assert_ok();
+        get(&first, EVERYWHERE, &sign_in("ann").await)
+            .await
+            .assert_ok();
+        assert_eq!(get(&first, "/", &phone).await.status, 401);
+        ended.push(phone);
+    }
+    let later = sign_in("ann").await;
+    for cookie in &ended {
+        until(async || get(&second, "/", cookie).await.status == 401).await;
+        assert_eq!(get(&second, EVERYWHERE, cookie).await.status, 401);
+    }
+    for cookie in [bob, later] {
+        get(&second, "/", &cookie).await.assert_ok();
+    }
 }
