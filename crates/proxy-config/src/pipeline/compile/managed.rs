@@ -24,7 +24,8 @@ use crate::value::tls::TrustedCa;
 /// A certificate that the mesh must obtain and renew.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManagedCertificate {
-    /// The issuer, with the settings of the first of the listeners.
+    /// The issuer, with the settings of the first of the listeners. If DNS-01 is involved, the first
+    /// one in `default` takes precedence, so that no other namespace can stop its renewals.
     pub issuer: Issuer,
     /// The listeners that serve it, ordered by name.
     pub listeners: Vec<ResourceName>,
@@ -34,6 +35,8 @@ pub struct ManagedCertificate {
 /// Without a listener that has an issuer, the cost is proportional to the number of listeners.
 pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedCertificate> {
     let mut all = BTreeMap::<_, ManagedCertificate>::new();
+    let is_default = |name: &ResourceName| &*name.namespace == DEFAULT_NAMESPACE;
+    let uses_dns = |issuer: &Issuer| matches!(issuer, Issuer::Acme(acme) if acme.dns.is_some());
     for listener in managed_listeners(set) {
         let issuer = match listener.kind {
             IssuerKind::Auto => Issuer::Acme(Arc::new(listener.acme_issuer(set))),
@@ -53,6 +56,12 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
                 issuer: issuer.clone(),
                 listeners: Vec::new(),
             });
+            if is_default(&name)
+                && (uses_dns(&issuer) || uses_dns(&entry.issuer))
+                && !entry.listeners.iter().any(is_default)
+            {
+                entry.issuer = issuer.clone();
+            }
             // Domains that differ only in their port share a certificate.
             if entry.listeners.last() != Some(&name) {
                 entry.listeners.push(name.clone());
@@ -211,4 +220,29 @@ fn ca_source(set: &ConfigSet, ca: &TrustedCa, namespace: &Arc<str>) -> Option<Ca
     };
     let trusted_ca = secret.trusted_ca.as_ref()?.text().clone();
     Some(CaSource::Secret { name, trusted_ca })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pipeline::parse::parse_documents;
+
+    #[test]
+    fn another_namespace_does_not_replace_the_dns_settings_of_a_certificate() {
+        let yaml = "{kind: Defaults, acme: {dns: {use_command: true}}}\n---\n\
+            {kind: Listener, name: z, bind: ':443', protocol: http, tls: auto}\n---\n\
+            {kind: Listener, namespace: a, name: a, bind: ':444', protocol: http, \
+             tls: {issuer: auto, acme: {dns: {use_command: true, propagation_delay: 1h}}}}\n---\n\
+            {kind: VirtualHost, name: v, domains: ['*.a.test'], routes: [respond: {status: 200}]}";
+        let mut set = ConfigSet::default();
+        for resource in parse_documents("in", yaml).unwrap() {
+            set.insert(resource);
+        }
+        let (_, certificate) = managed_certificates(&set).pop_first().unwrap();
+        let Issuer::Acme(acme) = certificate.issuer else {
+            panic!("expected ACME");
+        };
+        assert_eq!(certificate.listeners.len(), 2);
+        assert_eq!(acme.dns.as_ref().unwrap().spec.propagation_delay, None);
+    }
 }
