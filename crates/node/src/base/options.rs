@@ -7,10 +7,11 @@ mod tls_files;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use model::{HostPort, NodeName};
+use proxy_config::compiled::Files;
 use proxy_config::compiled::TargetNode;
 use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
@@ -181,6 +182,11 @@ pub enum OptionsError {
         "--files-root {0:?}: use an absolute path such as /srv/www; not /, and not in the data directory"
     )]
     FilesRoot(PathBuf),
+    /// A key, the audit log or the snapshot directory is below a `--files-root`.
+    #[error(
+        "{0:?} is below a --files-root, so a route could publish it; move it, or narrow the root"
+    )]
+    BelowFilesRoot(PathBuf),
     /// `--acme-dns-command` is relative or not a file.
     #[error("--acme-dns-command {0:?}: use the absolute path of a program, without arguments")]
     AcmeDnsCommand(PathBuf),
@@ -304,9 +310,18 @@ impl NodeOptions {
             return Err(OptionsError::AcmeDnsCommand(program.clone()));
         }
         for root in &self.files_roots {
-            if root.is_relative() || root.file_name().is_none() || root.starts_with(&self.data_dir)
+            if root.is_relative()
+                || root.file_name().is_none()
+                || root
+                    .iter()
+                    .nth(1)
+                    .is_some_and(|it| it == Files::NAMESPACE_PLACEHOLDER)
+                || root.starts_with(&self.data_dir)
             {
                 return Err(OptionsError::FilesRoot(root.clone()));
+            }
+            if let Some(path) = self.private_path_below(root) {
+                return Err(OptionsError::BelowFilesRoot(path.clone()));
             }
         }
         if let Some(schedule) = &self.snapshots {
@@ -318,6 +333,36 @@ impl NodeOptions {
             }
         }
         self.validate_limits()
+    }
+
+    /// A key, the audit log or the snapshots of this node, if `root` would let a route serve them.
+    fn private_path_below(&self, root: &Path) -> Option<&PathBuf> {
+        // The last names of a path may not exist yet.
+        let resolve = |path: &Path| {
+            let path = std::path::absolute(path).ok()?;
+            path.ancestors()
+                .find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
+        };
+        let root = resolve(root)?;
+        let is_below = |path: PathBuf| {
+            let mut names = path.iter();
+            root.iter().all(|own| {
+                names
+                    .next()
+                    .is_some_and(|it| own == it || own == Files::NAMESPACE_PLACEHOLDER)
+            })
+        };
+        let ports = [
+            &self.client_tls,
+            &self.peer_tls,
+            &self.admin_tls,
+            &self.xds_tls,
+        ];
+        (ports.into_iter().filter_map(|it| it.key.as_ref()))
+            .chain(&self.gossip_key_file)
+            .chain(&self.audit_log)
+            .chain(self.snapshots.as_ref().map(|it| &it.dir))
+            .find(|path| resolve(path).is_some_and(is_below))
     }
 
     /// What resources select this node by: its name and labels, including the label `zone`.

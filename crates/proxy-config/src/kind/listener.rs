@@ -1,12 +1,13 @@
 //! The `Listener` kind: an address to bind and the protocol served there.
 
 pub(crate) mod clients;
+mod http3;
 pub(crate) mod passthrough;
 mod protocol;
 mod validate;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind};
 use crate::kind::context::CompileContext;
-use crate::kind::defaults::CompiledDefaults;
+use crate::kind::defaults::{CompiledDefaults, Defaults};
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterList, FilterSpec};
 use crate::kind::resource::Metadata;
 use crate::kind::secret::{header_dependencies, secret_dependency, tsig_dependency};
 use crate::kind::split::{Targets, Traffic};
 use crate::kind::virtual_host::router::Router;
+use crate::policy::client_connections::{ClientConnections, ClientConnectionsSpec};
 use crate::policy::connections::ConnectionKeepaliveSpec;
 use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::forwarded::UntrustedHeaders;
@@ -42,7 +44,9 @@ use crate::value::selector::TargetNode;
 use crate::value::units::Time;
 use clients::{ClientRole, ClientSettings};
 use passthrough::TlsRouteSpec;
-pub use protocol::{HttpListener, Protocol, TcpListener, TlsPassthrough, UdpListener};
+pub use protocol::{
+    Http3Options, HttpListener, Protocol, TcpListener, TlsPassthrough, UdpListener,
+};
 
 // Envoy's defaults.
 const DEFAULT_TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -70,6 +74,12 @@ pub struct ListenerSpec {
     /// Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocolSpec>,
+    /// Limits the open connections of each client address. Not for `udp`.
+    ///
+    /// Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub connections_per_client: Option<Box<ClientConnectionsSpec>>,
     /// For `tls_passthrough`: routes by SNI and ALPN. The most specific name wins, regardless of
     /// order: an exact name, then the longest `*.x`, then routes without names.
     ///
@@ -152,6 +162,19 @@ pub struct ListenerSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("x-since" = "0.3"))]
     pub http2: Http2Spec,
+    /// For `http` with `tls`: also serves HTTP/3 on the same UDP port, and advertises it with
+    /// `Alt-Svc`. The limits in `http2` apply to it too.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub http3: bool,
+    /// The UDP port that `Alt-Svc` names, if clients reach the listener through another port.
+    ///
+    /// Default: the port of `bind`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub http3_advertised_port: Option<u16>,
     /// For `http`: PING keepalive for HTTP/2 clients.
     ///
     /// Default: disabled.
@@ -254,6 +277,7 @@ impl ResourceKind for ListenerSpec {
             protocol,
             ref tls,
             ref proxy_protocol,
+            ref connections_per_client,
             ref routes,
             ref to,
             idle_timeout,
@@ -267,6 +291,8 @@ impl ResourceKind for ListenerSpec {
             escaped_slashes: _,
             lenient_urls: _,
             ref http2,
+            http3,
+            http3_advertised_port: advertised_port,
             connection_keepalive: _,
             ref headers,
             ref error_pages,
@@ -282,8 +308,9 @@ impl ResourceKind for ListenerSpec {
             ListenerProtocol::Http => Protocol::Http(HttpListener {
                 router: Arc::default(),
                 http2: http2.compile(),
+                http3: http3.then_some(Http3Options { advertised_port }),
                 headers: headers.compile(context)?,
-                error_pages: ErrorPageSpec::compile_all(error_pages),
+                error_pages: ErrorPageSpec::compile_all(error_pages, context.resource.namespace()),
                 filters,
                 clients: self.client_settings(),
             }),
@@ -313,6 +340,7 @@ impl ResourceKind for ListenerSpec {
                 None => None,
             },
             proxy_protocol: proxy_protocol.as_ref().map(ProxyProtocolSpec::compile),
+            connections_per_client: connections_per_client.as_ref().map(|it| it.compile()),
         })
     }
 }
@@ -362,6 +390,7 @@ pub(crate) struct ListenerTemplate {
     protocol: Protocol,
     tls: Option<ListenerTls>,
     proxy_protocol: Option<ProxyProtocolPolicy>,
+    connections_per_client: Option<ClientConnections>,
 }
 
 impl ListenerTemplate {
@@ -386,6 +415,7 @@ impl ListenerTemplate {
             protocol,
             tls: self.tls.clone(),
             proxy_protocol: self.proxy_protocol.clone(),
+            connections_per_client: self.connections_per_client.clone(),
         }
     }
 }
@@ -405,6 +435,8 @@ pub struct Listener {
     pub tls: Option<ListenerTls>,
     /// How PROXY protocol headers are accepted; `None` if they are not.
     pub proxy_protocol: Option<ProxyProtocolPolicy>,
+    /// The limit on the connections of one client, if any.
+    pub connections_per_client: Option<ClientConnections>,
 }
 
 impl Listener {
@@ -426,6 +458,15 @@ impl Listener {
     pub fn needs_certificate(&self, issuer: &str, host: &str) -> bool {
         let has_host = |router: &Arc<Router>| router.has_domain(&certified_domain(host));
         self.issuer().is_some_and(|own| *own.id == *issuer) && self.router().is_some_and(has_host)
+    }
+
+    /// How many connections `peer` may have open, if that is limited.
+    pub fn connections_max(&self, peer: IpAddr, defaults: &Defaults) -> Option<u32> {
+        let max = self.connections_per_client.as_ref()?.max_for(peer)?;
+        match &self.protocol {
+            Protocol::Http(http) if http.clients.lists_proxy(peer, defaults) => None,
+            _ => Some(max),
+        }
     }
 
     /// The listener's own filters.

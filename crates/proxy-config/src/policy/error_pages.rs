@@ -103,11 +103,12 @@ impl ErrorPageSpec {
         }
     }
 
-    pub(crate) fn compile_all(specs: &[Self]) -> ErrorPages {
-        ErrorPages((!specs.is_empty()).then(|| Arc::new(specs.iter().map(Self::compile).collect())))
+    pub(crate) fn compile_all(specs: &[Self], namespace: &Arc<str>) -> ErrorPages {
+        let pages = specs.iter().map(|it| it.compile(namespace));
+        ErrorPages((!specs.is_empty()).then(|| Arc::new(pages.collect())))
     }
 
-    fn compile(&self) -> ErrorPage {
+    fn compile(&self, namespace: &Arc<str>) -> ErrorPage {
         let Self {
             statuses,
             upstream,
@@ -122,7 +123,7 @@ impl ErrorPageSpec {
             html: parse(html.as_deref(), Format::Html),
             file: file
                 .as_ref()
-                .map(|it| Arc::new(Files::single(&it.root, &it.path))),
+                .map(|it| Arc::new(Files::single(namespace, &it.root, &it.path))),
             json: parse(json.as_deref(), Format::Json),
         }
     }

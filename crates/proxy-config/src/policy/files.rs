@@ -97,7 +97,7 @@ impl FilesSpec {
         }
     }
 
-    pub(crate) fn compile(&self) -> Files {
+    pub(crate) fn compile(&self, namespace: &Arc<str>) -> Files {
         let Self {
             root,
             extensions,
@@ -107,6 +107,7 @@ impl FilesSpec {
             content_types,
         } = self;
         Files {
+            namespace: namespace.clone(),
             root: root.trim_end_matches('/').into(),
             suffixes: extensions.iter().map(|it| format!(".{it}")).collect(),
             index: index.clone().unwrap_or_else(|| vec!["index.html".into()]),
@@ -147,6 +148,8 @@ fn is_path(text: &str) -> bool {
 /// How a route finds the file for a path.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Files {
+    /// That of the resource, which a node may confine to its own directory.
+    pub namespace: Arc<str>,
     /// An absolute path without a trailing slash.
     pub root: Arc<str>,
     /// The extensions to try, each with its dot.
@@ -162,9 +165,13 @@ pub struct Files {
 }
 
 impl Files {
+    /// The name in a `--files-root` that stands for [`Self::namespace`].
+    pub const NAMESPACE_PLACEHOLDER: &str = "{namespace}";
+
     /// The settings that serve the file at `path` for `/`.
-    pub(super) fn single(root: &str, path: &str) -> Self {
+    pub(super) fn single(namespace: &Arc<str>, root: &str, path: &str) -> Self {
         Self {
+            namespace: namespace.clone(),
             root: root.trim_end_matches('/').into(),
             suffixes: Vec::new(),
             index: Vec::new(),

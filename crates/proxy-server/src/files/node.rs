@@ -89,12 +89,12 @@ impl NodeFiles {
         request: FileRequest,
     ) -> Result<Representation, FileError> {
         let this = self.clone();
-        let path = files.root.clone();
+        let settings = files.clone();
         let load = move |root: Root| match this.load(&root, &files, &request) {
             Err(FileError::Changed) => this.load(&root, &files, &request),
             result => result,
         };
-        self.with_root(path, OPEN_TIMEOUT, load).await
+        self.with_root(&settings, OPEN_TIMEOUT, load).await
     }
 
     /// How `name` would be served. It reads no content.
@@ -103,12 +103,12 @@ impl NodeFiles {
         files: Arc<Files>,
         name: FileName,
     ) -> Result<Via, FileError> {
-        let path = files.root.clone();
+        let settings = files.clone();
         let find = move |root: Root| {
             let found = root.find(&files, &name)?;
             found.file.open().map(|_| found.via)
         };
-        self.with_root(path, CHECK_TIMEOUT, find).await
+        self.with_root(&settings, CHECK_TIMEOUT, find).await
     }
 
     /// Checks that the root and the fallback can be served.
@@ -121,21 +121,21 @@ impl NodeFiles {
                 .map(drop),
             None => Ok(()),
         };
-        self.with_root(files.root.clone(), CHECK_TIMEOUT, open)
-            .await
+        self.with_root(files, CHECK_TIMEOUT, open).await
     }
 
     async fn with_root<T: Send + 'static>(
         self: &Arc<Self>,
-        root: Arc<str>,
+        files: &Files,
         limit: Duration,
         job: impl FnOnce(Root) -> Result<T, FileError> + Send + 'static,
     ) -> Result<T, FileError> {
         if self.allowed.directories.is_empty() {
             return Err(FileError::RootForbidden);
         }
+        let (root, namespace) = (files.root.clone(), files.namespace.clone());
         let (this, queue) = (self.clone(), self.queue(&root));
-        let running = queue.run(move || job(this.allowed.open(&root)?));
+        let running = queue.run(move || job(this.allowed.open(&root, &namespace)?));
         timeout(limit, running)
             .await
             .map_err(|_| FileError::Timeout)?

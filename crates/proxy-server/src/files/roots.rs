@@ -5,6 +5,7 @@
 //! So a link that changes in between gains nothing. Unlike `RESOLVE_BENEATH`, this follows absolute
 //! links that stay inside, and works where systemd or an old kernel denies `openat2`.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -62,10 +63,19 @@ impl Via {
 }
 
 impl AllowedRoots {
-    pub(super) fn open(&self, root: &str) -> Result<Root, FileError> {
+    pub(super) fn open(&self, root: &str, namespace: &str) -> Result<Root, FileError> {
+        let directories = self.directories.iter().map(|directory| {
+            let names = directory
+                .iter()
+                .map(|name| match name == Files::NAMESPACE_PLACEHOLDER {
+                    true => OsStr::new(namespace),
+                    false => name,
+                });
+            names.collect::<PathBuf>()
+        });
         let allows = |path: &Path| {
-            let mut resolved = self.directories.iter().flat_map(fs::canonicalize);
-            self.directories.iter().any(|it| path.starts_with(it))
+            let mut resolved = directories.clone().flat_map(fs::canonicalize);
+            directories.clone().any(|it| path.starts_with(it))
                 || resolved.any(|it| path.starts_with(it))
         };
         // The final dot requires a directory, and permission to search it.

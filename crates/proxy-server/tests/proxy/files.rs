@@ -262,6 +262,11 @@ async fn preconditions_and_ranges_follow_the_content() {
         ("if-none-match: \"x\", W/TAG", 304, ""),
         ("if-modified-since: DATE", 304, ""),
         (
+            "if-modified-since: Sun, 09 Sep 2001 01:46:41 GMT",
+            200,
+            "0123456789",
+        ),
+        (
             "if-none-match: \"x\"|if-modified-since: DATE",
             200,
             "0123456789",
@@ -365,5 +370,36 @@ async fn a_download_survives_a_replacement_but_not_an_overwrite() {
             received += count;
         }
         assert_eq!(received as u64 == SIZE, change == "replace", "{change}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_can_confine_each_namespace_to_its_own_directory() {
+    let home = TempDir::new().unwrap();
+    for name in ["shop", "shop2"] {
+        fs::create_dir(home.path().join(name)).unwrap();
+        fs::write(home.path().join(name).join("f"), name).unwrap();
+    }
+    symlink("../shop2", home.path().join("shop/link")).unwrap();
+    let config = "{kind: Listener, name: edge, bind: 'ADDRESS', protocol: http}\n---\n\
+        {kind: VirtualHost, namespace: shop, name: site, domains: [a],
+         error_pages: [{statuses: [503], file: {root: ~/shop2, path: /f}}],
+         routes: [{match: {path: /other}, files: {root: ~/shop2, fallback: /f}},
+                  {match: {path: /link}, files: {root: ~/shop/link, fallback: /f}},
+                  {match: {path: /shop2/f}, files: {root: ~/}},
+                  {files: {root: ~/shop}}]}"
+        .replace("ADDRESS", &fresh_address().to_string())
+        .replace('~', home.path().to_str().unwrap());
+    let options = ProxyOptions {
+        files_roots: vec![home.path().join("{namespace}")],
+        ..ProxyOptions::default()
+    };
+    let proxy = TestProxy::start_with(options, &config).await;
+    assert_eq!(proxy.get("/f").await.text(), "shop");
+    for path in ["/other", "/link", "/shop2/f"] {
+        assert!(
+            proxy.get(path).await.text().contains("not allowed"),
+            "{path}"
+        );
     }
 }

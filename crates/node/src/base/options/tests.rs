@@ -184,3 +184,19 @@ fn validates_bootstrap_expect_and_thread_counts() {
         Err(OptionsError::ControlThreads(0))
     );
 }
+
+#[test]
+fn a_files_root_must_not_hold_the_nodes_keys() {
+    let (mut node, key) = (options(), PathBuf::from("/srv/keys/gossip"));
+    node.gossip_key_file = Some(key.clone());
+    for (root, holds_key) in [
+        ("/srv", true),
+        ("/srv/{namespace}", true),
+        ("/srv/{namespace}/www", false),
+        ("/srv/key", false),
+    ] {
+        node.files_roots = vec![root.into()];
+        let expected = holds_key.then(|| OptionsError::BelowFilesRoot(key.clone()));
+        assert_eq!(node.validate().err(), expected, "{root}");
+    }
+}

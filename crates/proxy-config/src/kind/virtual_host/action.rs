@@ -31,8 +31,8 @@ pub struct FilesAction {
 }
 
 impl FilesAction {
-    pub(super) fn new(spec: &FilesSpec, to: Option<Split>) -> Box<Self> {
-        let files = Arc::new(spec.compile());
+    pub(super) fn new(spec: &FilesSpec, namespace: &Arc<str>, to: Option<Split>) -> Box<Self> {
+        let files = Arc::new(spec.compile(namespace));
         Box::new(Self { files, to })
     }
 

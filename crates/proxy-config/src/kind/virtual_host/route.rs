@@ -1,7 +1,7 @@
-//! One route of a virtual host: its spec, validation, references and compilation.
+//! One route of a virtual host: its spec, validation and references.
 //!
-//! A new route field is added here and in `inspect::explain::route`. The compiler points out every
-//! place, because each function destructures the spec or the compiled route without `..`.
+//! A new route field is added here, in `route_compiler` and in `inspect::explain::route`. Rust points
+//! out every place, because each function destructures the spec or the compiled route without `..`.
 
 mod compiled;
 
@@ -11,28 +11,23 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::kind::context::CompileContext;
-use crate::kind::defaults::CompiledDefaults;
 use crate::kind::dependency::Dependency;
-use crate::kind::filter::{FilterList, FilterSpec, RouteFilters, RouteKey};
+use crate::kind::filter::FilterSpec;
 use crate::kind::secret::header_dependencies;
-use crate::kind::service::{Service, ServiceSpec};
 use crate::kind::split::{RouteSubset, Targets, Traffic};
-use crate::kind::virtual_host::action::{Action, FilesAction};
-use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::mirror::MirrorSpec;
-use crate::kind::virtual_host::service_hosts::is_service_host;
 use crate::matching::spec::MatchSpec;
+use crate::policy::access_log::selection::LogSelection;
+use crate::policy::buffering::BufferingSpec;
 use crate::policy::direct_response::RespondSpec;
-use crate::policy::error_pages::{ErrorPageSpec, ErrorPages};
+use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::files::FilesSpec;
 use crate::policy::hash::HashSpec;
-use crate::policy::headers::{HeaderChanges, HeadersSpec};
+use crate::policy::headers::HeadersSpec;
 use crate::policy::redirect::RedirectSpec;
 use crate::policy::retry::RetrySpec;
-use crate::policy::retry::compiled::PolicySource;
-use crate::policy::rewrite::{Rewrite, RewriteSpec};
-use crate::policy::upgrade::Upgrades;
+use crate::policy::rewrite::RewriteSpec;
+use crate::policy::telemetry::SamplingSpec;
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::UpgradeName;
 use crate::value::is_default;
@@ -131,6 +126,12 @@ pub struct RouteSpec {
     /// Default: `max_request_body` of Defaults (no limit).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_request_body: Option<Size>,
+    /// The buffers for request bodies, responses and retries.
+    ///
+    /// Default: `buffering` of the virtual host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub buffering: Option<Box<BufferingSpec>>,
     /// The retry policy. `{ times: 0 }` disables retries.
     ///
     /// Default: `retry` of Defaults (2 retries on `connect-failure` and `reset`).
@@ -173,6 +174,18 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schemars(extend("x-since" = "0.3"))]
     pub error_pages: Box<[ErrorPageSpec]>,
+    /// Which requests go to which access logs of Defaults.
+    ///
+    /// Default: the virtual host's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub access_log: Option<Box<LogSelection>>,
+    /// Which requests are traced.
+    ///
+    /// Default: the virtual host's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub tracing: Option<SamplingSpec>,
 }
 
 impl RouteSpec {
@@ -192,6 +205,7 @@ impl RouteSpec {
             max_stream_duration,
             grpc_timeout_max: _,
             max_request_body: _,
+            buffering,
             retry,
             upgrades,
             hash,
@@ -199,16 +213,10 @@ impl RouteSpec {
             subset,
             headers,
             error_pages,
+            access_log,
+            tracing: _,
         } = self;
-        at.reject_if(
-            !exactly_one(&[
-                to.is_some() || files.is_some(),
-                redirect.is_some(),
-                respond.is_some(),
-            ]),
-            "a route needs exactly one action; set `to: <cluster>`, `redirect` or `respond`, or \
-             serve `files`",
-        );
+        self.require_one_action(at);
         let is_number = |name: &Name| name.as_str().bytes().all(|byte| byte.is_ascii_digit());
         at.field("name").reject_if(
             name.as_ref().is_some_and(is_number),
@@ -241,9 +249,25 @@ impl RouteSpec {
         at.field("max_stream_duration")
             .nonzero_time(*max_stream_duration);
         headers.validate(at.field("headers"));
+        BufferingSpec::validate(buffering.as_deref(), at.field("buffering"));
         ErrorPageSpec::validate_all(error_pages, at.field("error_pages"));
+        if let Some(selection) = access_log {
+            selection.validate(at.field("access_log"));
+        }
         HashSpec::validate_all(hash, at.field("hash"));
         at.field("subset").label_names(subset);
+    }
+
+    fn require_one_action(&self, at: Validator<'_>) {
+        at.reject_if(
+            !exactly_one(&[
+                self.to.is_some() || self.files.is_some(),
+                self.redirect.is_some(),
+                self.respond.is_some(),
+            ]),
+            "a route needs exactly one action; set `to: <cluster>`, `redirect` or `respond`, or \
+             serve `files`",
+        );
     }
 
     /// Rejects the fields that have no effect on a route without `to`.
@@ -263,6 +287,7 @@ impl RouteSpec {
             max_stream_duration,
             grpc_timeout_max,
             max_request_body,
+            buffering,
             retry,
             upgrades,
             hash,
@@ -270,6 +295,8 @@ impl RouteSpec {
             subset,
             headers,
             error_pages: _,
+            access_log: _,
+            tracing: _,
         } = self;
         for (field, is_set) in [
             ("timeout", timeout.is_some()),
@@ -279,6 +306,7 @@ impl RouteSpec {
                 "max_stream_duration",
                 max_stream_duration.is_some() && files.is_none(),
             ),
+            ("buffering", buffering.is_some()),
             ("retry", retry.is_some()),
             ("upgrades", !upgrades.is_empty()),
             ("hash", !hash.is_empty()),
@@ -327,162 +355,5 @@ impl RouteSpec {
         for (position, mirror) in self.mirror.iter().enumerate() {
             all.extend(mirror.reference(namespace, &format!("routes[{index}].mirror[{position}]")));
         }
-    }
-}
-
-/// Compiles the routes of one virtual host. Routes share equal settings, so that thousands of
-/// similar routes stay small.
-pub(super) struct RouteCompiler<'a> {
-    context: &'a CompileContext<'a>,
-    defaults: Arc<CompiledDefaults>,
-    host_headers: Arc<HeaderChanges>,
-    host_pages: ErrorPages,
-    /// For the routes that neither add nor skip a filter.
-    host_filters: Arc<RouteFilters>,
-    no_headers: Arc<HeaderChanges>,
-    no_rewrite: Arc<Rewrite>,
-    previous_limits: Arc<RouteLimits>,
-}
-
-impl<'a> RouteCompiler<'a> {
-    pub(super) fn new(
-        host_headers: HeaderChanges,
-        host_filters: FilterList,
-        host_pages: ErrorPages,
-        context: &'a CompileContext<'a>,
-    ) -> Self {
-        Self {
-            context,
-            defaults: CompiledDefaults::from_outputs(context.outputs),
-            host_headers: Arc::new(host_headers),
-            host_pages,
-            host_filters: Arc::new(RouteFilters {
-                host: host_filters,
-                ..RouteFilters::default()
-            }),
-            no_headers: Arc::default(),
-            no_rewrite: Arc::default(),
-            previous_limits: Arc::default(),
-        }
-    }
-
-    /// `None` if a reference is unresolved.
-    pub(super) fn compile(&mut self, index: usize, spec: &RouteSpec) -> Option<Route> {
-        let RouteSpec {
-            name,
-            matches,
-            filters,
-            skip_filters,
-            to,
-            rewrite,
-            redirect,
-            respond,
-            files,
-            timeout: _,
-            idle_timeout: _,
-            max_stream_duration: _,
-            grpc_timeout_max: _,
-            max_request_body: _,
-            retry,
-            upgrades,
-            hash,
-            mirror,
-            subset,
-            headers,
-            error_pages,
-        } = spec;
-        let to = match to {
-            Some(to) => Some(to.compile(subset, self.context)?),
-            None => None,
-        };
-        let action = match (redirect, respond, files) {
-            (Some(redirect), ..) => Action::Redirect(Box::new(redirect.compile(matches))),
-            (_, Some(respond), _) => Action::Respond(respond.compile()),
-            (.., Some(files)) => Action::Files(FilesAction::new(files, to)),
-            (None, None, None) => Action::Forward(to?),
-        };
-        let service = self.called_service(&action);
-        let limits = self.limits(spec, service.is_some());
-        let mirrors = mirror.iter().map(|spec| spec.compile(self.context));
-        let own_pages = ErrorPageSpec::compile_all(error_pages);
-        Some(Route {
-            virtual_host: self.context.resource.name(),
-            index,
-            name: name.as_ref().map(|name| name.shared().clone()),
-            action,
-            rewrite: match rewrite {
-                Some(spec) => Arc::new(spec.compile(matches)),
-                None => self.no_rewrite.clone(),
-            },
-            limits,
-            retry: match retry {
-                Some(spec) => Arc::new(spec.compile(PolicySource::Route)),
-                None => self.defaults.inherited.retry.clone(),
-            },
-            upgrades: match service {
-                Some(service) if upgrades.is_empty() => service.upgrades.clone(),
-                _ => Upgrades::new(upgrades),
-            },
-            hash: hash.iter().filter_map(HashSpec::compile).collect(),
-            mirror: mirrors.collect::<Option<_>>()?,
-            headers: self.headers(headers)?,
-            error_pages: [self.host_pages.clone(), own_pages],
-            filters: self.filters(
-                &name.clone().map_or(RouteKey::Index(index), RouteKey::Name),
-                filters,
-                skip_filters,
-            )?,
-        })
-    }
-
-    /// The Service that a route of a host under `.skein` forwards to first. Such a route starts
-    /// from that Service's default route, so that adding a split breaks no call that worked.
-    fn called_service(&self, action: &Action) -> Option<Arc<Service>> {
-        let mut targets = action.split()?.targets.iter();
-        let target = targets.find_map(|target| target.cluster.service.as_ref())?;
-        let service = self.context.outputs.get::<ServiceSpec>(&target.name);
-        service.filter(|_| is_service_host(self.context.resource))
-    }
-
-    fn limits(&mut self, spec: &RouteSpec, is_service_call: bool) -> Arc<RouteLimits> {
-        let inherited = &self.defaults.inherited;
-        let default_timeout = inherited.route_timeout.filter(|_| !is_service_call);
-        let is_built_in = spec.timeout.is_none() && !inherited.is_route_timeout_set;
-        let limits = RouteLimits {
-            timeout: spec.timeout.map_or(default_timeout, Time::as_limit),
-            timeout_ends_at_head: is_built_in && !is_service_call,
-            idle_timeout: spec.idle_timeout.map(|time| time.0),
-            max_stream_duration: spec.max_stream_duration.map(|time| time.0),
-            grpc_timeout_max: spec.grpc_timeout_max.map(|time| time.0),
-            body: (spec.max_request_body).map_or(inherited.max_request_body, Size::as_limit),
-        };
-        if *self.previous_limits != limits {
-            self.previous_limits = Arc::new(limits);
-        }
-        self.previous_limits.clone()
-    }
-
-    fn headers(&self, spec: &HeadersSpec) -> Option<[Arc<HeaderChanges>; 2]> {
-        let own = match *spec == HeadersSpec::default() {
-            true => self.no_headers.clone(),
-            false => Arc::new(spec.compile(self.context)?),
-        };
-        Some([self.host_headers.clone(), own])
-    }
-
-    fn filters(
-        &self,
-        route: &RouteKey,
-        own: &[FilterSpec],
-        skip: &[Name],
-    ) -> Option<Arc<RouteFilters>> {
-        if own.is_empty() && skip.is_empty() {
-            return Some(self.host_filters.clone());
-        }
-        Some(Arc::new(RouteFilters {
-            host: self.host_filters.host.clone(),
-            own: FilterSpec::compile_all(own, Some(route), self.context)?,
-            skip: skip.into(),
-        }))
     }
 }

@@ -27,11 +27,13 @@ pub(super) fn evaluate(
             .contains_key(&name)
             .then(|| list_items(headers, &name).any(is_match))
     };
-    let is_unmodified = |name: HeaderName| Some(file.modified? <= date(headers.get(name)?)?);
-    if lists(IF_MATCH, b"").or_else(|| is_unmodified(IF_UNMODIFIED_SINCE)) == Some(false) {
+    let is_unmodified = || Some(file.modified? <= date(headers.get(IF_UNMODIFIED_SINCE)?)?);
+    // As in nginx, only the same date counts, because a rollback brings back an older file.
+    let has_same_date = || Some(file.modified? == date(headers.get(IF_MODIFIED_SINCE)?)?);
+    if lists(IF_MATCH, b"").or_else(is_unmodified) == Some(false) {
         return (StatusCode::PRECONDITION_FAILED, 0..0);
     }
-    if lists(IF_NONE_MATCH, b"W/").or_else(|| is_unmodified(IF_MODIFIED_SINCE)) == Some(true) {
+    if lists(IF_NONE_MATCH, b"W/").or_else(has_same_date) == Some(true) {
         return (StatusCode::NOT_MODIFIED, 0..0);
     }
     let is_current = |value: &HeaderValue| {
