@@ -5,6 +5,7 @@ pub(crate) mod expect;
 pub(crate) mod limits;
 pub(crate) mod mirror;
 pub(crate) mod route;
+mod route_compiler;
 pub(crate) mod router;
 pub(crate) mod service_hosts;
 mod shadowing;
@@ -22,15 +23,20 @@ use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterKind, FilterSpec};
 use crate::kind::resource::{Metadata, Resource};
 use crate::kind::secret::header_dependencies;
+use crate::policy::access_log::selection::LogSelection;
+use crate::policy::buffering::BufferingSpec;
 use crate::policy::error_pages::ErrorPageSpec;
 use crate::policy::headers::HeadersSpec;
+use crate::policy::telemetry::{SamplingSpec, Telemetry};
 use crate::validation::Validator;
 use crate::value::host::Authority;
 use crate::value::is_default;
 use crate::value::name::{Reference, ResourceName};
+use crate::value::path::EscapedSlashes;
 use crate::value::selector::may_overlap;
 use expect::Expectation;
-use route::{RouteCompiler, RouteSpec};
+use route::RouteSpec;
+use route_compiler::RouteCompiler;
 use router::VirtualHost;
 
 /// The routes for a set of domains.
@@ -68,6 +74,31 @@ pub struct VirtualHostSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-since" = "0.3"))]
     pub error_pages: Vec<ErrorPageSpec>,
+    /// Which requests go to which access logs of Defaults.
+    ///
+    /// Default: `all`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub access_log: Option<LogSelection>,
+    /// Which requests are traced.
+    ///
+    /// Default: from Defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub tracing: Option<SamplingSpec>,
+    /// How `%2F` and `%5C` in paths are handled. With `keep`, a request gets a 400 if an upstream
+    /// that decodes them would let it evade a route or filter.
+    ///
+    /// Default: the listener's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub escaped_slashes: Option<EscapedSlashes>,
+    /// The body buffers of all routes.
+    ///
+    /// Default: `buffering` of Defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub buffering: Option<Box<BufferingSpec>>,
     /// Routing tests. A change that makes one fail is rejected.
     ///
     /// Default: none.
@@ -87,6 +118,10 @@ impl ResourceKind for VirtualHostSpec {
             routes,
             headers,
             error_pages,
+            buffering,
+            access_log,
+            tracing: _,
+            escaped_slashes: _,
             expect,
         } = self;
         at.field("listeners").reject_if(
@@ -100,7 +135,11 @@ impl ResourceKind for VirtualHostSpec {
         );
         at.field("domains").unique(domains);
         headers.validate(at.field("headers"));
+        BufferingSpec::validate(buffering.as_deref(), at.field("buffering"));
         ErrorPageSpec::validate_all(error_pages, at.field("error_pages"));
+        if let Some(selection) = access_log {
+            selection.validate(at.field("access_log"));
+        }
         FilterSpec::validate_all(filters, at.field("filters"));
         at.field("routes")
             .reject_if(routes.is_empty(), "the list is empty; add a route");
@@ -164,11 +203,18 @@ impl ResourceKind for VirtualHostSpec {
             routes: specs,
             headers,
             error_pages,
+            buffering,
+            access_log,
+            tracing,
+            escaped_slashes,
             expect: _,
         } = self;
         let filters = FilterSpec::compile_all(filters, None, context)?;
-        let pages = ErrorPageSpec::compile_all(error_pages);
-        let mut compiler = RouteCompiler::new(headers.compile(context)?, filters, pages, context);
+        let pages = ErrorPageSpec::compile_all(error_pages, context.resource.namespace());
+        let telemetry = Telemetry::default().with(access_log.as_ref(), *tracing);
+        let headers = headers.compile(context)?;
+        let mut compiler = RouteCompiler::new(headers, filters, pages, telemetry.clone(), context);
+        compiler.inherit_buffering(buffering.as_deref());
         let mut routes = Vec::with_capacity(specs.len());
         for (index, spec) in specs.iter().enumerate() {
             routes.push(Arc::new(compiler.compile(index, spec)?));
@@ -179,11 +225,10 @@ impl ResourceKind for VirtualHostSpec {
         }
         let conditions = specs.iter().map(|spec| spec.matches.compile());
         let routes = conditions.zip(routes).collect();
-        Some(VirtualHost::new(
-            context.resource.name(),
-            domains.clone(),
-            routes,
-        ))
+        let mut host = VirtualHost::new(context.resource.name(), domains.clone(), routes);
+        host.telemetry = telemetry;
+        host.escaped_slashes = *escaped_slashes;
+        Some(host)
     }
 
     fn verify(&self, context: &CompileContext<'_>, at: Validator<'_>) {
@@ -202,6 +247,7 @@ impl ResourceKind for VirtualHostSpec {
             return;
         };
         self.lint_skipped_filters(at);
+        lint_login_paths(&host, at);
         for (index, earlier) in shadowing::shadowed_routes(&host) {
             at.field("routes").item(index).reject(format_args!(
                 "this route can never match, because routes[{earlier}] matches all its requests \
@@ -237,6 +283,37 @@ impl VirtualHostSpec {
             let mut names = listeners.iter().map(|name| name.resolve(namespace));
             names.any(|name| attaches(other, &name))
         })
+    }
+}
+
+/// An `oidc` filter sees its callback and its logout only on the routes that run it.
+fn lint_login_paths(host: &VirtualHost, at: Validator<'_>) {
+    let shared = host
+        .routes()
+        .take(1)
+        .flat_map(|(_, it)| it.filters.host.iter());
+    let own = host.routes().flat_map(|(_, it)| it.filters.own.iter());
+    for filter in shared.chain(own) {
+        let FilterKind::Oidc(oidc) = &filter.kind else {
+            continue;
+        };
+        for (field, path) in [
+            ("callback_path", &oidc.callback_path),
+            ("logout_path", &oidc.logout_path),
+        ] {
+            let is_routed = host.routes().any(|(conditions, route)| {
+                conditions.path.matches(path)
+                    && route.filters.chain(&[]).any(|it| it.id == filter.id)
+            });
+            at.field("routes").reject_if(
+                !is_routed,
+                format_args!(
+                    "no route for {path} runs the filter {}; set its `{field}` to a path of a \
+                     route that does",
+                    filter.id
+                ),
+            );
+        }
     }
 }
 

@@ -254,11 +254,28 @@ proptest! {
         let host = config.linked.outputs.get::<VirtualHostSpec>(name).unwrap();
         let (warnings, headers) = (config.warnings(), &HeaderList::default());
         for (method, path) in &requests {
-            let request = RequestView { host: "a.test", path, query: "", method, headers };
+            let request = RequestView { host: "a.test", path, query: "", method, headers, client: None };
             if let Some(route) = host.route(&request) {
                 let field = format!("routes[{}]", route.index);
                 prop_assert!(warnings.iter().all(|it| it.path != field), "{method} {path}");
             }
         }
+    }
+}
+
+#[test]
+fn a_login_needs_routes_for_its_callback_and_logout() {
+    let secret = format!("{{kind: Secret, name: s, values: {{k: k{:032}}}}}", 0);
+    for (paths, count) in [
+        ("", 2),
+        ("callback_path: /a/in", 1),
+        ("callback_path: /a/in, logout_path: /a/out", 0),
+    ] {
+        let routes = format!(
+            "{{match: {{path_prefix: /a}}, {OK}, filters: [oidc: {{issuer: 'https://id.test', \
+             client_id: c, cookie_secret: {{secret: s, key: k}}, {paths}}}]}}, {{{OK}}}"
+        );
+        let warnings = of_change(&[PLAIN, &secret], &[&host("v", "domains: [a]", &routes)]);
+        assert_eq!(warnings.len(), count, "{warnings:?}");
     }
 }
