@@ -17,7 +17,7 @@ pub use crate::kind::defaults::Defaults;
 pub use crate::kind::listener::clients::{ClientSettings, ClientTimeouts, HeadSize};
 pub use crate::kind::listener::passthrough::{ClientHelloInfo, TlsRoute, TlsRoutes};
 pub use crate::kind::listener::{
-    HttpListener, Listener, Protocol, TcpListener, TlsPassthrough, UdpListener,
+    Http3Options, HttpListener, Listener, Protocol, TcpListener, TlsPassthrough, UdpListener,
 };
 pub use crate::kind::plugin::Plugin;
 pub use crate::kind::service::caller::{Caller, EDGE};
@@ -37,6 +37,8 @@ pub use crate::pipeline::compile::managed::{ManagedCertificate, managed_certific
 pub use crate::pipeline::filters::{Filters, FiltersChange};
 pub use crate::pipeline::services::{ServiceChange, Services};
 pub use crate::policy::balance::{Balance, SlowStart};
+pub use crate::policy::buffering::Buffering;
+pub use crate::policy::client_connections::ClientConnections;
 pub use crate::policy::connections::{ConnectionKeepalive, Connections, TcpKeepalive};
 pub use crate::policy::direct_response::DirectResponse;
 pub use crate::policy::edition::Edition;
@@ -64,6 +66,7 @@ pub use crate::policy::rewrite::substitution::RewriteError;
 pub use crate::policy::rewrite::{HostChange, PathChange, Rewrite};
 pub use crate::policy::sni_domains::SniDomains;
 pub use crate::policy::subset::{SubsetFallback, Subsets};
+pub use crate::policy::telemetry::{SamplingSpec, Telemetry};
 pub use crate::policy::tls::acme_dns::AcmeDns;
 pub use crate::policy::tls::downstream::{ClientCertificate, ForwardedClientCert, ListenerTls};
 pub use crate::policy::tls::managed::{

@@ -143,6 +143,7 @@ fn routes(bytes: &[u8]) {
     let mut word = || words.next().unwrap_or_default().to_owned();
     let request = ExplainRequest {
         listener: None,
+        client_ip: None,
         port: None,
         method: word(),
         host: word(),
@@ -197,6 +198,7 @@ fn check_index_matches_scan(virtual_host: &VirtualHost, explained: &ExplainReque
         query,
         method: &explained.method,
         headers: &headers,
+        client: explained.client_ip,
     };
     let mut routes = virtual_host.routes();
     let linear = routes.position(|(conditions, _)| conditions.check(&request).is_ok());
@@ -228,6 +230,10 @@ fn simplest_request(
     let headers = wanted.headers.iter();
     ExplainRequest {
         listener: Some(listener),
+        client_ip: wanted
+            .client_ips
+            .as_ref()
+            .and_then(|it| Some(it.networks().first()?.first_address())),
         port: None,
         host: domains
             .first()

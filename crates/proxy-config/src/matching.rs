@@ -2,8 +2,9 @@
 //! matching route.
 //!
 //! The cost of a lookup depends on the request, not on the number of routes. The exceptions are
-//! routes that the index cannot distinguish: those that differ only in inverted conditions or share
-//! eight requirements (`bucket`), and expressions without a distinct literal (`bucket::patterns`).
+//! routes that the index cannot distinguish: those that differ only in inverted conditions or
+//! client addresses, or share eight requirements (`bucket`), and expressions without a distinct
+//! literal (`bucket::patterns`).
 //! For a gRPC-Web call, the router also tries the routes with `match.grpc` one by one.
 
 mod bucket;
@@ -12,6 +13,8 @@ pub(crate) mod headers;
 pub(crate) mod spec;
 pub(crate) mod table;
 pub(crate) mod value;
+
+use std::net::IpAddr;
 
 use headers::Headers;
 
@@ -33,4 +36,6 @@ pub struct RequestView<'a> {
     pub method: &'a str,
     /// The headers that routes may see.
     pub headers: &'a dyn Headers,
+    /// The client's address, behind any trusted proxies. An unknown one is in no range.
+    pub client: Option<IpAddr>,
 }

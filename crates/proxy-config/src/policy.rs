@@ -10,6 +10,8 @@
 
 pub(crate) mod access_log;
 pub(crate) mod balance;
+pub(crate) mod buffering;
+pub(crate) mod client_connections;
 pub(crate) mod connections;
 pub(crate) mod default_authorization;
 pub(crate) mod direct_response;
@@ -29,6 +31,7 @@ pub(crate) mod retry;
 pub(crate) mod rewrite;
 pub(crate) mod sni_domains;
 pub(crate) mod subset;
+pub(crate) mod telemetry;
 pub(crate) mod tls;
 pub(crate) mod tracing;
 pub(crate) mod upgrade;

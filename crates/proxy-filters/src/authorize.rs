@@ -1,6 +1,6 @@
 //! The `authorize` filter: allow and deny rules.
 
-mod policy;
+pub(crate) mod policy;
 
 use std::net::IpAddr;
 use std::rc::Rc;

@@ -18,6 +18,7 @@ mod basic_auth;
 mod compress;
 mod cors;
 mod credentials;
+mod discovery;
 mod ext_authz;
 mod fault;
 #[cfg(any(test, fuzzing))]
@@ -26,6 +27,7 @@ mod grpc_web;
 mod headers;
 mod jwks;
 mod jwt;
+mod key_counts;
 mod node;
 mod oidc;
 mod password_checks;
@@ -51,6 +53,7 @@ pub use compress::negotiate::{choose_encoding, parse_weight};
 pub use grpc_web::is_grpc_web_call;
 pub use headers::list_items;
 pub use jwks::KeySets;
+pub use key_counts::{CountPermit, KeyCounts, client_network};
 pub use node::{DialPolicy, NodeContext, SecretOpener};
 pub use password_checks::PasswordChecks;
 

@@ -1,34 +1,40 @@
-//! The `rate_limit` filter: a token bucket for each key, on one node or across the mesh.
+//! The `rate_limit` filter: a token bucket for each key, on one node or across the mesh, and a
+//! count of its requests in flight.
 
 mod bucket;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod headers;
 mod key;
 mod mesh;
 mod pacer;
+mod rate;
 mod table;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
 use http::{StatusCode, header};
-use proxy_config::filter::FilterId;
-use proxy_config::filter::rate_limit::{RateLimit, RateLimitScope};
+use proxy_config::filter::rate_limit::{Plan, RateLimit, RateLimitScope};
+use proxy_config::filter::{FilterId, FilterKind};
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
-use crate::api::filter::{Decision, Filter};
+use crate::api::filter::{Decision, Filter, Response};
 use crate::api::log::Verdict;
 use crate::api::metrics::{Metric, MetricSink, MetricValue, Results};
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
+use crate::authorize::policy::matches;
+use crate::key_counts::{CountPermit, KeyCounts};
 use crate::node::NodeContext;
-use bucket::{Exceeded, Rate};
+use crate::shares::ShareExchange;
+use bucket::{Exceeded, Nanos};
 use key::KeyHasher;
-use mesh::MeshLimit;
-use table::Table;
+use mesh::MeshStats;
+use rate::RateLimiter;
 
 /// gRPC maps a 429 to UNAVAILABLE, which clients retry at once.
 const RESOURCE_EXHAUSTED: u16 = 8;
@@ -36,6 +42,10 @@ const RESOURCE_EXHAUSTED: u16 = 8;
 const KEYS: Metric = Metric {
     name: "rate_limit_keys",
     help: "Buckets of a rate limit that are not full",
+};
+const IN_FLIGHT: Metric = Metric {
+    name: "rate_limit_in_flight",
+    help: "Requests that count against a limit on concurrent requests",
 };
 const EVICTIONS: Metric = Metric {
     name: "rate_limit_evictions",
@@ -55,110 +65,229 @@ pub(crate) fn start(
     settings: &Arc<RateLimit>,
     node: &NodeContext,
 ) -> Result<Arc<dyn FilterFactory>, StartError> {
-    let rate = Rate::new(settings.requests, settings.per, settings.burst);
-    let rule = settings.rule();
-    // Nodes share a limit only while they agree on its settings.
-    let description = format!("{id}: {rule}, burst {}", settings.burst);
-    let hasher = KeyHasher::new(node.shares.secret(), &description);
-    let now = Instant::now();
-    let buckets = match settings.scope {
-        RateLimitScope::Node => Buckets::Node(rate, Table::new(now)),
-        RateLimitScope::Mesh => {
-            Buckets::Mesh(MeshLimit::start(hasher.limit_id(), rate, &node.shares, now))
-        }
-    };
-    Ok(Arc::new(Limiter {
+    let state = Arc::new(State {
         id: id.clone(),
-        settings: settings.clone(),
-        rule,
-        hasher,
-        buckets,
+        shares: node.shares.clone(),
+        in_flight: KeyCounts::default(),
         results: Results::new(["allowed", "limited", "would_limit"], node.workers),
-    }))
+    });
+    Ok(Limiter::new(state, settings, &[]))
 }
 
-struct Limiter {
+/// What survives any change of the settings.
+struct State {
     id: Arc<FilterId>,
-    settings: Arc<RateLimit>,
-    rule: String,
-    hasher: KeyHasher,
-    buckets: Buckets,
+    shares: Arc<ShareExchange>,
+    in_flight: KeyCounts,
     results: Results<3>,
 }
 
-enum Buckets {
-    Node(Rate, Table<()>),
-    Mesh(Arc<MeshLimit>),
+struct Limiter {
+    state: Arc<State>,
+    settings: Arc<RateLimit>,
+    /// Those of each plan, and then the filter's own.
+    limits: Box<[Limits]>,
+    limits_concurrency: bool,
+}
+
+struct Limits {
+    rate: Option<Arc<RateLimiter>>,
+    concurrency: Option<Concurrency>,
+}
+
+struct Concurrency {
+    max: u32,
+    rule: String,
+    hasher: KeyHasher,
 }
 
 impl Limiter {
-    fn acquire(&self, request: &dyn Request) -> Result<(), Exceeded> {
-        let key = self.hasher.key(&self.settings.by, request);
-        let now = request.started().into_std();
-        match &self.buckets {
-            Buckets::Node(rate, table) => {
-                table.update(key, now, |slot, now| slot.bucket.try_take(*rate, now))
+    /// Takes over the buckets of the rates in `previous` that have not changed.
+    fn new(state: Arc<State>, settings: &Arc<RateLimit>, previous: &[Limits]) -> Arc<Self> {
+        let start_rate = |rule: String, rate| {
+            let mut running = previous.iter().flat_map(|it| &it.rate);
+            match running.find(|it| it.rule == rule && it.settings == rate) {
+                Some(unchanged) => unchanged.clone(),
+                None => RateLimiter::start(&state.id, rule, rate, settings.scope, &state.shares),
             }
-            Buckets::Mesh(limit) => limit.acquire(key, now),
-        }
+        };
+        let plans = settings
+            .plans
+            .iter()
+            .map(|plan| (plan.quota, format!(" (plan {})", plan.name)));
+        let quotas = plans.chain([(settings.quota, String::new())]);
+        let limits = quotas.map(|(quota, plan)| Limits {
+            rate: quota
+                .rate
+                .map(|rate| start_rate(settings.rate_rule(rate) + &plan, rate)),
+            concurrency: quota.concurrent.map(|max| Concurrency {
+                max,
+                rule: settings.concurrency_rule(max) + &plan,
+                hasher: KeyHasher::new(state.shares.secret(), &plan),
+            }),
+        });
+        let limits: Box<[Limits]> = limits.collect();
+        Arc::new(Self {
+            state,
+            settings: settings.clone(),
+            limits_concurrency: limits.iter().any(|it| it.concurrency.is_some()),
+            limits,
+        })
     }
 
-    fn reject(&self, exceeded: Exceeded) -> Box<Reply> {
-        let (status, rule) = (StatusCode::TOO_MANY_REQUESTS, self.rule.clone());
-        let mut reply = Reply::reject(status, Flag::RateLimited, rule, "rate limit exceeded");
-        let seconds = exceeded.retry_after_seconds();
-        reply.headers.insert(header::RETRY_AFTER, seconds.into());
-        reply.grpc_status = Some(RESOURCE_EXHAUSTED);
-        reply
+    /// The index in `limits` for a request, unless its client is exempt.
+    fn select(&self, request: &dyn Request) -> Option<usize> {
+        let RateLimit { exempt, plans, .. } = &*self.settings;
+        if exempt.contains(request.client_ip()) {
+            return None;
+        }
+        let plan = plans.iter().position(|plan| is_on_plan(request, plan));
+        Some(plan.unwrap_or(plans.len()))
     }
+}
+
+fn is_on_plan(request: &dyn Request, plan: &Plan) -> bool {
+    let is_listed = plan.users.as_ref().is_none_or(|users| {
+        let log = request.log();
+        log.user.as_deref().is_some_and(|it| users.contains(it))
+    });
+    let is_match = |rule| matches(rule, request.client_ip(), Some(request));
+    is_listed && plan.rule.as_ref().is_none_or(is_match)
 }
 
 impl FilterFactory for Limiter {
     fn for_worker(self: Arc<Self>, worker: &WorkerContext) -> Rc<dyn Filter> {
-        Rc::new(WorkerLimiter {
-            limiter: self,
-            worker: worker.index,
-        })
+        WorkerLimiter::new(self, worker.index)
+    }
+
+    fn reconfigure(&self, settings: &FilterKind) -> Option<Arc<dyn FilterFactory>> {
+        let FilterKind::RateLimit(new) = settings else {
+            return None;
+        };
+        // Enforcement after a dry run starts with full buckets.
+        let is_same_mode = (new.scope, new.dry_run) == (self.settings.scope, self.settings.dry_run);
+        let previous = if is_same_mode { &*self.limits } else { &[] };
+        Some(Self::new(self.state.clone(), new, previous))
     }
 
     fn metrics(&self, sink: &mut dyn MetricSink) {
-        self.results.report(sink);
-        let table = match &self.buckets {
-            Buckets::Node(_, table) => table.stats(Instant::now()),
-            Buckets::Mesh(limit) => {
-                let stats = limit.stats(Instant::now());
-                let peer_requests = MetricValue::Counter(stats.peer_requests);
-                sink.report(&PEER_REQUESTS, &[], peer_requests);
-                sink.report(&UNREPORTED, &[], MetricValue::Counter(stats.skipped));
-                stats.table
-            }
-        };
-        sink.report(&KEYS, &[], MetricValue::Gauge(table.keys as f64));
-        sink.report(&EVICTIONS, &[], MetricValue::Counter(table.evictions));
+        use MetricValue::{Counter, Gauge};
+        self.state.results.report(sink);
+        let rates = self.limits.iter().flat_map(|it| &it.rate);
+        let stats = Vec::from_iter(rates.map(|it| it.stats()));
+        let sum = |figure: fn(&MeshStats) -> u64| stats.iter().map(figure).sum::<u64>();
+        if self.settings.scope == RateLimitScope::Mesh {
+            sink.report(&PEER_REQUESTS, &[], Counter(sum(|it| it.peer_requests)));
+            sink.report(&UNREPORTED, &[], Counter(sum(|it| it.skipped)));
+        }
+        sink.report(&KEYS, &[], Gauge(sum(|it| it.table.keys as u64) as f64));
+        sink.report(&EVICTIONS, &[], Counter(sum(|it| it.table.evictions)));
+        if self.limits_concurrency {
+            sink.report(&IN_FLIGHT, &[], Gauge(self.state.in_flight.total().into()));
+        }
     }
 }
 
+/// With `concurrent` or `headers`, each request has its own. Otherwise the cells stay empty.
 struct WorkerLimiter {
     limiter: Arc<Limiter>,
     worker: usize,
+    /// The request owns its filters, so this is released however the request ends.
+    permit: Cell<Option<CountPermit>>,
+    /// The index of the request's limits, and the state of its bucket.
+    bucket: Cell<Option<(usize, Result<Nanos, Exceeded>)>>,
+}
+
+struct Rejection<'a> {
+    rule: &'a str,
+    retry_after_seconds: u64,
+}
+
+impl WorkerLimiter {
+    fn new(limiter: Arc<Limiter>, worker: usize) -> Rc<Self> {
+        Rc::new(Self {
+            limiter,
+            worker,
+            permit: Cell::default(),
+            bucket: Cell::default(),
+        })
+    }
+
+    /// A rejected request takes neither a permit nor a token.
+    fn admit(&self, request: &dyn Request) -> Result<(), Rejection<'_>> {
+        let (limiter, by) = (&*self.limiter, &self.limiter.settings.by);
+        let Some(index) = limiter.select(request) else {
+            return Ok(());
+        };
+        let (Limits { rate, concurrency }, mut permit) = (&limiter.limits[index], None);
+        if let Some(Concurrency { max, rule, hasher }) = concurrency {
+            permit = limiter
+                .state
+                .in_flight
+                .acquire(hasher.key(by, request), *max);
+            if permit.is_none() {
+                return Err(Rejection {
+                    rule,
+                    retry_after_seconds: 1,
+                });
+            }
+        }
+        if let Some(rate) = rate {
+            let bucket = rate.acquire(by, request);
+            if limiter.settings.headers {
+                self.bucket.set(Some((index, bucket)));
+            }
+            bucket.map_err(|exceeded| Rejection {
+                rule: &rate.rule,
+                retry_after_seconds: exceeded.retry_after_seconds(),
+            })?;
+        }
+        self.permit.set(permit);
+        Ok(())
+    }
 }
 
 impl Filter for WorkerLimiter {
+    fn for_request(&self) -> Option<Rc<dyn Filter>> {
+        match self.limiter.limits_concurrency || self.limiter.settings.headers {
+            true => Some(Self::new(self.limiter.clone(), self.worker)),
+            false => None,
+        }
+    }
+
     fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
-        let limiter = &*self.limiter;
-        let Err(exceeded) = limiter.acquire(request) else {
-            limiter.results.count(self.worker, "allowed");
+        let State { id, results, .. } = &*self.limiter.state;
+        let Err(rejection) = self.admit(request) else {
+            results.count(self.worker, "allowed");
             return Decision::Continue;
         };
-        if limiter.settings.dry_run {
-            limiter.results.count(self.worker, "would_limit");
+        let rule = rejection.rule.to_owned();
+        if self.limiter.settings.dry_run {
+            results.count(self.worker, "would_limit");
             request.log().would_reject.get_or_insert_with(|| Verdict {
-                filter: limiter.id.clone(),
-                rule: limiter.rule.clone().into(),
+                filter: id.clone(),
+                rule: rule.into(),
             });
             return Decision::Continue;
         }
-        limiter.results.count(self.worker, "limited");
-        Decision::Reply(limiter.reject(exceeded))
+        results.count(self.worker, "limited");
+        let (status, seconds) = (StatusCode::TOO_MANY_REQUESTS, rejection.retry_after_seconds);
+        let mut reply = Reply::reject(status, Flag::RateLimited, rule, "rate limit exceeded");
+        reply.headers.insert(header::RETRY_AFTER, seconds.into());
+        reply.grpc_status = Some(RESOURCE_EXHAUSTED);
+        Decision::Reply(reply)
+    }
+
+    fn on_response<'a>(
+        &'a self,
+        _: &'a dyn Request,
+        response: &'a mut Response<'_>,
+    ) -> Decision<'a> {
+        if let Some((index, bucket)) = self.bucket.get()
+            && let Some(rate) = &self.limiter.limits[index].rate
+        {
+            rate.headers.write(bucket, response.headers);
+        }
+        Decision::Continue
     }
 }

@@ -149,7 +149,7 @@ thread_local! {
             path: "/",
             query: "",
             method: "GET",
-            headers: &HeaderList::default(),
+            headers: &HeaderList::default(), client: None,
         };
         let found = router.and_then(|router| router.route(&view));
         found.expect("the route matches everything").route.clone()
@@ -249,6 +249,7 @@ impl Request for TestRequest {
             query: self.query.strip_prefix('?').unwrap_or_default(),
             method: self.method.as_str(),
             headers: &headers.collect::<HeaderList>(),
+            client: Some(self.client_ip),
         };
         conditions.check(&view).is_ok()
     }

@@ -179,11 +179,11 @@ fn steps(kind: &FilterKind, at: &Place, cx: &mut Context<'_>) -> Result<Vec<Step
         FilterKind::GrpcWeb(_) => Ok(grpc_web::steps()),
         FilterKind::Jwt(settings) => {
             let mut steps = token_guard::steps(&settings.policy.sources)?;
-            steps.push(identity::jwt(settings, at, cx));
+            steps.push(identity::jwt(settings, at, cx)?);
             Ok(steps)
         }
         FilterKind::Oidc(_) => Err(Refusal::new("", "OIDC sessions work only in Skein")),
-        FilterKind::RateLimit(settings) => Ok(vec![rate_limit::step(settings, at, cx)?]),
+        FilterKind::RateLimit(settings) => rate_limit::steps(settings, at, cx),
         FilterKind::Wasm(_) => Err(Refusal::new("", "plugins run only in Skein")),
     }
 }

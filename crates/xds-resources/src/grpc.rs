@@ -132,6 +132,10 @@ fn translate_route(
     let (path, headers) = (path_match(&conditions.path), header_match(conditions));
     let action = match (&path, &headers, &route.action) {
         (Err(refusal), ..) | (_, Err(refusal), _) => Err(refusal.clone()),
+        _ if conditions.client_ips.is_some() => Err(Refusal::new(
+            "match.client_ips",
+            "gRPC cannot match the client's address",
+        )),
         _ if !is_unprotected(listener, route, cx) => Ok(refusing()),
         (.., Action::Forward(split)) => forward(route, split, at, cx),
         (.., Action::Files(_)) => Err(Refusal::new("files", "gRPC does not serve files")),
@@ -194,6 +198,12 @@ fn is_unprotected(listener: &Listener, route: &Route, cx: &mut Context<'_>) -> b
         let refusal = Refusal::new("proxy_protocol", "no proxy would check the source");
         cx.report(at.refusal(&refusal, FAILS));
         is_unprotected = false;
+    }
+    if listener.connections_per_client.is_some() {
+        cx.report(
+            at.field("connections_per_client")
+                .difference("gRPC clients do not connect to the listener"),
+        );
     }
     for config in route.filters.chain(listener.filters()) {
         let at = filter::place(&config.id);

@@ -41,7 +41,12 @@ pub(crate) fn translate(
         protocol,
         tls,
         proxy_protocol,
+        connections_per_client,
     } = listener;
+    if connections_per_client.is_some() {
+        let reason = "Envoy cannot limit the connections of one client";
+        return Err(Refusal::new("connections_per_client", reason));
+    }
     let defaults = &config.defaults;
     let mut fields = json!({"name": key(name), "address": socket_address(*bind)});
     if bind.is_ipv6() && bind.ip().is_unspecified() {

@@ -11,9 +11,19 @@ use crate::regex;
 
 /// A `RouteMatch`.
 pub(crate) fn route_match(conditions: &Conditions) -> Result<Value, Refusal> {
+    require_any_client(conditions)?;
     let query: Result<Vec<_>, _> = conditions.query.iter().map(query_parameter).collect();
     let rest = json!({"headers": header_matchers(conditions)?, "query_parameters": query?});
     Ok(merged(route_path(&conditions.path)?, rest))
+}
+
+/// xDS has no such condition on a route, and matching `x-forwarded-for` would trust the client.
+pub(crate) fn require_any_client(conditions: &Conditions) -> Result<(), Refusal> {
+    let reason = "xDS cannot match the client's address here; use an `authorize` filter";
+    match conditions.client_ips {
+        Some(_) => Err(Refusal::new("match.client_ips", reason)),
+        None => Ok(()),
+    }
 }
 
 /// A `RouteMatch` for at least the requests that meet conditions which Envoy cannot express.
@@ -68,7 +78,7 @@ pub(crate) fn template_regex(template: &PathTemplate) -> String {
     segments.join("/")
 }
 
-/// The `HeaderMatcher`s for everything but the path and the query.
+/// The `HeaderMatcher`s for everything but the path, the query and the client's address.
 pub(crate) fn header_matchers(conditions: &Conditions) -> Result<Vec<Value>, Refusal> {
     let Conditions {
         path: _,
@@ -76,6 +86,7 @@ pub(crate) fn header_matchers(conditions: &Conditions) -> Result<Vec<Value>, Ref
         headers,
         query: _,
         grpc,
+        client_ips: _,
     } = conditions;
     let mut matchers = Vec::new();
     if !methods.is_empty() {

@@ -175,6 +175,9 @@ fn a_missing_protection_refuses_only_the_routes_that_need_it() {
         &*key,
         SHA1_USER,
         "rate_limit: { requests: 1, per: 1s, scope: mesh }",
+        "rate_limit: { requests: 1, per: 1s, concurrent: 1 }",
+        "rate_limit: { requests: 1, per: 1s, by: user }",
+        "rate_limit: { requests: 9, per: 1s, plans: [{ name: a, users: [a], requests: 1 }] }",
         "authorize: { deny: [{ query: [{ name: debug, present: true }] }] }",
         "authorize: { deny: [{ path_regex: '/[a-z&&[^x]]' }] }",
         "ext_authz: { cluster: web, service_headers: { x-key: secret } }",
@@ -193,6 +196,27 @@ fn a_missing_protection_refuses_only_the_routes_that_need_it() {
         assert_eq!(forwarding(&grpc), [true, false], "{filter}");
         assert_eq!(refused(&grpc), ["VirtualHost/shop filters[guard]"]);
     }
+}
+
+#[test]
+fn conditions_and_limits_on_the_client_address_fail_closed() {
+    let shop = host(
+        "shop",
+        "routes: [{ match: { path: /a, client_ips: [10.0.0.0/8] }, to: web }, to: web]",
+    );
+    for flavor in [Flavor::Envoy, Flavor::Grpc] {
+        let translation = translate(flavor, &[EDGE, WEB, &shop]);
+        assert_eq!(forwarding(&translation), [false, true]);
+        assert_eq!(
+            refused(&translation),
+            ["VirtualHost/shop routes[0].match.client_ips"]
+        );
+    }
+    let limited = EDGE.replace("http", "http, connections_per_client: { max: 1 }");
+    assert_eq!(
+        refused(&translate(Flavor::Envoy, &[&limited])),
+        ["Listener/edge connections_per_client"]
+    );
 }
 
 #[test]
@@ -502,4 +526,17 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn a_host_has_its_own_sampling_and_refuses_escaped_slashes() {
+    let fields = "escaped_slashes: refuse, tracing: { sample_percent: 5 }, routes: [{ to: web }]";
+    let translation = translate(Flavor::Envoy, &[EDGE, WEB, &host("a", fields)]);
+    let config = RouteConfiguration::decode(routes(&translation).bytes.clone()).unwrap();
+    let [guard, route] = &config.virtual_hosts[0].routes[..] else {
+        panic!("{config:?}")
+    };
+    assert!(matches!(&guard.action, Some(Action::DirectResponse(it)) if it.status == 400));
+    let share = route.tracing.as_ref().unwrap().random_sampling.as_ref();
+    assert_eq!(share.unwrap().numerator, 50_000);
 }

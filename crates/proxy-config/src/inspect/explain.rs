@@ -86,21 +86,14 @@ impl Explanation {
         let host =
             normalize_host(&request.host).map_err(|error| format!("400: invalid host: {error}"))?;
         self.host = host.to_string();
+        let scheme = if request.https { "https" } else { "http" };
+        let host_header = host_header(request, &host);
+        let virtual_host = http.router.virtual_host(&host_header);
+        let rules = http.clients.url_rules(&config.defaults);
+        let rules = rules.with_escaped_slashes(virtual_host.and_then(|it| it.escaped_slashes));
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-        let path = read_path(path, request, http.clients.url_rules(&config.defaults))?;
+        let path = read_path(path, request, rules)?;
         self.path = path.normalized.to_string();
-        // A `Host` header omits the default port.
-        let (scheme, default_port) = if request.https {
-            ("https", 443)
-        } else {
-            ("http", 80)
-        };
-        let host_header = match request.port {
-            Some(port) if port != default_port && *request.host == *host => {
-                format!("{host}:{port}")
-            }
-            _ => request.host.clone(),
-        };
         let forwarding = http.clients.forwarding(&config.defaults, config.edition());
         let request = &request.without_untrusted_headers(forwarding);
         let headers = request.routed_headers(forwarding);
@@ -112,12 +105,14 @@ impl Explanation {
             query,
             method: &request.method,
             headers: &headers,
+            client: request.client(forwarding),
         };
-        let virtual_host = http
-            .router
-            .virtual_host(&host_header)
+        let virtual_host = virtual_host
             .ok_or_else(|| format!("404: no virtual host of this listener serves {host}"))?;
         self.virtual_host = Some(ExplainedHost::new(virtual_host));
+        virtual_host
+            .check_escaped_slashes(&http.filters, &view)
+            .map_err(|error| format!("400: invalid path: {error}"))?;
         let preflight = virtual_host.preflight_route(&http.filters, &view);
         let chosen = preflight.or_else(|| virtual_host.route_with_filters(&http.filters, &view));
         self.try_routes(virtual_host, &view, chosen.map(|route| route.index));
@@ -132,7 +127,7 @@ impl Explanation {
             host: &host_header,
             headers: &request.headers,
             query,
-            client: request.client(forwarding),
+            client: view.client,
         };
         self.chosen = Some(ExplainedRoute::new(http, route, &hash_input, live));
         let forwarded = headers.value("x-forwarded-proto").unwrap_or_default();
@@ -187,6 +182,15 @@ impl Explanation {
             }
         }
         self.omitted_routes = count - self.tried.len();
+    }
+}
+
+/// The `Host` header, which omits the default port. `host` is the normalized one.
+fn host_header(request: &ExplainRequest, host: &str) -> String {
+    let default_port = if request.https { 443 } else { 80 };
+    match request.port {
+        Some(port) if port != default_port && request.host == host => format!("{host}:{port}"),
+        _ => request.host.clone(),
     }
 }
 

@@ -252,6 +252,17 @@ impl FilterSpec {
                 "this uses claims before any token is verified; move the filter after `jwt` or `oidc`",
             );
         }
+        let authenticates = |spec: &Self| {
+            spec.types()
+                .any(|it| matches!(it, "api_key" | "basic_auth" | "jwt" | "oidc"))
+        };
+        let first_login = specs.iter().position(authenticates).unwrap_or(0);
+        for (index, spec) in specs[..first_login].iter().enumerate() {
+            at.item(index).reject_if(
+                spec.rate_limit.as_ref().is_some_and(|it| it.uses_user()),
+                "this needs the user; move it after the filter that authenticates the request",
+            );
+        }
         if specs.iter().all(|spec| spec.types().count() == 1) {
             at.unique(Self::names(specs));
         }

@@ -3,9 +3,11 @@
 //! This defines what matching means. The index in `table` is tested against it.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use super::RequestView;
 use crate::matching::value::{HeaderCondition, QueryCondition};
+use crate::value::network::NetworkSet;
 use crate::value::pattern::{PathTemplate, Pattern};
 
 /// The conditions of one route; all must hold.
@@ -21,6 +23,8 @@ pub struct Conditions {
     pub query: Box<[QueryCondition]>,
     /// Whether the content type must be gRPC's.
     pub grpc: bool,
+    /// The ranges of the client's address; `None` matches all.
+    pub client_ips: Option<NetworkSet>,
 }
 
 /// A condition on the path.
@@ -53,6 +57,8 @@ pub enum Mismatch<'a> {
     Query(&'a QueryCondition),
     /// The request is not a gRPC call.
     Grpc,
+    /// The client's address is unknown, or in none of these ranges.
+    Client(Option<IpAddr>, &'a NetworkSet),
 }
 
 impl Conditions {
@@ -86,6 +92,11 @@ impl Conditions {
         if needs_grpc && !is_grpc(request) {
             return Err(Mismatch::Grpc);
         }
+        if let Some(ranges) = &self.client_ips
+            && !request.client.is_some_and(|it| ranges.contains(it))
+        {
+            return Err(Mismatch::Client(request.client, ranges));
+        }
         let fails = |header: &&HeaderCondition| {
             !header.matches(request.headers.value(&header.name).as_deref())
         };
@@ -118,12 +129,25 @@ impl Conditions {
             .query
             .iter()
             .all(|ours| other.query.iter().any(|theirs| ours.covers(theirs)));
-        self.path.covers(&other.path) && methods && headers && query && (other.grpc || !self.grpc)
+        let clients = self
+            .client_ips
+            .as_ref()
+            .is_none_or(|ours| other.client_ips.as_ref().is_some_and(|it| ours.covers(it)));
+        self.path.covers(&other.path)
+            && clients
+            && methods
+            && headers
+            && query
+            && (other.grpc || !self.grpc)
     }
 
     /// Whether the path is the only condition.
     pub(crate) fn is_path_only(&self) -> bool {
-        self.methods.is_empty() && self.headers.is_empty() && self.query.is_empty() && !self.grpc
+        self.methods.is_empty()
+            && self.headers.is_empty()
+            && self.query.is_empty()
+            && !self.grpc
+            && self.client_ips.is_none()
     }
 }
 
@@ -197,6 +221,10 @@ impl fmt::Display for Conditions {
         if self.grpc {
             f.write_str(", grpc")?;
         }
+        if let Some(ranges) = &self.client_ips {
+            f.write_str(", client in ")?;
+            ranges.fmt(f)?;
+        }
         self.headers
             .iter()
             .try_for_each(|header| write!(f, ", {header}"))?;
@@ -214,6 +242,12 @@ impl fmt::Display for Mismatch<'_> {
             Self::Header(header) => header.fmt_mismatch(f),
             Self::Query(query) => query.fmt_mismatch(f),
             Self::Grpc => f.write_str("the content type is not application/grpc"),
+            Self::Client(Some(client), ranges) => {
+                write!(f, "the client {client} is not in {ranges}")
+            }
+            Self::Client(None, _) => {
+                f.write_str("the client's address is unknown (see --client-ip)")
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::{GrpcName, HeaderName, Method, PathText};
 use crate::value::is_default;
+use crate::value::network::{Network, NetworkSet};
 use crate::value::pattern::{PathTemplate, Pattern};
 
 /// The maximum length of a query parameter's name, and of the text in a condition.
@@ -63,7 +64,14 @@ pub struct MatchSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub query: Box<[QuerySpec]>,
+    /// The client's address, as trusted proxies report it, must be in one of these ranges.
+    ///
+    /// Default: any address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub client_ips: Option<Box<[Network]>>,
 }
+
 /// A condition on one header: exactly one of `exact`, `prefix`, `suffix`, `contains`, `regex` and
 /// `present`. The values of a repeated header are joined by `, `.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -149,6 +157,7 @@ impl MatchSpec {
             methods,
             headers,
             query,
+            client_ips,
         } = self;
         at.at_most_one(&[
             ("path", path.is_some()),
@@ -158,6 +167,10 @@ impl MatchSpec {
             ("grpc", grpc.is_some()),
         ]);
         self.warn_of_wildcards(at);
+        at.field("client_ips").reject_if(
+            client_ips.as_ref().is_some_and(|it| it.is_empty()),
+            "no client can match an empty list; add a range such as 10.0.0.0/8, or remove it",
+        );
         at.field("methods").unique(methods);
         for (index, header) in headers.iter().enumerate() {
             let at = at.field("headers").item(index);
@@ -215,6 +228,7 @@ impl MatchSpec {
             methods,
             headers,
             query,
+            client_ips,
         } = self;
         let path = if let Some(path) = path {
             PathCondition::Exact(path.as_str().into())
@@ -237,6 +251,7 @@ impl MatchSpec {
             headers: headers.iter().map(HeaderSpec::compile).collect(),
             query: query.iter().map(QuerySpec::compile).collect(),
             grpc: grpc.is_some(),
+            client_ips: client_ips.as_deref().map(NetworkSet::new),
         }
     }
 }

@@ -164,6 +164,7 @@ impl RouteTable {
                 query: &query,
                 method,
                 headers: &headers,
+                client: None,
             };
             let by = self.first(&request, Candidates::All, index, |by| by.covers(conditions));
             found.extend(by.map(|by| (index, by)));

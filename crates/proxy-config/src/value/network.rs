@@ -93,27 +93,38 @@ impl NetworkSet {
         Self(sorted.into())
     }
 
+    /// Whether each range of `other` lies within one of these.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        other.0.iter().all(|theirs| {
+            self.find(theirs.first_address())
+                .is_some_and(|ours| ours.0.contains(&theirs.0))
+        })
+    }
+
     /// Whether any range contains an address.
     pub fn contains(&self, address: IpAddr) -> bool {
+        self.find(address).is_some()
+    }
+
+    fn find(&self, address: IpAddr) -> Option<&Network> {
         let address = address.to_canonical();
         let after = self.0.partition_point(|range| range.0.network() <= address);
-        self.0[..after]
-            .last()
-            .is_some_and(|it| it.contains(address))
+        self.0[..after].last().filter(|it| it.contains(address))
     }
 }
 
+/// Abbreviates a long list, except with `{:#}`.
 impl fmt::Display for NetworkSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const LISTED_MAX: usize = 4;
-        let listed: Vec<_> = self
-            .0
-            .iter()
-            .take(LISTED_MAX)
-            .map(Network::to_string)
-            .collect();
+        let count = if f.alternate() {
+            usize::MAX
+        } else {
+            LISTED_MAX
+        };
+        let listed: Vec<_> = self.0.iter().take(count).map(Network::to_string).collect();
         f.write_str(&listed.join(" "))?;
-        match self.0.len().saturating_sub(LISTED_MAX) {
+        match self.0.len().saturating_sub(count) {
             0 => Ok(()),
             more => write!(f, " and {more} more"),
         }

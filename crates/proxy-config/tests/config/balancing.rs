@@ -76,6 +76,7 @@ fn hash_policies_keep_their_order() {
         query: "",
         method: "GET",
         headers: &proxy_config::HeaderList::default(),
+        client: None,
     };
     let found = listener.router().unwrap().route(&request).unwrap();
     let policy = |on, terminal| HashPolicy { on, terminal };

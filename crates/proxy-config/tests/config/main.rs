@@ -5,6 +5,7 @@
 
 mod authorization;
 mod balancing;
+mod client_limits;
 mod compiling;
 mod connections;
 mod databases;
@@ -15,6 +16,7 @@ mod explaining;
 mod files;
 mod filters;
 mod headers;
+mod host_overrides;
 mod http_options;
 mod linking;
 mod managed_certificates;
@@ -107,6 +109,7 @@ fn routed(compiled: &Compiled, host: &str, path: &str) -> Option<String> {
         query: "",
         method: "GET",
         headers: &proxy_config::HeaderList::default(),
+        client: None,
     };
     let found = listener.router()?.route(&request)?;
     Some(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proxy_client::{Error, Limits, Response};
 use proxy_config::compiled::ResourceName;
+use proxy_config::filter::FilterKind;
 
 use super::filter::{Filter, LocalFuture};
 use super::metrics::MetricSink;
@@ -16,6 +17,11 @@ pub trait FilterFactory: Send + Sync {
     /// Creates the filter for one worker, on its thread, when the config is applied. Tasks that it
     /// starts with `spawn_local` must end when the filter is dropped.
     fn for_worker(self: Arc<Self>, worker: &WorkerContext) -> Rc<dyn Filter>;
+
+    /// The filter with new settings, if it carries state over to them. Otherwise it is started again.
+    fn reconfigure(&self, _settings: &FilterKind) -> Option<Arc<dyn FilterFactory>> {
+        None
+    }
 
     /// Reports the filter's metrics, for one scrape.
     fn metrics(&self, sink: &mut dyn MetricSink);

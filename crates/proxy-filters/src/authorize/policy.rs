@@ -81,7 +81,7 @@ fn matches_after_login(
     }
 }
 
-fn matches(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
+pub(crate) fn matches(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
     let meets_request = |conditions| request.is_some_and(|it| it.matches(conditions));
     let is_excepted = |exception| matches(exception, client, request);
     matches_client(rule, client, request)

@@ -38,9 +38,9 @@ pub(crate) fn shares(bytes: &[u8]) {
     let key = usages.find_map(|usage| Some(usage.keys.first()?.key));
     for limit in &limits {
         let key = key.unwrap_or_default();
-        let wait = limit.acquire(key, now).map_or_else(|it| it.wait, |()| 0);
+        let wait = limit.acquire(key, now).map_or_else(|it| it.wait, |_| 0);
         assert!(Duration::from_nanos(wait) < 70 * YEAR);
-        assert_eq!(limit.acquire(key, now + 70 * YEAR), Ok(()));
+        assert!(limit.acquire(key, now + 70 * YEAR).is_ok());
     }
 }
 

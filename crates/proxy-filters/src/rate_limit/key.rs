@@ -5,7 +5,6 @@
 //! architectures must compute the same ones.
 
 use std::hash::Hasher as _;
-use std::net::IpAddr;
 
 use http::{HeaderName, header};
 use proxy_config::filter::jwt::find_claim;
@@ -15,6 +14,7 @@ use serde_json::Value;
 use siphasher::sip::SipHasher13;
 
 use crate::api::request::Request;
+use crate::key_counts::client_network;
 
 /// Stands in for the length of a value that the request does not have.
 const MISSING: u64 = u64::MAX;
@@ -45,7 +45,14 @@ impl KeyHasher {
         let mut hasher = self.prefix;
         for part in parts {
             match part {
-                KeyPart::ClientIp => hasher.write(&network(request.client_ip()).to_le_bytes()),
+                KeyPart::ClientIp => write_client(&mut hasher, request),
+                KeyPart::User => {
+                    let log = request.log();
+                    write_value(&mut hasher, log.user.as_deref().map(str::as_bytes));
+                    if log.user.is_none() {
+                        write_client(&mut hasher, request);
+                    }
+                }
                 KeyPart::Route => {
                     let route = request.route();
                     write_value(&mut hasher, Some(route.virtual_host.namespace.as_bytes()));
@@ -63,13 +70,8 @@ impl KeyHasher {
     }
 }
 
-/// An IPv6 client usually has a whole /64. IPv4 addresses get the numbers of multicast networks,
-/// which are never a source.
-fn network(address: IpAddr) -> u64 {
-    match address {
-        IpAddr::V4(address) => (0xff << 56) | u64::from(address.to_bits()),
-        IpAddr::V6(address) => (address.to_bits() >> 64) as u64,
-    }
+fn write_client(hasher: &mut SipHasher13, request: &dyn Request) {
+    hasher.write(&client_network(request.client_ip()).to_le_bytes());
 }
 
 fn write_header(hasher: &mut SipHasher13, request: &dyn Request, name: &HeaderName) {

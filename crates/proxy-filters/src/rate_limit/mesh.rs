@@ -98,8 +98,8 @@ impl MeshLimit {
         limit
     }
 
-    /// Decides on a request to this node.
-    pub(super) fn acquire(&self, key: u64, now: Instant) -> Result<(), Exceeded> {
+    /// Decides on a request to this node. Returns the bucket's debt after admitting it.
+    pub(super) fn acquire(&self, key: u64, now: Instant) -> Result<Nanos, Exceeded> {
         let rate = self.rate;
         self.table.update(key, now, |slot, now| {
             let Slot { bucket, state, .. } = slot;
@@ -120,7 +120,7 @@ impl MeshLimit {
             };
             *count = count.saturating_add(1);
             self.enqueue(key, state);
-            result
+            result.map(|()| bucket.debt(now))
         })
     }
 

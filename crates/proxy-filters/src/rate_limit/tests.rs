@@ -1,13 +1,12 @@
 //! Tests of which requests share a bucket, on one node and between two.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::Method;
 use proxy_config::filter::rate_limit::KeyPart;
 use serde_json::json;
 
 use super::*;
-use crate::shares::ShareExchange;
 use crate::testing::{TestRequest, compile_filter, worker_without_clusters};
 
 /// A limit of one request an hour.
@@ -134,6 +133,28 @@ fn nodes_share_a_limit_only_with_the_same_secret_and_settings() {
         let count = |key| (0..3).filter(|_| admits(&filter, request(key))).count();
         assert_eq!(count("b") - count("a"), usize::from(is_shared));
     }
+}
+
+#[test]
+fn a_claim_selects_a_plan_whose_buckets_the_nodes_share() {
+    let settings =
+        "scope: mesh, plans: [{ name: pro, match: { claims: { plan: pro } }, requests: 3 }]";
+    let nodes = [(); 2].map(|()| NodeContext {
+        shares: Arc::new(ShareExchange::new([1; 16])),
+        ..NodeContext::default()
+    });
+    let [sender, receiver] = nodes.each_ref().map(|node| limit(settings, node));
+    let request = |plan: &str| TestRequest {
+        claims: json!({ "plan": [plan] }).as_object().cloned().map(Rc::new),
+        ..with_headers(&[])
+    };
+    assert!(admits(&sender, request("pro")));
+    let publication = nodes[0].shares.report(1024, Duration::ZERO, Instant::now());
+    nodes[1]
+        .shares
+        .receive(&[publication.report.unwrap().into()], Instant::now());
+    let count = |plan| (0..4).filter(|_| admits(&receiver, request(plan))).count();
+    assert_eq!(["pro", "free", "other"].map(count), [2, 1, 0]);
 }
 
 /// Nodes of different versions must agree on these.

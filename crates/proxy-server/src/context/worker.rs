@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use proxy_filters::KeyCounts;
 use proxy_trace::{SpanBuffer, SpanQueue};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -29,6 +30,7 @@ use crate::net::clock::WallClock;
 use crate::sample::Sampler;
 use crate::stats::NodeStats;
 use crate::stats::access_log::AccessLogs;
+use crate::stats::buffer_memory::BufferMemory;
 use crate::stats::calls::CallStats;
 use crate::stats::failures::WorkerFailures;
 use crate::stats::flows::WorkerFlows;
@@ -47,6 +49,7 @@ pub(crate) struct NodeHandles {
     pub(crate) managed_certificates: ManagedCertificates,
     pub(crate) service_certificates: ServiceCertificates,
     pub(crate) files: Arc<NodeFiles>,
+    pub(crate) client_connections: Arc<KeyCounts>,
 }
 
 /// The state that a worker's tasks share.
@@ -59,10 +62,13 @@ pub(crate) struct Worker {
     pub(crate) failures: WorkerFailures,
     pub(crate) sampler: Sampler,
     pub(crate) calls: CallStats,
+    pub(crate) buffers: Arc<BufferMemory>,
     pub(crate) hosted_instances: HostedInstances,
     pub(crate) spans: SpanBuffer,
     pub(crate) filters: WorkerFilters,
     pub(crate) files: WorkerFiles,
+    /// The open connections of each client on all workers, for the listeners that limit them.
+    pub(crate) client_connections: Arc<KeyCounts>,
     pub(crate) managed_certificates: ManagedCertificates,
     pub(crate) service_certificates: ServiceCertificates,
     routing: RefCell<Rc<Routing>>,
@@ -134,6 +140,7 @@ impl Worker {
             managed_certificates,
             service_certificates,
             files,
+            client_connections,
         } = node;
         Self {
             index,
@@ -143,10 +150,12 @@ impl Worker {
             failures: WorkerFailures::new(stats.failures),
             sampler: Sampler::new(),
             calls: stats.calls,
+            buffers: stats.buffers,
             hosted_instances: stats.instances,
             spans: SpanBuffer::new(spans),
             filters: WorkerFilters::default(),
             files: WorkerFiles::new(files),
+            client_connections,
             managed_certificates,
             service_certificates,
             routing: RefCell::default(),

@@ -12,12 +12,12 @@ use proxy_config::compiled::Protocol;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::context::{ConnectionPermit, ListenerRole, Worker, WorkerListener};
 use crate::downstream::connection_filters::admit;
-use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
-use crate::downstream::handshake::prepare;
+use crate::downstream::drain::{CloseCommand, drain_connections, log_panic};
+use crate::downstream::handshake::{Prepared, prepare};
 use crate::downstream::overload::OverloadPermit;
 use crate::downstream::report::Opening;
 use crate::downstream::{http1, outbound, service_port, tcp};
@@ -52,23 +52,7 @@ pub(crate) async fn run(
     };
     listener.start_drain(close.drain_timeout);
     let _ = close.closed.send(kept_socket);
-    if listener.wait_drained(join_all(&mut connections)).await {
-        return;
-    }
-    // Let the remaining connections send a local reply and write their access log lines.
-    if timeout(DRAIN_GRACE, join_all(&mut connections))
-        .await
-        .is_err()
-    {
-        tracing::info!(
-            listener = &*listener.active().label,
-            connections = connections.len(),
-            "drain timeout expired; closing the remaining connections"
-        );
-        let counters = &listener.active().counters[listener.worker];
-        counters.flags[ResponseFlag::DrainTimeout.index()].add(connections.len() as u64);
-        connections.shutdown().await;
-    }
+    drain_connections(&listener, connections).await;
 }
 
 /// Accepts connections until a [`CloseCommand`] arrives. Keeps accepting if its sender is dropped.
@@ -191,7 +175,10 @@ fn serve(
             return;
         }
     }
-    if active.config.tls.is_some() || active.config.proxy_protocol.is_some() {
+    if active.config.tls.is_some()
+        || active.config.proxy_protocol.is_some()
+        || active.config.connections_per_client.is_some()
+    {
         connections.spawn_local(serve_prepared(permit, listener, stream, peer));
         return;
     }
@@ -230,7 +217,8 @@ fn reject_overloaded(
     }
 }
 
-/// Serves a connection that starts with a PROXY header or a TLS handshake.
+/// Serves a connection that starts with a PROXY header or a TLS handshake, or that counts against
+/// its client's limit.
 async fn serve_prepared(
     permit: ConnectionPermit,
     listener: Rc<WorkerListener>,
@@ -239,7 +227,12 @@ async fn serve_prepared(
 ) {
     // Boxed, so that an idle connection's task does not hold the handshake's state.
     let prepared = Box::pin(prepare(&permit, &listener, stream, peer)).await;
-    let Some((stream, peer)) = prepared else {
+    let Some(Prepared {
+        stream,
+        peer,
+        client_permit: _client_permit,
+    }) = prepared
+    else {
         return;
     };
     match listener.active().config.protocol {

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use proxy_config::compiled::{Listener, ProxyProtocol};
-use tls::{ACME_ALPN, ServerContext};
+use proxy_filters::CountPermit;
+use tls::{ACME_ALPN, ServerContext, TlsError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::certificates::managed::ManagedCertificates;
-use crate::context::{Worker, WorkerListener};
+use crate::context::{ActiveListener, Worker, WorkerListener};
+use crate::downstream::client_limit::admit_client;
 use crate::downstream::report::Opening;
 use crate::net::client_hello::{ClientHello, ClientHelloParser};
 use crate::net::io::{HandshakeError, Stream};
@@ -26,19 +28,42 @@ const CONTENT_HANDSHAKE: u8 = 22;
 /// The buffer size for a connection's first bytes. Most requests and handshakes fit.
 const INITIAL_BUFFER_BYTES: usize = 2 * 1024;
 
-/// Reads the PROXY header and completes the TLS handshake, if the listener has them.
-///
-/// Returns the stream and the client's address, which a PROXY header overrides. Returns `None` if
-/// the connection must be closed.
+/// A connection that is ready for its listener's protocol.
+pub(crate) struct Prepared {
+    pub(crate) stream: Stream,
+    /// The client's address, which a PROXY header overrides.
+    pub(crate) peer: SocketAddr,
+    /// Must be kept until the connection closes.
+    pub(crate) client_permit: Option<CountPermit>,
+}
+
+/// Reads the PROXY header, checks the client's connection limit and completes the TLS handshake, if
+/// the listener has them. Returns `None` if the connection must be closed.
 pub(crate) async fn prepare(
     worker: &Worker,
     listener: &WorkerListener,
     mut stream: TcpStream,
+    peer: SocketAddr,
+) -> Option<Prepared> {
+    let (active, mut read_ahead) = (listener.active(), BytesMut::new());
+    let peer = client_address(worker, &active, &mut stream, &mut read_ahead, peer).await?;
+    let client_permit = admit_client(worker, listener, peer).ok()?;
+    let stream = terminate_tls(worker, &active, stream, read_ahead, peer).await?;
+    Some(Prepared {
+        stream,
+        peer,
+        client_permit,
+    })
+}
+
+async fn client_address(
+    worker: &Worker,
+    active: &ActiveListener,
+    stream: &mut TcpStream,
+    read_ahead: &mut BytesMut,
     mut peer: SocketAddr,
-) -> Option<(Stream, SocketAddr)> {
-    let active = listener.active();
-    let counters = active.counters(listener.worker);
-    let mut read_ahead = BytesMut::new();
+) -> Option<SocketAddr> {
+    let counters = active.counters(worker.index);
     let settings = active.config.proxy_protocol.as_ref();
     let is_trusted = settings.is_none_or(|it| it.trusts(peer.ip()));
     let mode = settings.map(|it| it.mode);
@@ -48,13 +73,13 @@ pub(crate) async fn prepare(
             "rejected a connection from outside the PROXY protocol's trusted sources"
         );
         counters.proxy_protocol_rejected.increment();
-        Opening::new(worker, &active, peer).rejected(&"not a trusted source of PROXY headers");
+        Opening::new(worker, active, peer).rejected(&"not a trusted source of PROXY headers");
         return None;
     }
     // A PROXY header from an untrusted source is not interpreted.
     if let Some(mode) = mode.filter(|_| is_trusted) {
         let head_timeout = worker.routing().config.defaults.head_timeout;
-        let header = read_proxy_header(&mut stream, &mut read_ahead, mode);
+        let header = read_proxy_header(stream, read_ahead, mode);
         match timeout(head_timeout, header).await {
             Ok(Ok(source)) => peer = source.unwrap_or(peer),
             Ok(Err(ProxyHeaderError::Closed)) => return None,
@@ -64,11 +89,22 @@ pub(crate) async fn prepare(
                     "rejected a connection without a valid PROXY protocol header"
                 );
                 counters.proxy_protocol_rejected.increment();
-                Opening::new(worker, &active, peer).rejected(&"no valid PROXY protocol header");
+                Opening::new(worker, active, peer).rejected(&"no valid PROXY protocol header");
                 return None;
             }
         }
     }
+    Some(peer)
+}
+
+async fn terminate_tls(
+    worker: &Worker,
+    active: &ActiveListener,
+    mut stream: TcpStream,
+    mut read_ahead: BytesMut,
+    peer: SocketAddr,
+) -> Option<Stream> {
+    let counters = active.counters(worker.index);
     match (&active.acceptor, &active.config.tls) {
         (Some(acceptor), Some(tls)) => {
             let handshake_timeout = tls.handshake_timeout;
@@ -76,29 +112,28 @@ pub(crate) async fn prepare(
                 && !starts_with_tls(&mut stream, &mut read_ahead, handshake_timeout, counters)
                     .await?
             {
-                return Some((Stream::with_read_ahead(stream, read_ahead), peer));
+                return Some(Stream::with_read_ahead(stream, read_ahead));
             }
             let handshake = Handshake {
                 listener: &active.config,
                 acceptor,
                 managed: &worker.managed_certificates,
             };
-            let tls_stream = accept_tls(
+            accept_tls(
                 stream,
                 read_ahead,
-                Opening::new(worker, &active, peer),
+                Opening::new(worker, active, peer),
                 handshake,
                 handshake_timeout,
                 counters,
             )
-            .await?;
-            Some((tls_stream, peer))
+            .await
         }
-        (_, None) => Some((Stream::with_read_ahead(stream, read_ahead), peer)),
+        (_, None) => Some(Stream::with_read_ahead(stream, read_ahead)),
         // The certificates are not loaded. Reject the client rather than fall back to plaintext.
         (None, Some(_)) => {
             let details = "the TLS handshake failed: the listener's certificates are not loaded";
-            Opening::new(worker, &active, peer).handshake_failed(&details);
+            Opening::new(worker, active, peer).handshake_failed(&details);
             None
         }
     }
@@ -244,13 +279,7 @@ async fn accept_tls(
         // A bare connect, such as a load balancer's TCP health check, is not a failure.
         Ok(Err(HandshakeError::ClosedBeforeStart)) => return None,
         Ok(Err(HandshakeError::Tls(cause))) => {
-            if handshake.acceptor.should_warn(&cause) {
-                tracing::warn!(%peer, breach = %cause, "TLS handshake failed");
-            } else {
-                tracing::debug!(%peer, breach = %cause, "TLS handshake failed");
-            }
-            opening.handshake_rejected(&format_args!("the TLS handshake failed: {cause}"));
-            HandshakeFailure::Tls(cause.kind())
+            report_tls_error(&opening, handshake.acceptor, &cause)
         }
         Ok(Err(HandshakeError::Closed(error))) => {
             tracing::debug!(%peer, %error, "connection closed during the TLS handshake");
@@ -265,4 +294,20 @@ async fn accept_tls(
     };
     counters.handshake_failures[failure.index()].increment();
     None
+}
+
+/// Logs and reports a rejected handshake, and returns what to count it as.
+pub(super) fn report_tls_error(
+    opening: &Opening<'_>,
+    acceptor: &ServerContext,
+    cause: &TlsError,
+) -> HandshakeFailure {
+    let peer = opening.client;
+    if acceptor.should_warn(cause) {
+        tracing::warn!(%peer, breach = %cause, "TLS handshake failed");
+    } else {
+        tracing::debug!(%peer, breach = %cause, "TLS handshake failed");
+    }
+    opening.handshake_rejected(&format_args!("the TLS handshake failed: {cause}"));
+    HandshakeFailure::Tls(cause.kind())
 }

@@ -68,7 +68,7 @@ impl OverloadPermit {
         let deadline = Instant::now() + REJECTION_TIMEOUT;
         let replying = async {
             match prepare(&self.worker, &listener, stream, peer).await {
-                Some((stream, client)) => self.reply(stream, &listener, client).await,
+                Some(client) => self.reply(client.stream, &listener, client.peer).await,
                 None => Ok(()),
             }
         };

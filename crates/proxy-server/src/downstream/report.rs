@@ -149,6 +149,7 @@ fn details(flag: ResponseFlag) -> &'static str {
         ResponseFlag::UpstreamOverflow => "a connection limit of the cluster was reached",
         ResponseFlag::Overload => ReplyReason::Overload.details(),
         ResponseFlag::FilterDenied => "a filter denied the connection",
+        ResponseFlag::RateLimited => "the client is at its limit (see connections_per_client)",
         ResponseFlag::DrainTimeout => "the listener is draining",
         ResponseFlag::DownstreamTermination => "the client gave up during its ClientHello",
         ResponseFlag::RequestTimeout => "the ClientHello did not arrive in time (see head_timeout)",

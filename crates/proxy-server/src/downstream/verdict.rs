@@ -1,4 +1,4 @@
-//! Records what a filter decided about a TCP connection or UDP session.
+//! Records what a filter or a limit decided about a TCP connection or UDP session.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,8 +19,19 @@ pub(super) fn log_verdict(
     peer: SocketAddr,
     filters: &FilterLog,
 ) {
-    let active = listener.active();
     let flag = filters.reply.as_ref().map(|_| ResponseFlag::FilterDenied);
+    log_connection(worker, listener, peer, flag, Some(filters));
+}
+
+/// Logs a connection before it is served. With a `flag`, it is counted as rejected.
+pub(super) fn log_connection(
+    worker: &Worker,
+    listener: &WorkerListener,
+    peer: SocketAddr,
+    flag: Option<ResponseFlag>,
+    filters: Option<&FilterLog>,
+) {
+    let active = listener.active();
     if let Some(flag) = flag {
         active.counters(listener.worker).flags[flag.index()].increment();
         Opening::new(worker, &active, peer).failed(flag);
@@ -36,7 +47,7 @@ pub(super) fn log_verdict(
     worker.log.write(&Entry {
         local: Some(active.address),
         flags: flag.map(ResponseFlag::code).into_iter().collect(),
-        filters: Some(filters),
+        filters,
         ..Entry::new(&active.label, protocol, peer, Duration::ZERO)
     });
 }

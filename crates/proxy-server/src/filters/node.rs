@@ -152,8 +152,12 @@ impl NodeFilters {
         if let Some(unchanged) = previous.filter(|filter| filter.kind == config.kind) {
             return Ok(unchanged.clone());
         }
-        let factory = match &config.kind {
-            FilterKind::Wasm(settings) => self.plugins.start(&config.id, settings, &self.node),
+        let successor = previous.and_then(|it| it.factory.reconfigure(&config.kind));
+        let factory = match (successor, &config.kind) {
+            (Some(successor), _) => Ok(successor),
+            (None, FilterKind::Wasm(settings)) => {
+                self.plugins.start(&config.id, settings, &self.node)
+            }
             _ => proxy_filters::start(config, &self.node).expect("only a plugin is not built in"),
         };
         Ok(Arc::new(NodeFilter {

@@ -262,6 +262,9 @@ impl Comparison<'_> {
         let text = match (route, filter) {
             (Some(route), _) => format!("the route depends on {}", route.input),
             (None, Some(filter)) => format!("depends on filter {}", filter.id),
+            (None, None) if connections_max(new) < connections_max(old) => {
+                "connections_per_client is lower".to_owned()
+            }
             (None, None) => self.forwarding_doubt()?.to_owned(),
         };
         Some(Difference::unknown(Scope::Request, text))
@@ -308,6 +311,8 @@ impl Comparison<'_> {
         let [old_host, new_host] = [old, new].map(|it| it.route.map(|it| &it.rewrite.host));
         let [old_body, new_body] =
             [old, new].map(|it| it.route.and_then(|it| it.limits.body).unwrap_or(u64::MAX));
+        let [old_buffer, new_buffer] =
+            [old, new].map(|it| it.route.map_or(0, |it| it.limits.buffering.request));
         let may_have_body = old.shape.request().is_some_and(|it| !it.method.is_safe());
         let is_shorter = timeouts(new)
             .into_iter()
@@ -327,6 +332,10 @@ impl Comparison<'_> {
             (
                 may_have_body && new_body < old_body,
                 "max_request_body is lower",
+            ),
+            (
+                may_have_body && (new_buffer == 0) != (old_buffer == 0),
+                "request buffering changes",
             ),
         ])
     }
@@ -370,4 +379,12 @@ fn timeouts(trace: &Trace<'_>) -> [Duration; 5] {
         clients.map(|it| it.request),
     ];
     all.map(|time| time.filter(|it| !it.is_zero()).unwrap_or(Duration::MAX))
+}
+
+fn connections_max(trace: &Trace<'_>) -> u32 {
+    let (peer, defaults) = (trace.shape.ends.peer, &trace.config.defaults);
+    let max = trace
+        .listener
+        .and_then(|it| it.connections_max(peer, defaults));
+    max.unwrap_or(u32::MAX)
 }

@@ -75,7 +75,11 @@ impl Input<'_> {
             FilterKind::Authorize(settings) => self.authorize(settings),
             FilterKind::Cors(settings) => self.cors(settings),
             FilterKind::Fault(settings) => self.fault(settings),
-            FilterKind::RateLimit(settings) => settings.dry_run.then_some(Prediction::Pass),
+            FilterKind::RateLimit(settings) => {
+                let client = self.request.and_then(|it| it.view.client);
+                let is_exempt = client.is_some_and(|it| settings.exempt.contains(it));
+                (settings.dry_run || is_exempt).then_some(Prediction::Pass)
+            }
             FilterKind::Compress(_) | FilterKind::GrpcWeb(_) => Some(Prediction::Pass),
             FilterKind::ExtAuthz(_) | FilterKind::Wasm(_) => None,
         };
@@ -141,7 +145,9 @@ impl Input<'_> {
             unless,
         } = rule;
         let (shape, listener) = (self.trace.shape, self.trace.listener);
-        let client = self.request.map_or(Some(shape.ends.peer), |it| it.client);
+        let client = self
+            .request
+            .map_or(Some(shape.ends.peer), |it| it.view.client);
         let verifies_clients = listener
             .and_then(|it| it.tls.as_ref()?.client.as_ref())
             .is_some();

@@ -1,7 +1,5 @@
 //! A sampled request as one listener would see it. A test of it may have an unknown result.
 
-use std::net::IpAddr;
-
 use http::{HeaderValue, Method, header};
 use proxy_config::compiled::{ForwardingPolicy, is_forwarded_header};
 use proxy_config::{Conditions, HeaderCondition, PathCondition, RequestView};
@@ -63,9 +61,8 @@ pub(super) fn rebuild_head(
 
 pub(super) struct ReplayedRequest<'a> {
     pub(super) sampled: &'a Request,
+    /// It has no client if the listener trusts forwarded headers that were not sampled.
     pub(super) view: RequestView<'a>,
-    /// `None` if the listener trusts forwarded headers that were not sampled.
-    pub(super) client: Option<IpAddr>,
     pub(super) removes_forwarded_headers: bool,
 }
 
@@ -78,6 +75,7 @@ impl ReplayedRequest<'_> {
                 .iter()
                 .all(|it| self.has_header(&it.name))
             && self.has_path_for(&conditions.path)
+            && self.is_from(conditions).is_some()
     }
 
     /// Whether the request matches. The error names the input that would decide it.
@@ -100,10 +98,10 @@ impl ReplayedRequest<'_> {
                 .meets(Field::Query(&it.name), &it.value);
             (result, "query parameter", &*it.name)
         });
-        let mut results =
-            headers
-                .chain(query)
-                .chain([(has_path.then_some(true), "the full", "path")]);
+        let mut results = headers.chain(query).chain([
+            (has_path.then_some(true), "the full", "path"),
+            (self.is_from(conditions), "the client's", "address"),
+        ]);
         if known.check(&self.view).is_err() || results.clone().any(|it| it.0 == Some(false)) {
             return Ok(false);
         }
@@ -111,6 +109,11 @@ impl ReplayedRequest<'_> {
             Some((_, kind, name)) => Err(format!("{kind} {name}")),
             None => Ok(true),
         }
+    }
+
+    fn is_from(&self, conditions: &Conditions) -> Option<bool> {
+        let ranges = conditions.client_ips.as_ref();
+        ranges.map_or(Some(true), |it| Some(it.contains(self.view.client?)))
     }
 
     fn has_path_for(&self, condition: &PathCondition) -> bool {
@@ -123,7 +126,9 @@ impl ReplayedRequest<'_> {
 
     /// Whether `view` is right about this header's value, or about its absence.
     fn has_header(&self, name: &str) -> bool {
-        if is_forwarded_header(name) && (self.client.is_none() || self.removes_forwarded_headers) {
+        if is_forwarded_header(name)
+            && (self.view.client.is_none() || self.removes_forwarded_headers)
+        {
             return self.removes_forwarded_headers;
         }
         self.view.headers.value(name).is_some()
@@ -135,7 +140,7 @@ impl ReplayedRequest<'_> {
         if self.has_header(name) {
             return Some(condition.matches(self.view.headers.value(name).as_deref()));
         }
-        if self.client.is_none() && is_forwarded_header(name) {
+        if self.view.client.is_none() && is_forwarded_header(name) {
             return None;
         }
         let is_met = self

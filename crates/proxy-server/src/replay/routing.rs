@@ -72,11 +72,11 @@ fn serve_once<'a>(
     }
     let policy = routes.clients.forwarding(defaults, trace.config.edition());
     let head = rebuild_head(shape, sampled, policy, routes.clients.is_transparent());
-    let target = Target::parse(
-        &head,
-        routes.clients.url_rules(defaults),
-        shape.tls.is_some(),
-    );
+    let (rules, mut host) = (routes.clients.url_rules(defaults), None);
+    let target = Target::parse_for_host(&head, rules, shape.tls.is_some(), |name| {
+        host = (routes.router).virtual_host(routes.service_host.unwrap_or(name));
+        host?.escaped_slashes
+    });
     let target = target.map_err(|error| Failure::status(400, &error.to_string()))?;
     if routes.service_host.is_none() && trace.config.refuses_at_edge(target.host) {
         return Err(Failure::status(404, ReplyReason::ServiceHost.details()));
@@ -98,11 +98,15 @@ fn serve_once<'a>(
             query: "",
             method: head.method.as_str(),
             headers: &headers,
+            client: head.origin.client,
         },
-        client: head.origin.client,
         removes_forwarded_headers: policy.removes_untrusted && !policy.trusts(shape.ends.peer),
     };
-    trace.lacks_forwarded_headers = request.client.is_none();
+    if let Some(host) = host {
+        host.check_escaped_slashes(routes.filters, &request.view)
+            .map_err(|error| Failure::status(400, error.reply_body()))?;
+    }
+    trace.lacks_forwarded_headers = request.view.client.is_none();
     trace.route = find_route(trace, routes, &request);
     let route = trace.route.ok_or_else(|| Failure::status(404, ""))?;
 
@@ -144,7 +148,7 @@ fn find_route<'a>(
             Ok(false) => {}
             Err(input) => trace.undecided_routes.push(UndecidedRoute {
                 input,
-                identity: format!("{conditions} {}", route.action),
+                identity: format!("{conditions:#} {}", route.action),
             }),
         }
     }

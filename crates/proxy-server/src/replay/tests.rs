@@ -111,6 +111,21 @@ fn edited(mut shape: Shape, edit: impl FnOnce(&mut Request)) -> Shape {
 }
 
 #[test]
+fn a_host_decides_about_escaped_slashes() {
+    let part = "escaped_slashes: keep, routes: [";
+    let cases = "
+        routes: [ => Fails 100 400
+        escaped_slashes: keep, routes: [{match: {path: /x/y}, to: next}, => Fails 100 400
+        escaped_slashes: keep, access_log: none, routes: [ =>";
+    check(
+        &Shape::http("a/x%2Fy", &[]),
+        &BASE.replace("routes: [", part),
+        part,
+        cases,
+    );
+}
+
+#[test]
 fn listeners_must_suit_their_clients() {
     let mut shape = Shape::http("a/", &[]);
     let cases = "
@@ -121,6 +136,8 @@ fn listeners_must_suit_their_clients() {
         ':80', tls: internal => Fails 100 Listener/web requires TLS
         ':80', proxy_protocol: required => Fails 100 Listener/web requires a PROXY
         ':80', proxy_protocol: optional =>
+        ':80', connections_per_client: {max: 9} => Unknown 100 connections_per_client
+        ':80', connections_per_client: {max: 9, exempt: [192.0.2.7]} =>
         ':80', head_timeout: 1ms => Unknown 100 a timeout";
     check(&shape, BASE, "':80'", cases);
 
@@ -135,6 +152,21 @@ fn listeners_must_suit_their_clients() {
         "proxy_protocol: required",
         cases,
     );
+}
+
+#[test]
+fn routes_and_exemptions_see_the_sampled_client() {
+    let shape = Shape::http("a/", &[]);
+    let cases = "
+        match: {client_ips: [192.0.2.0/24]}, to: app =>
+        match: {client_ips: [10.0.0.0/8]}, to: app => Fails 100 404
+        filters: [rate_limit: {concurrent: 1}], to: app => Unknown 100
+        filters: [rate_limit: {concurrent: 1, exempt: [192.0.2.7]}], to: app =>";
+    check(&shape, BASE, "to: app", cases);
+
+    let old = BASE.replace("to: app", "match: {client_ips: [192.0.2.7]}, to: app");
+    let cases = "':80', trusted_hops: 1 => Unknown 100 the route depends on the client's address";
+    check(&shape, &old, "':80'", cases);
 }
 
 #[test]
@@ -195,6 +227,7 @@ fn routes_fail_move_or_cannot_be_judged() {
         to: next, match: {query: [{name: v, exact: '2'}]}}, {to: app => Unknown 100 the route depends
         to: next, match: {query: [{name: w, exact: '2'}]}}, {to: app =>
         to: app, max_request_body: 1KiB => Fails 100 413
+        to: app, buffering: {response: 1MiB} =>
         to: app, rewrite: {path: /v2} => Unknown 100 the upstream gets another path
         to: app, timeout: 1s => Unknown 100 a timeout
         to: app, timeout: 1m =>";

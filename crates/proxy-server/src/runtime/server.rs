@@ -30,6 +30,7 @@ use crate::files::node::NodeFiles;
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::{BindAddress, Owner, retain_stored, wait_for_release};
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
+use crate::runtime::http3::{self, ResetKey};
 use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
 use crate::runtime::liveness::WorkerLiveness;
 use crate::runtime::metrics::ProxyMetrics;
@@ -57,6 +58,7 @@ pub struct ProxyServer {
     filter_errors: watch::Sender<Vec<FilterError>>,
     metrics: ProxyMetrics,
     cluster_updates: ClusterUpdates,
+    reset_key: ResetKey,
     bound: Mutex<Bound>,
     is_resuming: AtomicBool,
     /// Set at the end of a drain, when the workers take no more commands.
@@ -78,12 +80,11 @@ impl ProxyServer {
 
     /// Starts the workers. Nothing is served before the first [`ProxyServer::apply`].
     pub fn start(options: ProxyOptions) -> Result<Self, StartError> {
-        let count = match options.workers {
-            0 => std::thread::available_parallelism().map_or(1, usize::from),
-            count => count,
-        };
+        let count = worker_count(options.workers);
+        let reset_key = ResetKey::new(options.data_dir.as_deref());
         let bound = Bound::new(options.services, count, options.data_dir.as_deref());
         let data_dir = options.data_dir.clone();
+        let client_connections = Arc::default();
         let files = NodeFiles::new(options.files_roots, data_dir, options.connections);
         let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
         let local_dialer = LocalDialer::new(options.node.name.clone());
@@ -105,6 +106,7 @@ impl ProxyServer {
                     managed_certificates: managed_certificates.clone(),
                     service_certificates: options.service_certificates.clone(),
                     files: files.clone(),
+                    client_connections: Arc::clone(&client_connections),
                 },
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
@@ -141,6 +143,7 @@ impl ProxyServer {
             files,
             span_exporter,
             filter_errors: watch::Sender::default(),
+            reset_key,
             bound: Mutex::new(bound),
             is_resuming: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
@@ -228,6 +231,11 @@ impl ProxyServer {
     /// the caller to fill.
     pub fn managed_certificates(&self) -> ManagedCertificates {
         self.managed_certificates.clone()
+    }
+
+    /// The session ticket keys that this node shares with others, for the caller to fill.
+    pub fn ticket_keys(&self) -> tls::TicketKeys {
+        self.certificates.ticket_keys.clone()
     }
 
     /// The service instances that the service port delivers calls to, for the caller to fill.
@@ -401,6 +409,7 @@ impl ProxyServer {
                 label: label.into(),
                 counters,
                 acceptor: active.acceptor.clone(),
+                alt_svc: http3::alt_svc(active, &bound.declared),
             };
             by_address.insert(active.bound, entry);
         }
@@ -422,6 +431,7 @@ impl ProxyServer {
         close: &[BindAddress],
         awaited: &[BindAddress],
     ) {
+        http3::group_sockets(&mut opened, snapshot, &self.reset_key).await;
         let mut waits = Vec::new();
         for (index, worker) in self.workers.iter().enumerate() {
             let share = opened.iter_mut().flat_map(|(address, sockets)| {
@@ -446,5 +456,13 @@ impl ProxyServer {
         for wait in waits {
             let _ = wait.await;
         }
+    }
+}
+
+/// 0 stands for one worker on each core.
+fn worker_count(configured: usize) -> usize {
+    match configured {
+        0 => std::thread::available_parallelism().map_or(1, usize::from),
+        count => count,
     }
 }

@@ -214,6 +214,7 @@ impl ServiceSockets {
             error_pages: Default::default(),
             filters: Arc::default(),
             http2: Default::default(),
+            http3: None,
             clients: ClientSettings::for_service_calls(config.edition()),
         };
         Arc::new(Listener {
@@ -226,6 +227,7 @@ impl ServiceSockets {
             protocol: Protocol::Http(http),
             tls: None,
             proxy_protocol: None,
+            connections_per_client: None,
         })
     }
 

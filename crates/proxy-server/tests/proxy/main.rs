@@ -4,6 +4,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod bodies;
+mod buffering;
+mod client_limits;
 mod client_policy;
 mod connection_close;
 mod connection_limits;
@@ -25,6 +27,7 @@ mod http2_errors;
 mod http2_floods;
 mod http2_upstream;
 mod http2_upstream_failures;
+mod http3;
 mod impact;
 mod lenient_upstreams;
 mod listener_settings;

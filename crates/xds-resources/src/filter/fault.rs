@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::step::Step;
 use crate::context::{Context, Place, Refusal};
 use crate::json::{duration, fraction, merged};
-use crate::matching::{grpc_matcher, header_matchers};
+use crate::matching::{grpc_matcher, header_matchers, require_any_client};
 use crate::regex;
 
 pub(super) fn steps(settings: &Fault, at: &Place, cx: &mut Context<'_>) -> Vec<Step> {
@@ -62,6 +62,7 @@ pub(super) fn steps(settings: &Fault, at: &Place, cx: &mut Context<'_>) -> Vec<S
 
 /// The fault filter matches only headers, and `:path` includes the query.
 fn matchers(conditions: &Conditions) -> Result<Vec<Value>, Refusal> {
+    require_any_client(conditions)?;
     let path = match (&conditions.path, conditions.query.is_empty()) {
         (PathCondition::Any, true) => return header_matchers(conditions),
         (PathCondition::Exact(path), true) => format!(r"{}(\?.*)?", regex::escape(path)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proxy_config::filter::rate_limit::{KeyPart, RateLimit, RateLimitScope};
+use proxy_config::filter::rate_limit::{KeyPart, RateLimit, RateLimitScope, RequestRate};
 use serde_json::{Value, json};
 
 use super::step::{JWT_METADATA, Step, claim_path};
@@ -16,28 +16,74 @@ const FILL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// As in Skein. Envoy's default is 20.
 const BUCKETS_MAX: u32 = 262_144;
 
-pub(super) fn step(
+pub(super) fn steps(
     settings: &RateLimit,
     at: &Place,
     cx: &mut Context<'_>,
-) -> Result<Step, Refusal> {
+) -> Result<Vec<Step>, Refusal> {
+    match only_rate(settings) {
+        Ok(rate) => Ok(vec![step(settings, rate, at, cx)]),
+        Err(refusal) if settings.dry_run => {
+            cx.differs(
+                at.clone(),
+                &format!("{}; the dry run is left out", refusal.reason),
+            );
+            Ok(Vec::new())
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+/// The rate, if Envoy can enforce all that the filter does with it.
+fn only_rate(settings: &RateLimit) -> Result<RequestRate, Refusal> {
+    if settings.scope == RateLimitScope::Mesh && !settings.dry_run {
+        let reason = "Envoy cannot share a limit with the mesh, only apply one with `scope: node`";
+        return Err(Refusal::new("scope", reason));
+    }
+    if !settings.plans.is_empty() {
+        return Err(Refusal::new("plans", "plans are not translated for Envoy"));
+    }
+    if settings.by.contains(&KeyPart::User) {
+        return Err(Refusal::new("by", "Envoy has no `user` key; use a claim"));
+    }
+    let rate = settings
+        .quota
+        .rate
+        .filter(|_| settings.quota.concurrent.is_none());
+    rate.ok_or_else(|| {
+        Refusal::new(
+            "concurrent",
+            "Envoy cannot limit concurrent requests by key",
+        )
+    })
+}
+
+fn step(settings: &RateLimit, rate: RequestRate, at: &Place, cx: &mut Context<'_>) -> Step {
     let RateLimit {
+        quota: _,
+        by,
+        scope: _,
+        dry_run,
+        exempt,
+        plans: _,
+        headers,
+    } = settings;
+    let RequestRate {
         requests,
         per,
         burst,
-        by,
-        scope,
-        dry_run,
-    } = settings;
-    if *scope == RateLimitScope::Mesh && !dry_run {
-        let reason = "Envoy cannot share a limit with the mesh, only apply one with `scope: node`";
-        return Err(Refusal::new("scope", reason));
+    } = rate;
+    if !exempt.networks().is_empty() {
+        cx.differs(at.field("exempt"), "Envoy limits these addresses too");
+    }
+    if *headers {
+        cx.differs(at.field("headers"), "Envoy sends no `RateLimit-*` headers");
     }
     let scale = FILL_INTERVAL_MIN.as_nanos().div_ceil(per.as_nanos()) as u32;
     let bucket = json!({
         "max_tokens": burst,
         "tokens_per_fill": requests.saturating_mul(scale),
-        "fill_interval": duration(*per * scale),
+        "fill_interval": duration(per * scale),
     });
     if by.contains(&KeyPart::Route) {
         cx.differs(at.field("by"), "in Envoy, the routes share their buckets");
@@ -58,13 +104,13 @@ pub(super) fn step(
         "descriptors": is_keyed.then(|| json!([{"entries": entries, "token_bucket": bucket}])),
         "max_dynamic_descriptors": is_keyed.then_some(BUCKETS_MAX),
     });
-    Ok(Step::new("local_ratelimit", "LocalRateLimit", common).with_route("LocalRateLimit", fields))
+    Step::new("local_ratelimit", "LocalRateLimit", common).with_route("LocalRateLimit", fields)
 }
 
 /// The action that reads a part of the key, and the descriptor entry that accepts any value of it.
 fn key_part(part: &KeyPart) -> Option<(Value, Value)> {
     let (action, key) = match part {
-        KeyPart::Route => return None,
+        KeyPart::Route | KeyPart::User => return None,
         KeyPart::ClientIp => (
             json!({"masked_remote_address": {"v6_prefix_mask_len": 64}}),
             "masked_remote_address",

@@ -28,6 +28,13 @@ pub(super) fn convert(config: Field<'_>) -> Option<Filter> {
         let why = "each client address has a bucket, instead of each connection";
         field.dropped(Impact::Behavior, why);
     }
+    let headers = enabled(config, "enable_x_ratelimit_headers");
+    if let Some(field) = headers {
+        field.dropped(
+            Impact::Behavior,
+            "the headers are named `ratelimit-*`, without `x-`",
+        );
+    }
     config.same_all(&["local_cluster_rate_limit"]);
     let bucket = config.get("token_bucket")?;
     let requests = number(bucket, "tokens_per_fill").unwrap_or(1);
@@ -38,6 +45,7 @@ pub(super) fn convert(config: Field<'_>) -> Option<Filter> {
         "by": per_connection.map(|_| "client_ip"),
         "scope": config.has("local_cluster_rate_limit").then_some("mesh"),
         "dry_run": !is_enforced,
+        "headers": headers.is_some(),
     }));
     if !is_enabled {
         let why = "`filter_enabled` is 0%, as by default, so Envoy does not apply this limit and \
@@ -67,7 +75,6 @@ fn account_for(config: Field<'_>) {
     let headers = [
         "response_headers_to_add",
         "request_headers_to_add_when_not_enforced",
-        "enable_x_ratelimit_headers",
     ];
     let why = "these headers are not added; a rejection has `retry-after`";
     drop_enabled(config, &headers, Impact::Behavior, why);

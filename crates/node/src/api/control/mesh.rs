@@ -257,10 +257,15 @@ fn explain_query(request: v1::ExplainRequest) -> Result<ExplainRequest, Status> 
     if !request.method.is_empty() {
         query.method = request.method.to_uppercase();
     }
-    query.headers = headers
-        .into_iter()
-        .map(|header| (header.name, header.value))
-        .collect();
+    for v1::Header { name, value } in headers {
+        if name == ExplainRequest::CLIENT_IP_HEADER {
+            let invalid =
+                |_| Status::invalid_argument(format!("skein: {name} is not an IP address"));
+            query.client_ip = Some(value.parse().map_err(invalid)?);
+        } else {
+            query.headers.push((name, value));
+        }
+    }
     Ok(query)
 }
 

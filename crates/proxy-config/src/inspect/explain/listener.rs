@@ -30,12 +30,18 @@ pub struct ExplainedListener {
     /// The TLS handshake timeout, if the listener terminates TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handshake_timeout: Option<Time>,
+    /// The UDP port that `Alt-Svc` advertises, if the listener serves HTTP/3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http3_port: Option<u16>,
     /// The downstream settings of an HTTP listener.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients: Option<ExplainedClients>,
     /// How long requests in flight may continue after the listener is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_timeout: Option<Time>,
+    /// The limit on the connections of one client, for display.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections_per_client: Option<String>,
 }
 
 /// The effective downstream settings of an HTTP listener.
@@ -82,6 +88,7 @@ impl ExplainedListener {
             protocol,
             tls,
             proxy_protocol: _,
+            connections_per_client,
         } = listener;
         let certificates = tls.iter().flat_map(|tls| &tls.certificates);
         let certificates = certificates.map(ToString::to_string);
@@ -93,11 +100,13 @@ impl ExplainedListener {
             certificates: certificates.chain(managed).collect(),
             strict_sni: tls.as_ref().is_some_and(|tls| tls.strict_sni),
             handshake_timeout: tls.as_ref().map(|tls| Time(tls.handshake_timeout)),
+            http3_port: listener.advertised_port(bind.port()),
             clients: match protocol {
                 Protocol::Http(http) => Some(ExplainedClients::new(http, defaults, edition)),
                 Protocol::Tcp(_) | Protocol::Udp(_) | Protocol::TlsPassthrough(_) => None,
             },
             drain_timeout: Some(Time(defaults.drain_timeout)),
+            connections_per_client: connections_per_client.as_ref().map(ToString::to_string),
         }
     }
 }
@@ -133,6 +142,9 @@ impl ExplainedClients {
 /// The indented lines below the listener's name.
 impl fmt::Display for ExplainedListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(limit) = &self.connections_per_client {
+            writeln!(f, "  connections per client: {limit}")?;
+        }
         if self.strict_sni {
             writeln!(
                 f,
@@ -173,6 +185,9 @@ impl fmt::Display for ExplainedListener {
                 let domains = clients.sni_domains.join(" ");
                 writeln!(f, "  421 unless the SNI and the host agree on: {domains}")?;
             }
+        }
+        if let Some(port) = self.http3_port {
+            writeln!(f, "  HTTP/3, advertised on UDP port {port}")?;
         }
         if let Some(time) = self.handshake_timeout {
             writeln!(f, "  TLS handshake timeout {time}")?;

@@ -24,6 +24,9 @@ pub struct ExplainRequest {
     pub method: String,
     /// The headers, as names and values.
     pub headers: Vec<(String, String)>,
+    /// The client's address. It overrides `x-forwarded-for`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_ip: Option<IpAddr>,
     /// Whether the port is a UDP port.
     #[serde(default)]
     pub udp: bool,
@@ -51,6 +54,9 @@ pub enum ExplainRequestError {
 }
 
 impl ExplainRequest {
+    /// Carries `client_ip` among the headers of the `Explain` call, whose fields are fixed.
+    pub const CLIENT_IP_HEADER: &str = ":client-ip";
+
     /// The peer is unknown, and is assumed to be a trusted proxy if the listener has any.
     pub(crate) fn without_untrusted_headers(&self, policy: ForwardingPolicy<'_>) -> Self {
         let mut request = self.clone();
@@ -71,12 +77,13 @@ impl ExplainRequest {
         own.chain(peer).collect()
     }
 
-    /// The client, if a trusted proxy names it.
+    /// The client, if it is given or a trusted proxy names it.
     pub(crate) fn client(&self, policy: ForwardingPolicy<'_>) -> Option<IpAddr> {
         let headers = self.headers.iter();
         let lists = headers.filter(|(name, _)| name.eq_ignore_ascii_case(FORWARDED_FOR));
         let client = policy.client(lists.map(|(_, list)| list.as_bytes()));
-        client.filter(|_| policy.trusts_any())
+        let given = self.client_ip.map(|it| it.to_canonical());
+        given.or_else(|| client.filter(|_| policy.trusts_any()))
     }
 
     /// The value of a header that occurs exactly once.
@@ -132,6 +139,7 @@ impl ExplainRequest {
             path,
             method: "GET".to_owned(),
             headers: Vec::new(),
+            client_ip: None,
             plain: url.starts_with("http://"),
             udp: url.starts_with("udp://"),
             https: url.starts_with("https://") || url.starts_with("tls://"),

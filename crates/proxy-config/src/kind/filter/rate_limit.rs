@@ -1,9 +1,10 @@
 //! The settings of the `rate_limit` filter.
 
 mod key;
+mod plan;
+mod quota;
 
 use std::fmt;
-use std::time::Duration;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,31 +13,45 @@ use super::FilterSettings;
 use crate::kind::context::CompileContext;
 use crate::validation::Validator;
 use crate::value::is_default;
+use crate::value::network::{Network, NetworkSet};
 use crate::value::units::Time;
 pub use key::{KeyPart, RateLimitKey};
+pub use plan::{Plan, PlanSpec};
+use quota::QuotaSpec;
+pub use quota::{Quota, RequestRate};
 
-/// The longest time that an empty bucket may take to fill.
-const FILL_TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The maximum number of plans. Each may be tried for every request, and has its own buckets.
+const PLANS_MAX: usize = 32;
 
-/// A mesh-wide bucket holds the tokens of at least this long. Other nodes report their requests in
-/// batches, which would empty a smaller bucket even below the limit.
-const MESH_FILL_TIME_MIN: Duration = Duration::from_millis(500);
-
-/// Limits the rate of requests, with one token bucket for each value of `by`. A request that finds
-/// its bucket empty gets a 429 with `Retry-After`.
+/// Limits the rate of requests, with one token bucket for each value of `by`, and the number of
+/// requests in flight. A request over a limit gets a 429 with `Retry-After`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RateLimitSpec {
-    /// The number of requests that are allowed in each period.
-    pub requests: u32,
-    /// The period. Tokens are added evenly over it.
-    pub per: Time,
+    /// The number of requests that are allowed in each period. Required, unless `concurrent` or
+    /// `plans` is set.
+    ///
+    /// Default: no limit on the rate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests: Option<u32>,
+    /// The period. Tokens are added evenly over it. Required with `requests`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub per: Option<Time>,
     /// The size of the bucket: how many requests may arrive at once. With `scope: mesh`, it is
     /// raised to the requests of 500ms if it is smaller.
     ///
     /// Default: the value of `requests`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub burst: Option<u32>,
+    /// The number of requests that may be in flight for each value of `by`. Each node counts its own,
+    /// whatever the `scope`.
+    ///
+    /// Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub concurrent: Option<u32>,
     /// What selects a request's bucket. With a list, each combination of values has its own.
     ///
     /// Default: all requests share one bucket.
@@ -52,6 +67,26 @@ pub struct RateLimitSpec {
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dry_run: bool,
+    /// The client addresses, as trusted proxies report them, that are neither limited nor counted.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub exempt: Vec<Network>,
+    /// Other limits for some requests. The first plan that matches applies instead of the filter's
+    /// own limits.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub plans: Vec<PlanSpec>,
+    /// Adds `RateLimit-Limit`, `RateLimit-Remaining`, `RateLimit-Reset` and `RateLimit-Policy` to
+    /// responses, except in a dry run.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub headers: bool,
 }
 
 /// The nodes that a rate limit counts together.
@@ -71,6 +106,25 @@ impl RateLimitSpec {
     pub(super) fn uses_claims(&self) -> bool {
         let parts = self.by.compile().unwrap_or_default();
         parts.iter().any(|part| matches!(part, KeyPart::Claim(_)))
+            || self
+                .plans
+                .iter()
+                .flat_map(|it| &it.matches)
+                .any(|it| it.uses_claims())
+    }
+
+    pub(super) fn uses_user(&self) -> bool {
+        let parts = self.by.compile().unwrap_or_default();
+        parts.contains(&KeyPart::User) || self.plans.iter().any(|it| it.users.is_some())
+    }
+
+    fn quota(&self) -> QuotaSpec {
+        QuotaSpec {
+            requests: self.requests,
+            per: self.per,
+            burst: self.burst,
+            concurrent: self.concurrent,
+        }
     }
 }
 
@@ -80,46 +134,62 @@ impl FilterSettings for RateLimitSpec {
     fn validate(&self, at: Validator<'_>) {
         let Self {
             requests,
-            per,
-            burst,
+            per: _,
+            burst: _,
+            concurrent: _,
             by,
-            scope: _,
+            scope,
             dry_run: _,
+            exempt: _,
+            plans,
+            headers,
         } = self;
-        at.field("requests").nonzero(Some(*requests));
-        at.field("per").nonzero_time(Some(*per));
-        at.field("burst").nonzero(*burst);
-        let fill_time = burst.and_then(|burst| per.0.saturating_mul(burst).checked_div(*requests));
-        at.field("burst").reject_if(
-            fill_time.is_some_and(|time| time > FILL_TIME_MAX),
-            "the bucket would take more than 365 days to fill; set a smaller burst",
+        let quota = self.quota();
+        quota.validate(at);
+        at.reject_if(
+            quota == QuotaSpec::default() && plans.is_empty(),
+            "there is no limit; set `requests` and `per`, or `concurrent`",
         );
         by.validate(at.field("by"));
+        let at_plans = at.field("plans");
+        at_plans.max_entries(plans.len(), PLANS_MAX, "merge those with the same limits");
+        at_plans.unique(plans.iter().map(|plan| &plan.name));
+        for (index, plan) in plans.iter().enumerate() {
+            plan.validate(quota, at_plans.item(index));
+        }
+        if requests.is_none() && plans.iter().all(|plan| plan.requests.is_none()) {
+            let error = "applies only to a rate; set `requests` and `per`, or remove it";
+            at.field("scope")
+                .reject_if(*scope == RateLimitScope::Mesh, error);
+            at.field("headers").reject_if(*headers, error);
+        }
     }
 
     fn compile(&self, _: &CompileContext<'_>) -> Option<RateLimit> {
         let Self {
-            requests,
-            per: Time(per),
-            burst,
+            requests: _,
+            per: _,
+            burst: _,
+            concurrent: _,
             by,
             scope,
             dry_run,
+            exempt,
+            plans,
+            headers,
         } = self;
-        let burst_min = match scope {
-            RateLimitScope::Node => 1,
-            RateLimitScope::Mesh => {
-                let tokens = (MESH_FILL_TIME_MIN * *requests).as_millis();
-                u32::try_from(tokens.checked_div(per.as_millis())?).unwrap_or(u32::MAX)
-            }
-        };
+        let (quota, is_mesh_wide) = (self.quota(), *scope == RateLimitScope::Mesh);
         Some(RateLimit {
-            requests: *requests,
-            per: *per,
-            burst: burst.unwrap_or(*requests).max(burst_min),
+            quota: quota.compile(is_mesh_wide),
             by: by.compile()?,
             scope: *scope,
             dry_run: *dry_run,
+            exempt: NetworkSet::new(exempt),
+            plans: plans
+                .iter()
+                .map(|it| it.compile(quota, is_mesh_wide))
+                .collect(),
+            headers: *headers && !dry_run,
         })
     }
 }
@@ -127,41 +197,83 @@ impl FilterSettings for RateLimitSpec {
 /// The compiled form of [`RateLimitSpec`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct RateLimit {
-    /// The tokens added in each period; at least 1.
-    pub requests: u32,
-    /// The period; at least a millisecond.
-    pub per: Duration,
-    /// The size of a bucket; at least 1.
-    pub burst: u32,
+    /// The limits for requests that match no plan.
+    pub quota: Quota,
     /// What selects the bucket; empty if there is only one.
     pub by: Box<[KeyPart]>,
     /// The nodes that count together.
     pub scope: RateLimitScope,
     /// Whether requests that exceed the limit pass.
     pub dry_run: bool,
+    /// The clients that are not limited.
+    pub exempt: NetworkSet,
+    /// The plans, in the order in which they are tried.
+    pub plans: Box<[Plan]>,
+    /// Whether responses get the `RateLimit-*` headers.
+    pub headers: bool,
 }
 
 impl RateLimit {
-    /// The limit as the access log names it, such as `100 per 1s by client_ip`.
-    pub fn rule(&self) -> String {
-        let mut rule = format!("{} per {}", self.requests, Time(self.per));
+    /// A rate as the access log names it, such as `100 per 1s by client_ip`.
+    pub fn rate_rule(&self, rate: RequestRate) -> String {
+        format!(
+            "{} per {}{}",
+            rate.requests,
+            Time(rate.per),
+            self.key_description()
+        )
+    }
+
+    /// The same for a limit on requests in flight, such as `10 concurrent by user`.
+    pub fn concurrency_rule(&self, max: u32) -> String {
+        format!("{max} concurrent{}", self.key_description())
+    }
+
+    fn key_description(&self) -> String {
+        let mut text = String::new();
         for (index, part) in self.by.iter().enumerate() {
             let separator = if index == 0 { "by" } else { "and" };
-            rule += &format!(" {separator} {part}");
+            text += &format!(" {separator} {part}");
         }
-        rule
+        text
+    }
+
+    fn describe(&self, quota: Quota) -> String {
+        let scope = match self.scope {
+            RateLimitScope::Node => "on each node",
+            RateLimitScope::Mesh => "across the mesh",
+        };
+        let rate = quota
+            .rate
+            .map(|it| format!("{}, burst {}, {scope}", self.rate_rule(it), it.burst));
+        let concurrent = quota
+            .concurrent
+            .map(|max| format!("{} on each node", self.concurrency_rule(max)));
+        let limits = rate
+            .into_iter()
+            .chain(concurrent)
+            .reduce(|a, b| format!("{a}, {b}"));
+        limits.unwrap_or_else(|| "unlimited".to_owned())
     }
 }
 
 impl fmt::Display for RateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scope = match self.scope {
-            RateLimitScope::Node => "on each node",
-            RateLimitScope::Mesh => "across the mesh",
-        };
-        write!(f, "{}, burst {}, {scope}", self.rule(), self.burst)?;
+        f.write_str(&self.describe(self.quota))?;
         if self.dry_run {
             f.write_str(", dry run")?;
+        }
+        if self.headers {
+            f.write_str(", RateLimit headers")?;
+        }
+        if !self.exempt.networks().is_empty() {
+            write!(f, ", except {}", self.exempt)?;
+        }
+        for plan in &self.plans {
+            let users = plan.users.as_ref().map(|it| format!("users: {}", it.len()));
+            let conditions = Vec::from_iter(plan.rule.iter().map(ToString::to_string).chain(users));
+            let (conditions, limits) = (conditions.join(", "), self.describe(plan.quota));
+            write!(f, "; plan {} ({conditions}): {limits}", plan.name)?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! An HTTP listener's settings for downstream clients, and their fallback to `Defaults`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,6 +153,12 @@ impl ClientSettings {
     /// The effective number of trusted proxy hops.
     pub fn trusted_hops(&self, defaults: &Defaults) -> u32 {
         self.forwarding(defaults, Edition::LATEST).hops
+    }
+
+    /// Whether `peer` is in the effective `trusted_proxies`.
+    pub(super) fn lists_proxy(&self, peer: IpAddr, defaults: &Defaults) -> bool {
+        let proxies = self.forwarding(defaults, Edition::LATEST).proxies;
+        proxies.is_some_and(|it| it.contains(peer))
     }
 
     /// The effective treatment of forwarded headers.

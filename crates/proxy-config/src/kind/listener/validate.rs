@@ -19,6 +19,7 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         protocol,
         tls,
         proxy_protocol,
+        connections_per_client,
         routes,
         to,
         idle_timeout: _,
@@ -32,6 +33,8 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
         escaped_slashes: _,
         lenient_urls: _,
         http2: _,
+        http3: _,
+        http3_advertised_port: _,
         connection_keepalive: _,
         headers,
         error_pages,
@@ -64,6 +67,15 @@ pub(super) fn validate_listener(spec: &ListenerSpec, at: Validator<'_>) {
     SniDomains::validate(sni_domains, tls.is_some(), at.field("sni_domains"));
     if let Some(proxy_protocol) = proxy_protocol {
         proxy_protocol.validate(at.field("proxy_protocol"));
+    }
+    super::http3::validate(spec, at);
+    if let Some(limit) = connections_per_client {
+        let at = at.field("connections_per_client");
+        at.field("max").nonzero(Some(limit.max));
+        at.reject_if(
+            *protocol == ListenerProtocol::Udp,
+            "not supported over UDP, where a source address can be forged; remove it",
+        );
     }
     validate_protocol(spec, at);
 }
@@ -186,7 +198,16 @@ pub(super) fn check_bind_conflict(spec: &ListenerSpec, other: &Resource) -> Opti
         return None;
     };
     let is_udp = |spec: &ListenerSpec| spec.protocol == ListenerProtocol::Udp;
-    (is_udp(spec) == is_udp(theirs) && spec.bind.conflicts(&theirs.bind)).then(|| {
+    let is_same_transport = is_udp(spec) == is_udp(theirs);
+    if !is_same_transport && (spec.http3 || theirs.http3) && spec.bind.conflicts(&theirs.bind) {
+        return Some(format!(
+            "UDP port {} is taken by {}, and `http3` cannot share it with a udp listener; use \
+             another port",
+            spec.bind.port,
+            other.id()
+        ));
+    }
+    (is_same_transport && spec.bind.conflicts(&theirs.bind)).then(|| {
         format!(
             "`{}` is taken by {} (`{}`); use another port, or give them disjoint `nodes`",
             spec.bind,

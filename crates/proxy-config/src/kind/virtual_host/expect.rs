@@ -4,14 +4,17 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::diagnostic::suggest;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
+use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::headers::HeaderList;
@@ -20,10 +23,11 @@ use crate::validation::{Validator, exactly_one};
 use crate::value::host::{Authority, Domain, split_host};
 use crate::value::http::{HeaderName, Method};
 use crate::value::name::Reference;
-use crate::value::path::{EscapedSlashes, RequestPath, normalize_path};
+use crate::value::path::{EscapedSlashes, PathError, RequestPath, normalize_path};
 
 /// The status of a request that matches no route.
 const NO_ROUTE: u16 = 404;
+const INVALID_PATH: u16 = 400;
 
 /// A routing test: a request and its expected result, which is exactly one of `to`, `status` and
 /// `redirect`.
@@ -47,13 +51,20 @@ pub struct Expectation {
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<HeaderName, String>,
+    /// The client's address.
+    ///
+    /// Default: an address that is in no route's `client_ips`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    #[serde(deserialize_with = "address")]
+    pub client_ip: Option<IpAddr>,
     /// The expected cluster or Service: the route's only target, or one of its weighted targets.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Reference>,
-    /// The expected status of a local reply: that of `respond` or `redirect`, or 404 if no route
-    /// matches.
+    /// The expected status of a local reply: that of `respond` or `redirect`, 404 if no route
+    /// matches, or 400 if the virtual host's `escaped_slashes` rejects the path.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,6 +76,18 @@ pub struct Expectation {
     pub redirect: Option<String>,
 }
 
+/// `IpAddr` itself would expect a binary form in stored config.
+fn address<'de, D: Deserializer<'de>>(input: D) -> Result<Option<IpAddr>, D::Error> {
+    let parse = |text: String| {
+        text.parse().map_err(|_| {
+            D::Error::custom(format_args!(
+                "{text:?} is not an IP address; write 192.0.2.7"
+            ))
+        })
+    };
+    Option::<String>::deserialize(input)?.map(parse).transpose()
+}
+
 impl Expectation {
     pub(super) fn validate(&self, domains: &[Authority], at: Validator<'_>) {
         let Self {
@@ -72,6 +95,7 @@ impl Expectation {
             method: _,
             host,
             headers: _,
+            client_ip: _,
             to,
             status,
             redirect,
@@ -103,10 +127,21 @@ impl Expectation {
 
     /// Runs the test against the compiled virtual host, and returns the error if it fails.
     pub(super) fn run(&self, namespace: &Arc<str>, host: &VirtualHost) -> Option<String> {
+        self.route(namespace, host).unwrap_or_else(|error| {
+            let uri = &self.get;
+            (self.status != Some(INVALID_PATH)).then(|| {
+                format!(
+                    "{uri} gets a 400, because {error}; fix `escaped_slashes` or the expectation"
+                )
+            })
+        })
+    }
+
+    fn route(&self, namespace: &Arc<str>, host: &VirtualHost) -> Result<Option<String>, PathError> {
         let uri = &*self.get;
         let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-        // A test may contain `%2F`; whether a node accepts it depends on `escaped_slashes`.
-        let path = RequestPath::new(path, EscapedSlashes::Keep).ok()?;
+        // The listener's setting is not known here.
+        let path = RequestPath::new(path, host.escaped_slashes.unwrap_or(EscapedSlashes::Keep))?;
         let method = self.method.as_ref().map_or("GET", |method| method.as_str());
         let headers = self.headers.iter();
         let headers: HeaderList = headers
@@ -126,14 +161,30 @@ impl Expectation {
             query,
             method,
             headers: &headers,
+            client: self.client_ip,
         };
-        let chosen = host.route(&request);
+        host.check_escaped_slashes(&[], &request)?;
+        let from = self
+            .client_ip
+            .map(|it| format!(" from {it}"))
+            .unwrap_or_default();
+        let mismatch = self.mismatch(namespace, host.route(&request), &request_url);
+        Ok(mismatch
+            .map(|it| format!("{method} {uri}{from} {it}; fix the routes or the expectation")))
+    }
+
+    fn mismatch(
+        &self,
+        namespace: &Arc<str>,
+        chosen: Option<&Arc<Route>>,
+        request_url: &RequestUrl<'_>,
+    ) -> Option<String> {
         let found = match chosen {
             None => "no route matches".to_owned(),
             Some(route) => format!(
                 "routes[{}] matches: {}",
                 route.index,
-                route.action.describe(&request_url)
+                route.action.describe(request_url)
             ),
         };
         let (matches, wanted) = match (&self.to, &self.redirect) {
@@ -145,7 +196,7 @@ impl Expectation {
             (None, Some(url)) => {
                 let matches = chosen.is_some_and(|route| match &route.action {
                     Action::Redirect(redirect) => redirect
-                        .location(&request_url)
+                        .location(request_url)
                         .is_ok_and(|location| is_same_url(&location, url)),
                     Action::Forward(_) | Action::Respond(_) | Action::Files(_) => false,
                 });
@@ -166,11 +217,7 @@ impl Expectation {
                 (matches, reference.to_string())
             }
         };
-        let text = format!(
-            "{method} {uri} should go to {wanted}, but {found}; fix the routes or the \
-         expectation"
-        );
-        (!matches).then_some(text)
+        (!matches).then(|| format!("should go to {wanted}, but {found}"))
     }
 }
 

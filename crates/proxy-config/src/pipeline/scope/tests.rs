@@ -237,6 +237,7 @@ fn assert_nothing_is_missed(sets: [&ConfigSet; 2], node: &str) {
                 query: "",
                 method: "GET",
                 headers: &HeaderList::default(),
+                client: None,
             };
             let [old, new] = [0, 1].map(|side| {
                 let host = configs[side]

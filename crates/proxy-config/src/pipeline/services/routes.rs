@@ -41,6 +41,7 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
         error_pages: Default::default(),
         filters: Arc::default(),
         http2: Default::default(),
+        http3: None,
         clients: ClientSettings::for_service_port(),
     });
     Arc::new(Listener {
@@ -51,6 +52,7 @@ pub(super) static INBOUND_LISTENER: LazyLock<Arc<Listener>> = LazyLock::new(|| {
         protocol,
         tls: None,
         proxy_protocol: None,
+        connections_per_client: None,
     })
 });
 
@@ -88,6 +90,7 @@ fn unlimited_route(virtual_host: &ResourceName, to: Split) -> Route {
         hash: Box::default(),
         mirror: Box::default(),
         headers: Default::default(),
+        telemetry: Default::default(),
         error_pages: Default::default(),
         filters: Arc::default(),
     }

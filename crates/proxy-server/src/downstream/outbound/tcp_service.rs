@@ -72,6 +72,7 @@ fn listener_for(accepted_by: &ActiveListener, cluster: Arc<Cluster>) -> ActiveLi
         protocol: Protocol::Tcp(tcp),
         tls: None,
         proxy_protocol: None,
+        connections_per_client: None,
     };
     ActiveListener {
         config: Arc::new(config),

@@ -74,6 +74,7 @@ fn protects(context: &RequestContext<'_>, files: &Files, alias: &str, omitted: &
             // HEAD reveals part of what a route for GET protects.
             method: "GET",
             headers: &context.trusted_headers,
+            client: Some(context.connection.client_ip(context.received)),
         },
     );
     let earlier = other.map(|it| it.route).filter(|it| it.index < route.index);

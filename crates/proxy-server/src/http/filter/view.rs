@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use http::{HeaderMap, HeaderName, Method, Version};
-use proxy_config::compiled::{ResourceName, Route};
+use proxy_config::compiled::{EscapedSlashes, ResourceName, Route};
 use proxy_config::{Conditions, RequestPath, RequestView, is_lookalike_of, normalize_host};
 use proxy_filters::{BodyChunk, Claims, FilterLog, InvalidEdit, Request, RequestEdit};
 use tls::{Negotiated, PeerIdentity};
@@ -58,6 +58,8 @@ impl RequestContext<'_> {
             path
         }
         .to_owned();
+        // Its virtual host may have accepted an escaped slash that the listener would not.
+        let rules = rules.with_escaped_slashes(is_same_path.then_some(EscapedSlashes::Keep));
         let path = RequestPath::new(&path, rules).map_err(|_| InvalidEdit)?;
         self.filter_data_mut().path = Some(EditedPath {
             forwarded: path.full().to_owned(),
@@ -145,6 +147,7 @@ impl Request for RequestContext<'_> {
             query: self.query().strip_prefix('?').unwrap_or_default(),
             method: self.head.method.as_str(),
             headers: &TrustedHeaders::after_edits(self.host(), &self.head.headers),
+            client: Some(self.client_ip()),
         };
         conditions.check(&view).is_ok()
     }

@@ -49,6 +49,7 @@ impl<'a> IncomingRequest<'a, '_> {
             headers: &self.head.headers,
             host: target.host,
             dialled_host: self.connection.dialled_host(),
+            client: Some(self.connection.client_ip(self.head)),
         }
     }
 

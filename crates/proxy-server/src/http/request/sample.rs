@@ -112,6 +112,7 @@ fn request(context: &RequestContext<'_>, status: u16) -> Request {
         query: target.query.strip_prefix('?').unwrap_or_default(),
         method: head.method.as_str(),
         headers: &context.trusted_headers,
+        client: context.trusted_headers.client,
     };
     let spelled = head
         .target()

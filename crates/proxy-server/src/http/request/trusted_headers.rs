@@ -3,6 +3,7 @@
 //! This view keeps a client from showing the config one host and the upstream another.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
@@ -20,6 +21,8 @@ pub(crate) struct TrustedHeaders<'a> {
     pub(super) host: &'a str,
     /// The host that is routed by instead, if the client has dialled a service.
     pub(super) dialled_host: Option<&'a str>,
+    /// The client's address, behind any trusted proxies.
+    pub(super) client: Option<IpAddr>,
 }
 
 impl<'a> TrustedHeaders<'a> {
@@ -40,16 +43,24 @@ impl<'a> TrustedHeaders<'a> {
         method: &Method,
         target: &Target<'_>,
     ) -> Option<RouteMatch<'l>> {
-        listener.router.route_with_filters(
-            &listener.filters,
-            &RequestView {
-                host: self.dialled_host.unwrap_or(target.host),
-                path: &target.path.normalized,
-                query: target.query.strip_prefix('?').unwrap_or_default(),
-                method: method.as_str(),
-                headers: self,
-            },
-        )
+        listener
+            .router
+            .route_with_filters(&listener.filters, &self.view(method, target))
+    }
+
+    pub(super) fn view<'v>(
+        &'v self,
+        method: &'v Method,
+        target: &'v Target<'_>,
+    ) -> RequestView<'v> {
+        RequestView {
+            host: self.dialled_host.unwrap_or(target.host),
+            path: &target.path.normalized,
+            query: target.query.strip_prefix('?').unwrap_or_default(),
+            method: method.as_str(),
+            headers: self,
+            client: self.client,
+        }
     }
 
     /// The view of a request that filters have edited.
@@ -57,8 +68,9 @@ impl<'a> TrustedHeaders<'a> {
         Self {
             headers,
             host,
-            // It matters only for routing, which precedes the filters.
+            // They matter only for routing, which precedes the filters.
             dialled_host: None,
+            client: None,
         }
     }
 

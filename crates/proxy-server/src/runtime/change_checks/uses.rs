@@ -174,7 +174,7 @@ fn of_listener(listener: &Listener) -> BTreeSet<Use<'_>> {
 
 fn of_host(host: &VirtualHost) -> BTreeSet<Use<'_>> {
     let routes = host.routes().filter_map(|(conditions, route)| {
-        Some(of_split(route.action.split()?, conditions.to_string()))
+        Some(of_split(route.action.split()?, format!("{conditions:#}")))
     });
     routes.flatten().chain(of_filters(host.filters())).collect()
 }

@@ -3,6 +3,7 @@
 //! The node evaluates its active config; this module only formats the result.
 
 use std::io::{self, Write};
+use std::net::IpAddr;
 
 use control_api::v1;
 use proxy_config::{ExplainRequest, ExplainRequestError, Explanation};
@@ -30,6 +31,9 @@ pub(crate) struct Explain {
     /// Request header; repeatable
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE", value_parser = header)]
     headers: Vec<v1::Header>,
+    /// Address of the client [default: from a trusted x-forwarded-for header, or unknown]
+    #[arg(long, value_name = "IP")]
+    client_ip: Option<IpAddr>,
     /// Request method
     #[arg(long, value_name = "METHOD", default_value = "GET")]
     method: String,
@@ -55,10 +59,14 @@ fn header(text: &str) -> Result<v1::Header, String> {
 
 impl MeshCommand for Explain {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let client = self.client_ip.map(|ip| v1::Header {
+            name: ExplainRequest::CLIENT_IP_HEADER.to_owned(),
+            value: ip.to_string(),
+        });
         let request = v1::ExplainRequest {
             url: self.url,
             host: self.host.unwrap_or_default(),
-            headers: self.headers,
+            headers: self.headers.into_iter().chain(client).collect(),
             method: self.method,
         };
         let response = session.explain(self.node.as_deref(), request).await?;

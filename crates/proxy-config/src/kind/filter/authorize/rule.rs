@@ -92,7 +92,7 @@ pub struct RuleSpec {
 }
 
 impl RuleSpec {
-    pub(super) fn validate(&self, at: Validator<'_>) {
+    pub(crate) fn validate(&self, at: Validator<'_>) {
         for (field, length) in [
             ("client_ips", self.client_ips.as_ref().map(Vec::len)),
             ("identities", self.identities.as_ref().map(Vec::len)),
@@ -128,11 +128,11 @@ impl RuleSpec {
         }
     }
 
-    pub(super) fn has_conditions(&self) -> bool {
+    pub(crate) fn has_conditions(&self) -> bool {
         self.client_ips.is_some() || self.unless.is_some() || self.needs_request()
     }
 
-    pub(super) fn uses_claims(&self) -> bool {
+    pub(crate) fn uses_claims(&self) -> bool {
         self.claims.is_some() || self.unless.as_deref().is_some_and(Self::uses_claims)
     }
 
@@ -144,7 +144,7 @@ impl RuleSpec {
             || self.unless.as_deref().is_some_and(Self::needs_request)
     }
 
-    pub(super) fn compile(&self) -> Rule {
+    pub(crate) fn compile(&self) -> Rule {
         let claim = |(name, value): (&String, &Value)| ClaimCondition {
             name: name.as_str().into(),
             values: claim_values(value).unwrap_or_default(),
@@ -173,6 +173,8 @@ impl RuleSpec {
             methods: self.methods.as_deref().unwrap_or_default().into(),
             headers: self.headers.as_deref().unwrap_or_default().into(),
             query: self.query.as_deref().unwrap_or_default().into(),
+            // A rule checks them itself, because it also applies to connections.
+            client_ips: None,
         }
     }
 }

@@ -18,7 +18,7 @@ const PARTS_MAX: usize = 8;
 /// The maximum length of a claim's name.
 const CLAIM_BYTES_MAX: usize = 256;
 
-const PART_FORMS: &str = "`client_ip`, `route`, `{ header: NAME }` or `{ claim: NAME }`";
+const PART_FORMS: &str = "`client_ip`, `route`, `user`, `{ header: NAME }` or `{ claim: NAME }`";
 
 /// One part of a request, or a list of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ enum PartSpec {
     Field(RateLimitField),
 }
 
-/// A property that every request has.
+/// A property of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 enum RateLimitAttribute {
@@ -41,6 +41,10 @@ enum RateLimitAttribute {
     ClientIp,
     /// The route that matched.
     Route,
+    /// The user that an earlier filter authenticated: the name of an API key, a user of `basic_auth`,
+    /// or the subject of a token or session. A request without one counts by `client_ip`.
+    #[schemars(extend("x-since" = "0.3"))]
+    User,
 }
 
 /// Exactly one of `header` and `claim`. All requests that lack it share one bucket.
@@ -52,7 +56,7 @@ struct RateLimitField {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     header: Option<HeaderName>,
-    /// A claim of the token that an earlier `jwt` filter verified. Dots select a nested claim.
+    /// A claim that an earlier `jwt` or `oidc` filter verified. Dots select a nested claim.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,6 +70,8 @@ pub enum KeyPart {
     ClientIp,
     /// The virtual host and the position of the route.
     Route,
+    /// The authenticated user, or else the client's address.
+    User,
     /// The value of this header.
     Header(http::HeaderName),
     /// The value of this claim.
@@ -77,6 +83,7 @@ impl fmt::Display for KeyPart {
         match self {
             Self::ClientIp => f.write_str("client_ip"),
             Self::Route => f.write_str("route"),
+            Self::User => f.write_str("user"),
             Self::Header(name) => write!(f, "header {name}"),
             Self::Claim(name) => write!(f, "claim {name}"),
         }
@@ -123,6 +130,7 @@ impl PartSpec {
         match self {
             Self::Attribute(RateLimitAttribute::ClientIp) => Some(KeyPart::ClientIp),
             Self::Attribute(RateLimitAttribute::Route) => Some(KeyPart::Route),
+            Self::Attribute(RateLimitAttribute::User) => Some(KeyPart::User),
             Self::Field(RateLimitField { header, claim }) => match header {
                 Some(name) => name.to_http().map(KeyPart::Header),
                 None => claim.as_deref().map(|name| KeyPart::Claim(name.into())),

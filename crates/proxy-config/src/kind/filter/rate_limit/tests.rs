@@ -45,6 +45,14 @@ fn every_form_compiles() {
             "requests: 100, per: 1s, burst: 1, scope: mesh",
             "100 per 1s, burst 50, across the mesh",
         ),
+        (
+            "concurrent: 2, by: user, exempt: [10.0.0.0/8]",
+            "2 concurrent by user on each node, except 10.0.0.0/8",
+        ),
+        (
+            "requests: 5, per: 1m, burst: 2, plans: [{ name: a, users: [x], requests: 9 }]",
+            "5 per 1m, burst 2, on each node; plan a (users: 1): 9 per 1m, burst 9, on each node",
+        ),
     ] {
         assert_eq!(compile(settings).as_deref(), Ok(summary));
     }
@@ -54,10 +62,24 @@ fn every_form_compiles() {
 fn errors_name_the_field_and_a_remedy() {
     for (settings, expected) in [
         ("requests: 0, per: 1s, burst: 1", "requests: value is 0"),
+        ("by: route", "there is no limit"),
+        ("requests: 1", "missing field `per`"),
+        ("concurrent: 1, burst: 2", "missing field `requests`"),
+        ("concurrent: 0", "concurrent: value is 0"),
+        (
+            "concurrent: 1, scope: mesh",
+            "scope: applies only to a rate",
+        ),
+        ("plans: [{ name: a, concurrent: 1 }]", "has no condition"),
+        ("plans: [{ name: a, users: [x] }]", "has no limit"),
+        (
+            "plans: [{ name: a, users: [x], requests: 1 }]",
+            "plans[0]: missing field `per`",
+        ),
         ("requests: 1, per: 0s", "per: duration is zero"),
         ("requests: 1, per: 1s, burst: 0", "burst: value is 0"),
         ("requests: 1, per: 1d, burst: 400", "more than 365 days"),
-        ("requests: 1, per: 1s, by: user", "`{ header: NAME }`"),
+        ("requests: 1, per: 1s, by: tenant", "`{ header: NAME }`"),
         ("requests: 1, per: 1s, by: {}", "by: needs exactly one"),
         (
             "requests: 1, per: 1s, by: { header: a, claim: b }",

@@ -86,6 +86,7 @@ fn may_match(conditions: &Conditions, request: &RequestView<'_>, names: &BTreeSe
         headers,
         query,
         grpc,
+        client_ips,
     } = conditions;
     (*grpc || !headers.is_empty())
         && (methods.is_empty() || methods.iter().any(|method| **method == *request.method))
@@ -94,6 +95,9 @@ fn may_match(conditions: &Conditions, request: &RequestView<'_>, names: &BTreeSe
                 || header.matches(request.headers.value(&header.name).as_deref())
         })
         && path.matches(request.path)
+        && client_ips
+            .as_ref()
+            .is_none_or(|ranges| request.client.is_some_and(|it| ranges.contains(it)))
         && query
             .iter()
             .all(|parameter| parameter.matches(request.query))

@@ -42,6 +42,7 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
                 hash: Box::new([]),
                 mirror: Box::default(),
                 headers: Default::default(),
+                telemetry: Default::default(),
                 error_pages: Default::default(),
                 filters: Arc::default(),
             }),
@@ -72,6 +73,7 @@ fn with_view<T>(
         query,
         method,
         headers: &headers,
+        client: Some([10, 1, 0, 1].into()),
     })
 }
 
@@ -441,14 +443,27 @@ fn conditions() -> impl Strategy<Value = Conditions> {
     let query = (name(), value()).prop_map(|(name, value)| QueryCondition { name, value });
     let headers = prop::collection::vec(header, 0..3);
     let query = prop_oneof![2 => Just(vec![]), 1 => prop::collection::vec(query, 1..3)];
-    let all = (path, methods, headers, query, prop::bool::weighted(0.1));
-    all.prop_map(|(path, methods, headers, query, grpc)| Conditions {
+    let ranges = ["10.0.0.0/8", "10.0.0.0/16", "10.1.0.0/16", "::/0"]
+        .map(|it| it.parse::<crate::Network>().unwrap());
+    let clients = prop::option::weighted(0.2, prop::sample::subsequence(ranges.to_vec(), 1..3));
+    let all = (
         path,
-        methods: methods.into_iter().map(Into::into).collect(),
-        headers: headers.into(),
-        query: query.into(),
-        grpc,
-    })
+        methods,
+        headers,
+        query,
+        prop::bool::weighted(0.1),
+        clients,
+    );
+    all.prop_map(
+        |(path, methods, headers, query, grpc, clients)| Conditions {
+            client_ips: clients.as_deref().map(crate::NetworkSet::new),
+            path,
+            methods: methods.into_iter().map(Into::into).collect(),
+            headers: headers.into(),
+            query: query.into(),
+            grpc,
+        },
+    )
 }
 
 proptest! {

@@ -6,6 +6,7 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 
 use crate::diagnostic::Diagnostic;
 use crate::kind::resource::Resource;
@@ -22,6 +23,7 @@ use crate::policy::redirect::{Redirect, RequestUrl};
 use crate::policy::rewrite::PathChange;
 use crate::policy::tls::downstream::TlsMode;
 use crate::value::host::{Authority, Domain, split_host};
+use crate::value::network::Network;
 use crate::value::path::{EscapedSlashes, RequestPath};
 use crate::value::selector::may_overlap;
 
@@ -209,9 +211,14 @@ impl<'a> Sites<'a> {
         let headers: HeaderList = headers
             .map(|it| (&it.name, it.exact().unwrap_or("x")))
             .collect();
+        let range = conditions
+            .client_ips
+            .as_ref()
+            .and_then(|it| it.networks().first());
+        let client = range.map(Network::first_address);
         let (mut host, mut hops) = (first, Vec::<Hop<'r>>::new());
         while hops.len() <= REDIRECTS_MAX {
-            let (hop, next) = self.redirect(host, request, &headers)?;
+            let (hop, next) = self.redirect(host, request, &headers, client)?;
             let (current, mut earlier) = (&hop.request, hops.iter());
             if let Some(start) = earlier.position(|it| it.request == *current) {
                 hops.push(hop);
@@ -236,6 +243,7 @@ impl<'a> Sites<'a> {
         host: &'r Resource,
         request: Request<'r>,
         headers: &HeaderList,
+        client: Option<IpAddr>,
     ) -> Option<(Hop<'r>, Request<'r>)> {
         let compiled = self.linked.outputs.get::<VirtualHostSpec>(&host.name())?;
         let (scheme, authority, target) = (request.scheme, &*request.authority, &*request.target);
@@ -249,6 +257,7 @@ impl<'a> Sites<'a> {
             headers: &headers
                 .clone()
                 .with_implicit_headers(authority, scheme, false),
+            client,
         })?;
         let Action::Redirect(redirect) = &route.action else {
             return None;
@@ -320,7 +329,9 @@ fn edits_response(host: &Resource, route: usize) -> bool {
     let Spec::VirtualHost(spec) = &host.spec else {
         return false;
     };
-    spec.headers.response.is_some() || spec.routes[route].headers.response.is_some()
+    [&spec.headers, &spec.routes[route].headers]
+        .iter()
+        .any(|it| it.response.is_some() || it.response_on_success.is_some())
 }
 
 /// Paths that match `conditions`, each with the query that they require.
