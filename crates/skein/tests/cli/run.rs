@@ -2,18 +2,21 @@
 
 mod settings;
 
-use std::io::{BufRead, BufReader, Lines, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use service_local::protocol::{NodeMessage, Refusal, RefusalKind, RunMessage};
 use tempfile::TempDir;
 
 use crate::{finish, skein};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints each signal that it gets, and exits with 7 on SIGTERM. `read` ends with the test.
 const REPORT_SIGNALS: &str = "trap 'echo usr1' USR1; trap 'echo term; exit 7' TERM; echo started; \
@@ -28,7 +31,18 @@ struct Session(BufReader<UnixStream>);
 
 struct Run {
     process: Child,
-    output: Lines<BufReader<ChildStdout>>,
+    output: Box<dyn Iterator<Item = String>>,
+}
+
+fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 impl FakeNode {
@@ -39,7 +53,7 @@ impl FakeNode {
     }
 
     fn spawn(&self, flags: &[&str], command: &[&str], stdin: Stdio) -> Run {
-        let mut process = skein(&[&["run", "api"], flags, &["--"], command].concat())
+        let process = skein(&[&["run", "api"], flags, &["--"], command].concat())
             .env_clear()
             .env("PATH", std::env::var_os("PATH").unwrap())
             .env("SKEIN_SERVICE_SOCKET", self.dir.path().join("socket"))
@@ -48,8 +62,7 @@ impl FakeNode {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let output = BufReader::new(process.stdout.take().unwrap()).lines();
-        Run { process, output }
+        Run::new(process)
     }
 
     /// Runs a script, and waits until it prints `started`.
@@ -61,9 +74,9 @@ impl FakeNode {
     }
 
     fn respond(&self, response: &NodeMessage) -> Session {
-        let (stream, _) = self.listener.accept().unwrap();
-        let timeout = Some(Duration::from_secs(30));
-        stream.set_read_timeout(timeout).unwrap();
+        self.listener.set_nonblocking(true).unwrap();
+        let (stream, _) = wait_for("a connection", || self.listener.accept().ok());
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut session = Session(BufReader::new(stream));
         assert!(
             matches!(session.receive(), RunMessage::Open(open) | RunMessage::OpenExtended(open) if open.service == "api")
@@ -105,8 +118,22 @@ impl Session {
 }
 
 impl Run {
+    fn new(mut process: Child) -> Self {
+        let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let (sender, receiver) = mpsc::channel();
+        std::thread::spawn(move || lines.try_for_each(|line| sender.send(line)));
+        let output = Box::new(std::iter::from_fn(move || {
+            match receiver.recv_timeout(TIMEOUT) {
+                Ok(line) => Some(line.unwrap()),
+                Err(RecvTimeoutError::Disconnected) => None,
+                Err(RecvTimeoutError::Timeout) => panic!("timed out waiting for a line"),
+            }
+        }));
+        Self { process, output }
+    }
+
     fn line(&mut self) -> Option<String> {
-        self.output.next().map(Result::unwrap)
+        self.output.next()
     }
 
     fn signal(&self, signal: Signal) {
@@ -116,7 +143,7 @@ impl Run {
     /// Waits without closing the command's input.
     fn wait(&mut self) -> ExitStatus {
         let _input = self.process.stdin.take();
-        self.process.wait().unwrap()
+        wait_for("the exit", || self.process.try_wait().unwrap())
     }
 }
 
@@ -244,7 +271,7 @@ fn it_waits_for_a_node_and_passes_on_warnings_and_systemds_variables() {
     let socket = dir.path().join("socket");
     let script = r#"LISTEN_PID=$$ WATCHDOG_PID=$$ exec "$0" run api --no-proxy-env -- \
         sh -c 'read line; test "$LISTEN_PID $WATCHDOG_PID $http_proxy" = "$$ $$ inherited"' 2>&1"#;
-    let mut process = Command::new("sh")
+    let process = Command::new("sh")
         .args(["-c", script, env!("CARGO_BIN_EXE_skein")])
         .env("SKEIN_SERVICE_SOCKET", &socket)
         .env("http_proxy", "inherited")
@@ -252,15 +279,15 @@ fn it_waits_for_a_node_and_passes_on_warnings_and_systemds_variables() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let output = BufReader::new(process.stdout.take().unwrap()).lines();
-    let mut run = Run { process, output };
+    let mut run = Run::new(process);
     assert!(run.line().unwrap().contains("waiting for the node"));
     let listener = UnixListener::bind(socket).unwrap();
     let mut session = FakeNode { dir, listener }.accept();
     let message = "a warning".to_owned();
     session.send(&NodeMessage::Warning { message });
     while run.line().unwrap() != "skein: warning: a warning" {}
-    assert!(run.process.wait().unwrap().success());
+    drop(run.process.stdin.take());
+    assert!(run.wait().success());
 }
 
 #[test]
