@@ -5,6 +5,7 @@ pub(crate) mod byte_stream;
 pub(crate) mod client_hello;
 pub(crate) mod clock;
 pub(crate) mod io;
+pub(crate) mod properties;
 pub(crate) mod proxy_protocol;
 pub(crate) mod timer;
 pub(crate) mod udp;

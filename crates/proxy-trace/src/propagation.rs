@@ -7,7 +7,7 @@ mod w3c;
 use std::borrow::Cow;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use proxy_config::compiled::{Percent, Propagation, Tracing};
+use proxy_config::compiled::{Percent, Propagation, SamplingSpec, Tracing};
 use rand::{Rng, RngExt as _};
 
 use self::received::{Decision, Received};
@@ -30,6 +30,16 @@ pub struct Trace {
 impl Trace {
     /// Starts the span of a request. It continues the trace in `headers`, or else starts a new one.
     pub fn start(headers: &HeaderMap, settings: &Tracing, rng: &mut impl Rng) -> Self {
+        Self::start_with(headers, settings, SamplingSpec::default(), rng)
+    }
+
+    /// The same, with the sampling of a virtual host or route.
+    pub fn start_with(
+        headers: &HeaderMap,
+        settings: &Tracing,
+        sampling: SamplingSpec,
+        rng: &mut impl Rng,
+    ) -> Self {
         let sent = TraceHeaders::find(headers);
         let w3c = sent.traceparent();
         let b3 = sent.b3.and_then(b3::parse_single);
@@ -40,11 +50,13 @@ impl Trace {
         let received = with_ids.or_else(|| valid.next());
         let received = received.copied().unwrap_or_default();
 
-        let decision = received.decision.filter(|_| settings.client_sampling);
+        let follows_client = sampling.client_sampling.unwrap_or(settings.client_sampling);
+        let share = sampling.sample_percent.unwrap_or(settings.sample);
+        let decision = received.decision.filter(|_| follows_client);
         let is_sampled = match decision {
             Some(decision) => decision != Decision::Deny,
             // Not derived from the trace id, which the client may have chosen.
-            None => rng.random_range(0..Percent::WHOLE) < settings.sample.millionths(),
+            None => rng.random_range(0..Percent::WHOLE) < share.millionths(),
         };
         Self {
             span: SpanContext {

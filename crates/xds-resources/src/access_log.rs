@@ -1,8 +1,8 @@
 //! Access logs. A value that only Skein has is left out.
 
 use proxy_config::access_log::{
-    AccessLog, AddressOf, AddressPart, GrpcStatusStyle, Header, JsonField, Layout, Operator,
-    Segment, StandardField, Template, TlsProperty,
+    AccessLog, AddressOf, AddressPart, GrpcStatusStyle, Header, JsonField, Layout, LogMode,
+    Operator, Segment, StandardField, Template,
 };
 use proxy_config::compiled::Listener;
 use proxy_config::resource::LogConditionSpec;
@@ -24,7 +24,12 @@ pub(crate) fn translate(listener: &Listener, logs: &[AccessLog], cx: &mut Contex
         listener: listener.name.to_string(),
         is_incomplete: false,
     };
-    let logs = logs.iter().map(|log| writer.log(log)).collect();
+    if logs.iter().any(|log| log.mode == LogMode::OptIn) {
+        let at = Place::defaults().field("access_log.mode");
+        cx.differs(at, "Envoy does not write the logs with `opt_in`");
+    }
+    let logs = logs.iter().filter(|log| log.mode != LogMode::OptIn);
+    let logs = logs.map(|log| writer.log(log)).collect();
     if writer.is_incomplete {
         let consequence = "Envoy has no counterpart for some values or time formats; it logs `-` \
                            or its default time format instead";
@@ -120,13 +125,7 @@ impl Writer {
             Operator::ResponseDuration => "RESPONSE_DURATION",
             Operator::GrpcStatus(GrpcStatusStyle::Camel) => "GRPC_STATUS",
             Operator::GrpcStatus(GrpcStatusStyle::Snake) => "GRPC_STATUS(SNAKE_STRING)",
-            Operator::Tls(TlsProperty::ServerName) => "REQUESTED_SERVER_NAME",
-            Operator::Tls(TlsProperty::Version) => "DOWNSTREAM_TLS_VERSION",
-            Operator::Tls(TlsProperty::Cipher) => "DOWNSTREAM_TLS_CIPHER",
-            Operator::Tls(TlsProperty::Subject) => "DOWNSTREAM_PEER_SUBJECT",
-            Operator::Tls(TlsProperty::UriSans) => "DOWNSTREAM_PEER_URI_SAN",
-            Operator::Tls(TlsProperty::DnsSans) => "DOWNSTREAM_PEER_DNS_SAN",
-            Operator::Tls(TlsProperty::Fingerprint) => "DOWNSTREAM_PEER_FINGERPRINT_256",
+            Operator::Tls(_) | Operator::Certificate(_) => operator.name()?,
             Operator::UpstreamFailure => "UPSTREAM_TRANSPORT_FAILURE_REASON",
             Operator::TerminationDetails => "CONNECTION_TERMINATION_DETAILS",
             Operator::Hostname => "HOSTNAME",

@@ -7,7 +7,7 @@ mod traversal;
 use proxy_config::Conditions;
 use proxy_config::compiled::{
     Action, Balance, DirectResponse, HashOn, HashPolicy, HeaderChanges, Mirror, PathChange, Route,
-    Split, SplitTarget,
+    Split, SplitTarget, Telemetry,
 };
 use serde_json::{Value, json};
 
@@ -44,6 +44,7 @@ pub(crate) fn translate(
         upgrades,
         headers: [_, own_headers],
         error_pages,
+        telemetry,
     } = route;
     if error_pages.iter().any(|it| !it.entries().is_empty()) {
         cx.differs(at.field("error_pages"), "Envoy sends the original bodies");
@@ -54,6 +55,9 @@ pub(crate) fn translate(
     };
     let action = match action {
         Action::Forward(split) => {
+            if limits.buffering != Default::default() {
+                cx.differs(at.field("buffering"), "Envoy uses its own buffer limits");
+            }
             keep_original_path(route, &mut mutations);
             let policies = forward(route, split, conditions, at, cx)?;
             json!({"route": merged(http_targets(split, levels)?, policies)})
@@ -74,7 +78,24 @@ pub(crate) fn translate(
         filters.limit_body(bytes, cx);
     }
     let filters = json!({"typed_per_filter_config": unless_empty(filters.config)});
+    let action = merged(action, telemetry_fields(telemetry, at, cx));
     Ok(merged(merged(action, mutations), filters))
+}
+
+fn telemetry_fields(telemetry: &Telemetry, at: &Place, cx: &mut Context<'_>) -> Value {
+    let Telemetry {
+        access_log,
+        sampling,
+    } = telemetry;
+    if access_log.is_some() {
+        cx.differs(at.field("access_log"), "Envoy logs all routes alike");
+    }
+    let sampling = sampling.unwrap_or_default();
+    if sampling.client_sampling == Some(false) {
+        let consequence = "Envoy follows the client's sampling decision";
+        cx.differs(at.field("tracing"), consequence);
+    }
+    json!({"tracing": sampling.sample_percent.map(|it| json!({"random_sampling": fraction(it)}))})
 }
 
 /// The fields of a `Route` that refuses its requests.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::context::{Context, Place, Refusal};
 use crate::filter::{Filters, Level};
 use crate::json::{flag, merged, unless_empty};
-use crate::{headers, matching, route};
+use crate::{headers, matching, regex, route};
 pub(crate) use ports::Ports;
 
 /// The headers that the proxy sets, whose lookalikes a client must not send.
@@ -104,6 +104,7 @@ impl<'a> RouteConfig<'a> {
         let mutations = first.transpose()?.unwrap_or_default();
         let filters = Filters::new(host.own_filters(), Level::Host, cx);
         let mut routes = self.host_guards(host);
+        routes.extend(escaped_slash_guard(host, at, cx));
         let mut preflights = Vec::new();
         // Envoy matches CONNECT separately, so no earlier route could keep it from a later one.
         let mut is_connect_shadowed = false;
@@ -192,6 +193,19 @@ impl<'a> RouteConfig<'a> {
             action,
         )
     }
+}
+
+/// Envoy has this setting only for a whole listener, so the host refuses what its listener keeps.
+fn escaped_slash_guard(host: &VirtualHost, at: &Place, cx: &mut Context<'_>) -> Option<Value> {
+    host.escaped_slashes?;
+    let consequence = "Envoy responds 400 to an escaped slash, unless the listener decodes it";
+    cx.differs(at.field("escaped_slashes"), consequence);
+    let path = json!({"name": ":path", "string_match": regex::matcher("[^?]*%(?i:2f|5c).*")});
+    let action = route::refusing(400, "the path has an escaped slash or backslash");
+    Some(merged(
+        json!({"match": {"prefix": "/", "headers": [path]}}),
+        action,
+    ))
 }
 
 /// Envoy does not decode the query, so `?%61dmin` would get past a route for `?admin`. If that route

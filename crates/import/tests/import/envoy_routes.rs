@@ -252,3 +252,13 @@ fn an_affinity_cookie_keeps_its_attributes() {
     });
     assert_eq!(each(&imported, "hash")[0][0]["cookie"], expected);
 }
+
+#[test]
+fn a_route_keeps_its_trace_sampling() {
+    let route = "match: { prefix: / }, route: { cluster: a }, tracing: { overall_sampling: { numerator: 0 } }";
+    let expected = json!([{ "sample_percent": 0, "client_sampling": false }]);
+    assert_eq!(
+        each(&import_routes(&[route]).complete(), "tracing"),
+        expected
+    );
+}

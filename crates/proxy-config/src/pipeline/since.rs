@@ -6,6 +6,8 @@
 //! fails if the attribute is missing. `x-query-since` marks an older path or URL that may now have a
 //! query.
 
+mod variables;
+
 use std::sync::LazyLock;
 
 use model::Version;
@@ -55,6 +57,7 @@ pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
         return Vec::new();
     }
     let mut errors = search(&ADDITIONS, mesh, key, value);
+    errors.extend(newer_variables(mesh, key, value));
     errors.extend(newer_password_hashes(mesh, key, value));
     errors
 }
@@ -83,6 +86,21 @@ fn newer_password_hashes(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnost
         }
     }
     errors
+}
+
+fn newer_variables(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
+    let since = Version { major: 0, minor: 3 };
+    let Some(resource) = parse_value(key, value).ok().filter(|_| since > mesh) else {
+        return Vec::new();
+    };
+    let error = |(path, name): (String, &str)| {
+        let text = message(&format!("`%{name}%`"), since, mesh);
+        Diagnostic::new(resource.id().to_string(), path, &text)
+    };
+    variables::new_in_0_3(&resource.spec)
+        .into_iter()
+        .map(error)
+        .collect()
 }
 
 fn message(what: &str, since: Version, mesh: Version) -> String {

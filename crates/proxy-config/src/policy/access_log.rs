@@ -9,6 +9,7 @@ pub(crate) mod format;
 mod one_or_many;
 pub(crate) mod operator;
 pub(crate) mod path;
+pub(crate) mod selection;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time_format;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::syntax::decode::keyword::Keyword;
 use crate::validation::Validator;
+use crate::value::name::Name;
 use condition::{LogConditionSpec, LogConditions, Outcome};
 use fields::{JsonField, LogFields};
 use format::{LogFormat, Template};
@@ -42,6 +44,18 @@ pub struct AccessLogsSpec(Vec<AccessLogSpec>);
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessLogSpec {
+    /// The name by which virtual hosts and routes select this log.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub name: Option<Name>,
+    /// How the `access_log` of virtual hosts and routes affects this log.
+    ///
+    /// Default: `opt_out`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub mode: Option<LogMode>,
     /// Writes lines of text in this format.
     ///
     /// Default: `json`.
@@ -68,6 +82,19 @@ pub struct AccessLogSpec {
     pub when: Option<LogConditions>,
 }
 
+/// How the `access_log` of virtual hosts and routes affects a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LogMode {
+    /// It has all traffic, except what a virtual host or route omits or sends to other logs.
+    #[default]
+    OptOut,
+    /// It has only the requests of the virtual hosts and routes that name it.
+    OptIn,
+    /// It has all traffic, regardless of virtual hosts and routes.
+    Always,
+}
+
 /// The short forms of `access_log`.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -79,13 +106,23 @@ enum AccessLogKeyword {
 }
 
 impl AccessLogsSpec {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
+        self.0.iter().filter_map(|log| log.name.as_ref())
+    }
+
     pub(crate) fn validate(&self, at: Validator<'_>) {
         at.max_entries(self.0.len(), LOGS_MAX, "combine logs with a list in `when`");
         for (index, log) in self.0.iter().enumerate() {
             let at = if self.0.len() > 1 { at.item(index) } else { at };
             log.validate(at);
+            let earlier = &self.0[..index.min(LOGS_MAX)];
+            if let Some(name) = &log.name
+                && earlier.iter().any(|it| it.name == log.name)
+            {
+                at.field("name").reject_duplicate(name);
+            }
             at.reject_if(
-                self.0[..index.min(LOGS_MAX)].contains(log),
+                earlier.contains(log),
                 "this log is given twice; keep one of them",
             );
         }
@@ -99,11 +136,17 @@ impl AccessLogsSpec {
 impl AccessLogSpec {
     fn validate(&self, at: Validator<'_>) {
         let Self {
+            name,
+            mode,
             format,
             fields,
             path: _,
             when,
         } = self;
+        at.reject_if(
+            *mode == Some(LogMode::OptIn) && name.is_none(),
+            "no virtual host could select this log; give it a `name`",
+        );
         let is_text = format.as_ref().and_then(LogFormat::template).is_some();
         at.at_most_one(&[("format", is_text), ("fields", fields.is_some())]);
         if let Some(fields) = fields {
@@ -116,6 +159,8 @@ impl AccessLogSpec {
 
     fn compile(&self) -> AccessLog {
         let Self {
+            name,
+            mode,
             format,
             fields,
             path,
@@ -127,6 +172,8 @@ impl AccessLogSpec {
             (None, None) => Layout::Json(JsonField::all_standard()),
         };
         AccessLog {
+            name: name.clone(),
+            mode: mode.unwrap_or_default(),
             layout,
             file: path.as_ref().and_then(LogPath::file),
             conditions: when.clone(),
@@ -216,6 +263,9 @@ impl JsonSchema for AccessLogsSpec {
 /// A compiled access log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessLog {
+    name: Option<Name>,
+    /// How virtual hosts and routes affect it.
+    pub mode: LogMode,
     /// What a line contains.
     pub layout: Layout,
     /// The path of the file; `None` means stdout.

@@ -67,6 +67,17 @@ pub struct HeadersSpec {
         skip_serializing_if = "Option::is_none"
     )]
     pub response: Option<Box<HeaderEditsSpec>>,
+    /// Further mutations of responses with a status below 400, applied after `response`. Use it for
+    /// `cache-control`, so that errors are not cached.
+    ///
+    /// Default: none.
+    #[serde(
+        default,
+        deserialize_with = "unless_empty",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub response_on_success: Option<Box<HeaderEditsSpec>>,
 }
 
 /// Reads `{}` as `None`, which saves the allocation.
@@ -107,8 +118,16 @@ pub struct HeaderEditsSpec {
 
 impl HeadersSpec {
     pub(crate) fn validate(&self, at: Validator<'_>) {
-        let Self { request, response } = self;
-        for (side, edits) in [("request", request), ("response", response)] {
+        let Self {
+            request,
+            response,
+            response_on_success,
+        } = self;
+        let responses = [
+            ("response", response),
+            ("response_on_success", response_on_success),
+        ];
+        for (side, edits) in [("request", request)].into_iter().chain(responses) {
             if let Some(edits) = edits {
                 edits.validate(at.field(side));
             }
@@ -116,7 +135,8 @@ impl HeadersSpec {
         if let Some(edits) = request {
             edits.validate_request_values(at.field("request"));
         }
-        for (path, _) in response.iter().flat_map(|edits| edits.secrets("response")) {
+        let secrets = responses.map(|(side, edits)| edits.as_ref().map(|it| it.secrets(side)));
+        for (path, _) in secrets.into_iter().flatten().flatten() {
             at.field(&path)
                 .reject("a response would reveal the Secret to every client; use it in `request`");
         }
@@ -132,7 +152,11 @@ impl HeadersSpec {
 
     /// `None` if a reference is unresolved.
     pub(crate) fn compile(&self, secrets: &dyn SecretLookup) -> Option<HeaderChanges> {
-        let Self { request, response } = self;
+        let Self {
+            request,
+            response,
+            response_on_success,
+        } = self;
         let compile = |edits: Option<&HeaderEditsSpec>| match edits {
             Some(edits) => edits.compile(secrets),
             None => Some(Box::default()),
@@ -140,13 +164,14 @@ impl HeadersSpec {
         Some(HeaderChanges {
             request: compile(request.as_deref())?,
             response: compile(response.as_deref())?,
+            response_on_success: compile(response_on_success.as_deref())?,
         })
     }
 }
 
 impl HeaderEditsSpec {
     /// The fields that write values, with their names.
-    fn writes(
+    pub(crate) fn writes(
         &self,
     ) -> [(
         &'static str,
@@ -267,9 +292,17 @@ pub struct HeaderChanges {
     pub request: Box<[HeaderChange]>,
     /// Applied to responses before they are sent to the client.
     pub response: Box<[HeaderChange]>,
+    /// Applied after `response`, if the status is below 400.
+    pub response_on_success: Box<[HeaderChange]>,
 }
 
 impl HeaderChanges {
+    /// The mutations of a response with this status.
+    pub fn of_response(&self, status: u16) -> impl Iterator<Item = &HeaderChange> {
+        let on_success = self.response_on_success.iter();
+        (self.response.iter()).chain(on_success.filter(move |_| status < 400))
+    }
+
     /// The values that come from Secrets. A request must not be sent unless all are open.
     pub fn secrets(&self) -> impl Iterator<Item = &Arc<SecretHeader>> {
         self.request.iter().filter_map(|change| match change {
@@ -355,17 +388,21 @@ pub struct ExplainedHeaders {
 
 impl ExplainedHeaders {
     pub(crate) fn new(levels: &[(&str, &HeaderChanges)]) -> Self {
-        let text = |side: fn(&HeaderChanges) -> &[HeaderChange]| {
-            let changes = levels.iter().flat_map(|(level, changes)| {
-                let changes = side(changes).iter();
-                changes.map(move |change| format!("{change} ({level})"))
-            });
-            changes.collect()
-        };
-        Self {
-            request: text(|changes| &changes.request),
-            response: text(|changes| &changes.response),
+        let mut all = Self::default();
+        for (level, changes) in levels {
+            let lines = |changes: &[HeaderChange], condition: &str| {
+                Vec::from_iter(
+                    changes
+                        .iter()
+                        .map(|it| format!("{it}{condition} ({level})")),
+                )
+            };
+            all.request.extend(lines(&changes.request, ""));
+            all.response.extend(lines(&changes.response, ""));
+            all.response
+                .extend(lines(&changes.response_on_success, " on success"));
         }
+        all
     }
 }
 

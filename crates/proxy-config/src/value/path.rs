@@ -46,6 +46,15 @@ impl From<EscapedSlashes> for UrlRules {
 }
 
 impl UrlRules {
+    /// These rules with the setting of a virtual host, if it has one.
+    #[must_use]
+    pub fn with_escaped_slashes(self, setting: Option<EscapedSlashes>) -> Self {
+        Self {
+            escaped_slashes: setting.unwrap_or(self.escaped_slashes),
+            ..self
+        }
+    }
+
     /// Checks the characters of a whole request target, query included.
     ///
     /// # Errors
@@ -74,6 +83,9 @@ pub enum PathError {
     /// `%2F` or `%5C` under [`EscapedSlashes::Refuse`].
     #[error("it has an escaped slash")]
     EscapedSlash,
+    /// `%2F` or `%5C` that a virtual host keeps, where decoding it could change a decision.
+    #[error("it has an escaped slash that could evade a route or filter")]
+    AmbiguousSlash,
     /// More `..` than segments before them.
     #[error("a `..` segment leads above the root")]
     AboveRoot,
@@ -95,6 +107,9 @@ impl PathError {
         match self {
             Self::EscapedSlash => {
                 "the path has an escaped slash or backslash (see escaped_slashes)"
+            }
+            Self::AmbiguousSlash => {
+                "the path has an escaped slash that could evade a route or filter"
             }
             Self::BadEscape => "the path has a % that starts no escape (see lenient_urls)",
             Self::RawUtf8 => "the URL has unescaped characters outside of ASCII (see lenient_urls)",

@@ -426,6 +426,7 @@ async fn a_grpc_check_describes_the_client_and_the_request() {
         subject: Some("CN=shop".into()),
         uri_sans: vec!["spiffe://mesh/shop".into()],
         dns_sans: vec!["shop.test".into()],
+        der: Vec::new(),
     });
     let settings = "protocol: grpc, context_extensions: { area: a }, body: {}";
     let checked = check(settings, request, grpc_response(0, None)).await;

@@ -16,8 +16,10 @@ use super::filter::header_edits::{Variables, append, write_certificate_field};
 use super::reply::LocalReply;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::X_REQUEST_ID;
+use super::request::record::RequestRecord;
 use super::request::trusted_headers::joined_values;
 use crate::net::clock::timestamp;
+use crate::net::properties::HOSTNAME;
 use crate::protocol::grpc;
 use crate::protocol::message::RequestHead;
 
@@ -68,7 +70,7 @@ pub(super) async fn replace_routed(
 /// has a page.
 pub(super) async fn replace_unrouted(
     request: &IncomingRequest<'_, '_>,
-    request_id: &str,
+    record: &RequestRecord<'_>,
     reply: &mut LocalReply,
 ) {
     let (head, connection, listener) = (request.head, request.connection, request.listener);
@@ -98,14 +100,20 @@ pub(super) async fn replace_unrouted(
             target.map(|it| format!("{}{}", it.path.full(), it.query)),
         ),
         Variable::Method => append(out, Some(&head.method)),
-        Variable::ClientCertificate(key) => {
+        Variable::Tls(property) => append(out, connection.tls_property(*property)),
+        Variable::LocalPort => append(out, Some(connection.addresses.local.port())),
+        Variable::Hostname => append(out, Some(&*HOSTNAME)),
+        Variable::TraceId => append(out, record.span.map(|it| format!("{:032x}", it.trace_id))),
+        Variable::ClientCertificate(field) => {
             if let Some(certificate) = &connection.certificate
                 && request.client_cert.is_verified()
             {
-                write_certificate_field(&certificate.identity, key, out);
+                write_certificate_field(&certificate.identity, *field, out);
             }
         }
-        Variable::RequestHeader(name) if name == X_REQUEST_ID => append(out, Some(request_id)),
+        Variable::RequestHeader(name) if name == X_REQUEST_ID => {
+            append(out, Some(&record.request_id))
+        }
         Variable::RequestHeader(name) if name == header::HOST => append(out, authority),
         Variable::RequestHeader(name) => append(out, joined_values(&head.headers, name.as_str())),
     };

@@ -11,6 +11,7 @@
 
 use std::cell::Cell;
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use http::Method;
@@ -20,11 +21,11 @@ use rand::RngExt as _;
 use tokio::time::Instant;
 
 use super::filter::body::FilteredBody;
-use super::filter::body_prefix::{PrefixError, read_prefix};
+use super::filter::body_prefix::read_prefix;
 use super::filter::chain::FilterChain;
 use super::forward::outcome::Outcome;
 use super::forward::request::UpstreamRequest;
-use super::forward::upload::Upload;
+use super::forward::upload::{Upload, is_buffered};
 use super::forward::{choose_cluster, forward, upgrade};
 use super::reply::{LocalReply, OutboundError, ReplyReason};
 use super::request::client::{Client, unless_disconnected};
@@ -37,6 +38,7 @@ use super::request::target::Target;
 use super::request::upload_state::UploadState;
 use super::{error_page, files, trace};
 use crate::certificates::managed::HTTP_CHALLENGE_PATH;
+use crate::cluster::Upstream;
 use crate::context::{Routing, Worker};
 use crate::net::timer::Timer;
 use crate::protocol::grpc;
@@ -86,10 +88,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     let headers = request.trusted_headers(&target);
     let Some(matched) = headers.find_match(listener, &head.method, &target) else {
         record.request_id = request_id;
-        let reason = match &request.connection.local {
-            Some(local) => local.no_route(&request.routing.config.services, target.host),
-            None => ReplyReason::NoRoute,
-        };
+        let reason = note_no_route(request, &target, record);
         return Box::pin(reject_unrouted(reason, request, record)).await;
     };
     let route = matched.route;
@@ -100,6 +99,7 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     let mut filters = FilterChain::new(&mut context);
     record.filters = context.filter_data.as_ref().map(|data| data.log.clone());
     if let Some(trace) = trace {
+        let trace = trace::resample(request, &route.telemetry, record).unwrap_or(trace);
         trace::attach(trace, matched, &mut context, record);
     }
 
@@ -119,6 +119,22 @@ pub(crate) async fn handle<'l, W: ResponseWriter, B: RequestBody>(
     outcome
 }
 
+/// Logs and traces a request without a route as its virtual host specifies.
+fn note_no_route<'l>(
+    request: &IncomingRequest<'_, 'l>,
+    target: &Target<'_>,
+    record: &mut RequestRecord<'l>,
+) -> ReplyReason {
+    if let Some(host) = request.virtual_host(target.host) {
+        record.unrouted_log = host.telemetry.access_log.as_deref();
+        trace::resample(request, &host.telemetry, record);
+    }
+    match &request.connection.local {
+        Some(local) => local.no_route(&request.routing.config.services, target.host),
+        None => ReplyReason::NoRoute,
+    }
+}
+
 /// [`reject`], with any error page. Callers box it, to keep the future of other requests small.
 async fn reject_unrouted(
     reason: ReplyReason,
@@ -126,7 +142,7 @@ async fn reject_unrouted(
     record: &mut RequestRecord<'_>,
 ) -> Outcome {
     let mut reply = reject(reason, &request.connection.worker, request.head, record);
-    error_page::replace_unrouted(request, &record.request_id, &mut reply).await;
+    error_page::replace_unrouted(request, record, &mut reply).await;
     Outcome::Reply(reply)
 }
 
@@ -220,38 +236,58 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         Some((cluster, name)) => (cluster, None, Some(name)),
         None => (&destination.cluster, destination.subset.as_ref(), None),
     };
-    let Some(upstream) = context.routing.upstream(cluster) else {
-        return ReplyReason::NoCluster.into();
+    let upstream = match use_cluster(cluster, context, filters) {
+        Ok(upstream) => upstream,
+        Err(reason) => return reason.into(),
     };
-    context.set_upstream(&upstream);
-    filters.add_for_cluster(&upstream.cluster);
-    if filters.lacks_secret(context, &upstream.cluster) {
-        return ReplyReason::SealedHeader.into();
-    }
     record.upstream = Some(upstream.clone());
     let body = FilteredBody::new(body, filters.request_body(context));
+    let mut upload = Upload::new(body, context, cluster);
+    let mut latest = None;
+    if is_buffered(context, cluster) && upgrade.is_none() {
+        if let Err(outcome) = Box::pin(upload.buffer_request(context, client)).await {
+            record.bytes_received = upload.bytes_received();
+            return outcome;
+        }
+        // The endpoints may have changed during a slow upload.
+        latest = context.worker().routing().upstream(cluster);
+    }
     let head = filters.upstream_head(context, &upstream.cluster);
-    let Ok(mut target) = context
-        .target
-        .rewrite(&context.route.rewrite, &head.headers)
-    else {
+    let rewrite = &context.route.rewrite;
+    let Ok(mut target) = context.target.rewrite(rewrite, &head.headers) else {
         return ReplyReason::InvalidRewrite.into();
     };
     if let Some(data) = &context.filter_data {
         data.edit_target(context.target, &mut target);
     }
+    let upstream = latest.unwrap_or(upstream);
     let mut request = UpstreamRequest::new(context, filters, &upstream, &head, &target);
     (request.subset, request.instance_name) = (subset, instance_name);
     if let Some(upgrade) = upgrade {
         request.set_upgrade(upgrade);
     }
-    let mut upload = Upload::new(body, context.upload);
 
     // Step 4, for an upstream's response: `forward` passes the one that it relays through
     // `request.filters`, and chooses the framing afterwards.
     let outcome = forward(&request, client, &mut upload, record).await;
     record.bytes_received = upload.bytes_received();
     outcome
+}
+
+/// Directs the request to `cluster`, and adds that cluster's header edits.
+fn use_cluster(
+    cluster: &Arc<Cluster>,
+    context: &mut RequestContext<'_>,
+    filters: &mut FilterChain<'_>,
+) -> Result<Rc<Upstream>, ReplyReason> {
+    let upstream = context.routing.upstream(cluster);
+    let upstream = upstream.ok_or(ReplyReason::NoCluster)?;
+    context.set_upstream(&upstream);
+    filters.add_for_cluster(&upstream.cluster);
+    match filters.lacks_secret(context, &upstream.cluster) {
+        true => Err(ReplyReason::SealedHeader),
+        false => Ok(upstream),
+    }
 }
 
 /// Step 2. An error ends the request.
@@ -285,10 +321,7 @@ async fn filter_request<W: ResponseWriter, B: RequestBody>(
                 None => Ok(()),
             }
         });
-        reading.await.map_err(|error| match error {
-            PrefixError::Disconnected => Outcome::Disconnected,
-            PrefixError::Reply(reply) => Outcome::Reply(reply),
-        })?;
+        reading.await?;
         start = holder.unwrap_or(end);
     }
 }

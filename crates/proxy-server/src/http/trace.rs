@@ -1,14 +1,14 @@
 //! The span of a request. Those of its attempts are in `forward::span`.
 
 use http::header;
-use proxy_config::compiled::Tracing;
+use proxy_config::compiled::{Telemetry, Tracing};
 use proxy_config::{RouteMatch, first_scheme};
 use proxy_trace::{Exchange, FilterReply, RequestSpan, Trace};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::request::connection::ConnectionInfo;
-use super::request::context::RequestContext;
+use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::X_FORWARDED_PROTO;
 use super::request::record::RequestRecord;
 use super::request::trusted_headers::joined_values;
@@ -27,6 +27,21 @@ pub(super) fn start(
 ) -> Option<Trace> {
     let settings = routing.config.defaults.tracing.as_ref()?;
     let trace = Trace::start(&head.headers, settings, &mut *worker.rng());
+    record.span = Some(trace.span);
+    Some(trace)
+}
+
+/// Replaces the span, which nothing has used yet, if a virtual host or route has its own sampling.
+#[inline]
+pub(super) fn resample(
+    request: &IncomingRequest<'_, '_>,
+    telemetry: &Telemetry,
+    record: &mut RequestRecord<'_>,
+) -> Option<Trace> {
+    let sampling = telemetry.sampling?;
+    let settings = request.routing.config.defaults.tracing.as_ref()?;
+    let rng = &mut *request.connection.worker.rng();
+    let trace = Trace::start_with(&request.head.headers, settings, sampling, rng);
     record.span = Some(trace.span);
     Some(trace)
 }

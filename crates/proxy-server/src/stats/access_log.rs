@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
-use proxy_config::access_log::{AccessLog, AddressOf, Header, Operator, Outcome};
+use proxy_config::access_log::{AccessLog, AddressOf, Header, LogMode, Operator, Outcome};
 use proxy_config::compiled::Percent;
 use rand::RngExt as _;
 use tokio::time::{Instant, timeout_at};
@@ -109,9 +109,13 @@ impl AccessLogs {
             flags: &entry.flags,
             duration: entry.duration,
         };
+        let draw = || rand::rng().random_range(0..Percent::WHOLE);
+        let selection = entry.http.as_ref().and_then(|http| http.selection);
+        let is_selected = selection.is_none_or(|it| it.selects(&outcome, draw));
         let Active { config, sinks, .. } = &mut *self.active.borrow_mut();
         for (log, sink) in config.iter().zip(sinks) {
-            if !log.selects(&outcome, || rand::rng().random_range(0..Percent::WHOLE)) {
+            let applies = log.mode == LogMode::Always || (is_selected && log.is_used_by(selection));
+            if !applies || !log.selects(&outcome, draw) {
                 continue;
             }
             if sink.buffer.lines == 0 {

@@ -227,3 +227,43 @@ async fn a_file_is_retried_until_it_opens_and_reopened_after_a_rotation() {
     proxy.apply(&yaml).await;
     assert!(!proxy.metrics().contains("new/a.log"));
 }
+
+#[tokio::test]
+async fn hosts_and_routes_select_their_logs() {
+    let logs = Logs::new();
+    let hosts = with_host(
+        "routes:
+  - { match: { path: /quiet }, to: api, access_log: none }
+  - { match: { path: /ok }, to: api, access_log: { when: errors } }
+  - { match: { path: /bad }, respond: { status: 500 }, access_log: { when: errors } }
+  - to: api
+---
+kind: VirtualHost
+name: shop
+domains: [shop]
+access_log: { logs: shop, when: { statuses: [404] } }
+routes: [{ match: { path: /pay }, to: api, access_log: all }, { match: { path: /list }, to: api }]",
+    );
+    let outputs = "[{ path: DIR/main.log, format: '%PATH%' }, \
+                   { path: DIR/shop.log, format: '%PATH%', name: shop, mode: opt_in }, \
+                   { path: DIR/audit.log, format: '%PATH%', mode: always }]";
+    let gateway = Gateway::start(&logs.config(&hosts, outputs)).await;
+    for path in ["/quiet", "/ok", "/bad", "/other"] {
+        gateway.get(Protocol::Http1, path, &[]).await;
+    }
+    for path in ["/pay", "/list", "/unrouted"] {
+        gateway
+            .get(Protocol::Http2, path, &[("host", "shop")])
+            .await;
+    }
+    gateway.proxy.server.drain(Duration::from_secs(10)).await;
+    assert_eq!(logs.lines("audit.log", 7).await.len(), 7);
+    for (file, expected) in [
+        ("main.log", ["/bad", "/other"]),
+        ("shop.log", ["/pay", "/unrouted"]),
+    ] {
+        let mut lines = logs.lines(file, 2).await;
+        lines.sort();
+        assert_eq!(lines, expected);
+    }
+}

@@ -18,6 +18,7 @@ mod basic_auth;
 mod chain;
 mod compress;
 mod cors;
+mod escaped_slashes;
 mod ext_authz;
 mod fault;
 mod grpc_web;

@@ -383,3 +383,26 @@ async fn tracing_is_enabled_and_disabled_live() {
     }
     assert_eq!(drain(&gateway, &collector).await.len(), 2);
 }
+
+#[tokio::test]
+async fn hosts_and_routes_override_the_sampling() {
+    let collector = collector().await;
+    let host = with_host(
+        "tracing: { sample_percent: 100, client_sampling: false }
+headers: { request: { set: { x-id: '%TRACE_ID%' } }, response: { set: { x-id: '%TRACE_ID%' } } }
+routes:
+  - { match: { path: /healthz }, to: api, tracing: { sample_percent: 0 } }
+  - { match: { path: /pay }, to: api }",
+    );
+    let gateway = Gateway::start(&traced(&collector, "sample_percent: 0", &host)).await;
+    let sampled = [("traceparent", TRACEPARENT)];
+    for (path, headers, flags) in [("/healthz", &sampled[..], "00"), ("/pay", &[], "01")] {
+        let reply = gateway.get(Protocol::Http1, path, headers).await;
+        let sent = gateway.upstream.last_header("traceparent").concat();
+        assert_eq!((&sent[3..35], &sent[53..]), (reply.header("x-id"), flags));
+        assert_eq!(gateway.upstream.last_header("x-id"), [reply.header("x-id")]);
+    }
+    gateway.get(Protocol::Http1, "/unrouted", &[]).await;
+    // Two requests, and one attempt.
+    assert_eq!(drain(&gateway, &collector).await.len(), 3);
+}

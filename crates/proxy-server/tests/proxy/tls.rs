@@ -350,6 +350,56 @@ async fn a_session_resumes_on_either_worker() {
 }
 
 #[tokio::test]
+async fn a_shared_ticket_resumes_only_on_the_same_listener_with_the_same_key() {
+    let ca = Authority::new();
+    let [own, other] = ["own", "other"].map(|name| ca.issue(name, &["a.example"]));
+    let backend = Backend::with_body("hi").await;
+    let start = async |yaml: &str| {
+        let proxy = TestProxy::start(yaml).await;
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        proxy
+            .server
+            .ticket_keys()
+            .set(vec![tls::TicketKey::new(&[7; 32], now - 60)]);
+        proxy
+    };
+    let (yaml, rekeyed) = (
+        listener(&[&own], "", &backend),
+        listener(&[&other], "", &backend),
+    );
+    let issuer = start(&yaml).await;
+    let check = async |address, expected| {
+        for config in [ca.client(None), ca.tls12_client()].map(Arc::new) {
+            let mut first = connect(config.clone(), issuer.address("edge"), "a.example").await;
+            first.send(GET).await;
+            first.response().await;
+            let second = connect(config, address, "a.example").await;
+            assert_eq!(second.stream.get_ref().1.handshake_kind(), Some(expected));
+        }
+    };
+    let mut peer = start(&rekeyed).await;
+    let clients = format!(
+        "  client_certificate: {{ trusted_ca: {}, mode: optional }}\n",
+        ca.ca().display()
+    );
+    for (yaml, name, expected) in [
+        (&rekeyed, "edge", HandshakeKind::Full),
+        (&yaml, "edge", HandshakeKind::Resumed),
+        // Now the listener has had the key before.
+        (&rekeyed, "edge", HandshakeKind::Resumed),
+        (
+            &listener(&[&own], &clients, &backend),
+            "edge",
+            HandshakeKind::Full,
+        ),
+        (&yaml.replace("edge", "side"), "side", HandshakeKind::Full),
+    ] {
+        peer.apply(yaml).await;
+        check(peer.address(name), expected).await;
+    }
+}
+
+#[tokio::test]
 async fn large_bodies_pass_and_the_connection_ends_with_close_notify() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
@@ -725,6 +775,43 @@ async fn header_variables_expand_from_the_client_certificate() {
     // A client without a certificate cannot forge these headers.
     let [client, forwarded, print] = upstream_headers(None).await;
     assert_eq!((&*client, &*forwarded, &*print), ("", "By=edge;URI=", ""));
+}
+
+#[tokio::test]
+async fn header_variables_describe_the_connection_and_the_whole_certificate() {
+    let ca = Authority::new();
+    let own = ca.issue("own", &["a.example"]);
+    let cart = ca.issue_with("cart", &["cart"], |it| {
+        it.serial_number = Some(0x80_0a_u64.into())
+    });
+    let backend = Backend::with_body("hi").await;
+    let settings = format!(
+        "  client_certificate: {{ trusted_ca: {}, mode: optional }}\n\
+         headers: {{ request: {{ set: {{ x-pem: '%DOWNSTREAM_PEER_CERT%', \
+         x-id: '%DOWNSTREAM_PEER_ISSUER% %DOWNSTREAM_PEER_SERIAL% %DOWNSTREAM_PEER_FINGERPRINT_1%', \
+         x-at: '%HOSTNAME% %REQUESTED_SERVER_NAME%:%DOWNSTREAM_LOCAL_PORT%' }} }} }}\n",
+        ca.ca().display()
+    );
+    let proxy = TestProxy::start(&listener(&[&own], &settings, &backend)).await;
+    let edge = proxy.address("edge");
+    for pair in [Some(&cart), None] {
+        let mut client = connect(ca.client(pair), edge, "a.example").await;
+        client
+            .send("GET / HTTP/1.1\r\nhost: a\r\nx-pem: 1\r\nx_pem: 2\r\nx-id: 3\r\n\r\n")
+            .await;
+        assert_eq!(client.response().await.text(), "hi");
+    }
+    let seen = backend.seen();
+    let [pem, id, at] = ["x-pem", "x-id", "x-at"].map(|name| seen[0].header(name).concat());
+    assert!(!pem.contains([' ', '+', '/', '=']), "{pem}");
+    let pem = percent_encoding::percent_decode_str(&pem).decode_utf8_lossy();
+    assert_eq!(pem, std::fs::read_to_string(&cart.certificate).unwrap());
+    assert_eq!(id.strip_prefix("CN=ca 800a ").map(str::len), Some(40));
+    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    assert_eq!(at, format!("{} a.example:{}", machine.trim(), edge.port()));
+    for name in ["x-pem", "x_pem", "x-id"] {
+        assert!(seen[1].header(name).is_empty(), "{name}");
+    }
 }
 
 #[tokio::test]

@@ -20,8 +20,12 @@ pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
 
 /// The SHA-256 fingerprint of a certificate, in lower-case hexadecimal.
 pub(crate) fn fingerprint(certificate: &[u8]) -> String {
-    let mut text = String::with_capacity(64);
-    for byte in Sha256::digest(certificate) {
+    hex(&Sha256::digest(certificate))
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len() * 2);
+    for byte in bytes {
         let _ = write!(text, "{byte:02x}");
     }
     text

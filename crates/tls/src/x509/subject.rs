@@ -43,6 +43,11 @@ pub(crate) fn distinguished_name(certificate: &[u8]) -> Option<String> {
     format_name(parse(certificate)?.subject().as_raw())
 }
 
+/// The issuer, in the same form.
+pub(crate) fn issuer_name(certificate: &[u8]) -> Option<String> {
+    format_name(parse(certificate)?.issuer().as_raw())
+}
+
 /// The Common Name, unless it is missing, empty or not text. Of several it is the last, as in Go's
 /// `crypto/x509` and therefore in etcd.
 pub(crate) fn common_name(certificate: &[u8]) -> Option<String> {

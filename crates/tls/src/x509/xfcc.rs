@@ -6,12 +6,14 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use pem::{EncodeConfig, LineEnding, Pem};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-use crate::x509::certificate::fingerprint;
-use crate::x509::subject::distinguished_name;
+use crate::x509::certificate::{fingerprint, hex, parse};
+use crate::x509::subject::{distinguished_name, issuer_name};
 
 /// The characters that could end a field or the line. Header edits insert names without quotes.
 const DELIMITERS: &AsciiSet = &CONTROLS
@@ -33,6 +35,8 @@ pub struct PeerIdentity {
     pub uri_sans: Vec<String>,
     /// The DNS subject alternative names, unescaped.
     pub dns_sans: Vec<String>,
+    /// The certificate, from which the rarely used values are read on demand.
+    pub der: Vec<u8>,
 }
 
 impl PeerIdentity {
@@ -47,7 +51,31 @@ impl PeerIdentity {
             subject: distinguished_name(certificate),
             uri_sans,
             dns_sans,
+            der: certificate.to_vec(),
         }
+    }
+
+    /// The issuer, in the form of `subject`.
+    pub fn issuer(&self) -> Option<String> {
+        issuer_name(&self.der)
+    }
+
+    /// The serial number in lower-case hexadecimal, without DER's sign byte.
+    pub fn serial(&self) -> Option<String> {
+        Some(hex(&parse(&self.der)?.serial.to_bytes_be()))
+    }
+
+    /// The SHA-1 fingerprint, in lower-case hexadecimal.
+    pub fn sha1_fingerprint(&self) -> String {
+        hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &self.der).as_ref())
+    }
+
+    /// The certificate in PEM, percent-encoded.
+    pub fn url_encoded_pem(&self) -> String {
+        const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+        let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+        let text = pem::encode_config(&Pem::new("CERTIFICATE", self.der.clone()), config);
+        utf8_percent_encode(&text, ESCAPED).to_string()
     }
 
     /// Formats `Hash=…;Subject="…"`, followed by each `URI` and `DNS` name.

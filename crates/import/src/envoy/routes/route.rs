@@ -1,11 +1,11 @@
 //! One Envoy route, which becomes several if its match has alternatives, if a header chooses its
 //! cluster, or if only some of its requests need a token.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::action::{self, Action};
 use super::scope::{HostScope, Level};
-use super::targets;
+use super::{forward, targets};
 use crate::envoy::context::Context;
 use crate::envoy::filters::{Effects, Filter};
 use crate::envoy::header_edits::NetEdits;
@@ -14,7 +14,7 @@ use crate::envoy::matchers::path::Overlap;
 use crate::envoy::matchers::route_match::RouteMatch;
 use crate::envoy::matchers::spelling::Usage;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{drop_enabled, number};
+use crate::envoy::settings::{drop_enabled, number, percent};
 use crate::field::Field;
 use crate::finding::Impact;
 
@@ -225,6 +225,11 @@ fn routes<'a>(
             }
         }
     }
+    if let Some(tracing) = level.field.get("tracing").map(sampling) {
+        for route in &mut routes {
+            route.action["tracing"] = tracing.clone();
+        }
+    }
     // A route that no request can reach needs no account of its action.
     if routes.is_empty() {
         level.field.same();
@@ -232,22 +237,31 @@ fn routes<'a>(
     routes
 }
 
+/// A route's `tracing`. Envoy takes 100 % for a missing share, not the listener's.
+fn sampling(tracing: Field<'_>) -> Value {
+    let others = [
+        "client_sampling",
+        "custom_tags",
+        "operation",
+        "upstream_operation",
+    ];
+    let why = "a route sets only its share of sampled requests; set attributes in Defaults";
+    drop_enabled(tracing, &others, Impact::Telemetry, why);
+    let [random, overall] =
+        ["random_sampling", "overall_sampling"].map(|it| tracing.get(it).map_or(100.0, percent));
+    match overall == 0.0 {
+        true => json!({ "sample_percent": 0, "client_sampling": false }),
+        false => json!({ "sample_percent": (random * overall * 100.0).round() / 1e4 }),
+    }
+}
+
 fn account_for_route(route: Field<'_>) {
     route.same_all(&["name", "metadata"]);
-    let why = "spans are named and sampled by the `tracing` of Defaults, for all routes alike";
-    drop_enabled(route, &["decorator", "tracing"], Impact::Telemetry, why);
+    let why = "spans are named by the method and the route's path";
+    drop_enabled(route, &["decorator"], Impact::Telemetry, why);
     let why = "a route's metrics carry its name instead; give the route one";
     drop_enabled(route, &["stat_prefix"], Impact::Telemetry, why);
     let why = "the route is not changed at run time; write the routes that this extension computes";
     drop_enabled(route, &["route_specifiers"], Impact::Routing, why);
-    drop_buffer_limits(route);
-}
-
-pub(super) fn drop_buffer_limits(level: Field<'_>) {
-    let limits = [
-        "per_request_buffer_limit_bytes",
-        "request_body_buffer_limit",
-    ];
-    let why = "Skein keeps up to 64 KiB of a request for retries and mirrors";
-    drop_enabled(level, &limits, Impact::Behavior, why);
+    forward::retry_buffer(route);
 }

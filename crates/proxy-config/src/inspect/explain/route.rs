@@ -11,10 +11,12 @@ use crate::kind::listener::HttpListener;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::route::Route;
+use crate::policy::buffering::Buffering;
 use crate::policy::error_pages::ErrorPages;
 use crate::policy::hash::HashOn;
 use crate::policy::headers::ExplainedHeaders;
 use crate::policy::retry::ExplainedRetry;
+use crate::value::is_default;
 use crate::value::units::{Size, Time};
 
 /// The route that a request or connection takes, with its effective settings.
@@ -40,6 +42,9 @@ pub struct ExplainedRoute {
     /// The maximum size of the request body in bytes; `None`: no limit.
     #[serde(default)]
     pub max_request_body: Option<u64>,
+    /// The sizes of the body buffers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub buffering: Buffering,
     /// The retry policy; `None` for connections and local replies.
     pub retry: Option<ExplainedRetry>,
     /// The allowed protocol upgrades, separated by commas.
@@ -54,6 +59,9 @@ pub struct ExplainedRoute {
     /// The error pages, from the most specific level.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub error_pages: Vec<String>,
+    /// How access logging and trace sampling differ from Defaults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub telemetry: Vec<String>,
     /// The mirror clusters with their percentages.
     #[serde(default)]
     pub mirror: Vec<String>,
@@ -82,6 +90,7 @@ impl ExplainedRoute {
             mirror,
             headers: [host_headers, route_headers],
             error_pages: [host_pages, route_pages],
+            telemetry,
             filters: _,
         } = route;
         let RouteLimits {
@@ -91,6 +100,7 @@ impl ExplainedRoute {
             max_stream_duration,
             grpc_timeout_max,
             body,
+            buffering,
         } = **limits;
         let to = action.split();
         Self {
@@ -101,6 +111,7 @@ impl ExplainedRoute {
             max_stream_duration: max_stream_duration.map(Time),
             grpc_timeout_max: to.and(grpc_timeout_max).map(Time),
             max_request_body: to.and(body),
+            buffering: to.map(|_| buffering).unwrap_or_default(),
             retry: to.map(|_| ExplainedRetry::new(retry)),
             upgrades: upgrades.to_string(),
             hash: hash.iter().map(ToString::to_string).collect(),
@@ -114,6 +125,7 @@ impl ExplainedRoute {
                 ("virtual host", host_pages),
                 ("listener", &http.error_pages),
             ]),
+            telemetry: telemetry.explain(),
             mirror: mirror.iter().map(ToString::to_string).collect(),
             targets: to.map_or_else(Vec::new, |to| explain_targets(to, Some(request), live)),
         }
@@ -153,6 +165,9 @@ impl fmt::Display for ExplainedRoute {
         for page in &self.error_pages {
             writeln!(f, "error page for {page}")?;
         }
+        for line in &self.telemetry {
+            writeln!(f, "{line}")?;
+        }
         let has_limits = self.idle_timeout.or(self.max_stream_duration).is_some();
         if self.targets.is_empty() && !has_limits {
             return Ok(());
@@ -182,6 +197,7 @@ impl fmt::Display for ExplainedRoute {
         if let Some(bytes) = self.max_request_body {
             writeln!(f, "max request body {}", Size(bytes))?;
         }
+        self.buffering.fmt(f)?;
         if let Some(retry) = &self.retry {
             retry.fmt(f)?;
         }

@@ -3,6 +3,7 @@
 //! The cost of a lookup depends on the request, not on the number of hosts and routes; `matching`
 //! lists the exceptions. The caller normalizes the path.
 
+mod escaped_slash;
 mod preflight;
 #[cfg(test)]
 mod tests;
@@ -16,8 +17,10 @@ use crate::kind::virtual_host::route::Route;
 use crate::matching::RequestView;
 use crate::matching::conditions::{Conditions, is_grpc_web};
 use crate::matching::table::RouteTable;
+use crate::policy::telemetry::Telemetry;
 use crate::value::host::{Authority, Domain, split_host};
 use crate::value::name::ResourceName;
+use crate::value::path::EscapedSlashes;
 
 /// A persistent map with fixed hash keys, for the same reason as `matching::HashMap`.
 type HostMap = imbl::GenericHashMap<
@@ -42,6 +45,10 @@ pub struct RouteMatch<'a> {
 /// A compiled virtual host.
 #[derive(Debug)]
 pub struct VirtualHost {
+    /// Overrides the listener's setting.
+    pub escaped_slashes: Option<EscapedSlashes>,
+    /// Applies to the requests that match no route.
+    pub telemetry: Telemetry,
     name: ResourceName,
     domains: Box<[Authority]>,
     routes: Box<[Arc<Route>]>,
@@ -61,6 +68,8 @@ impl VirtualHost {
     ) -> Self {
         let (conditions, routes): (Vec<_>, Vec<_>) = routes.into_iter().unzip();
         Self {
+            escaped_slashes: None,
+            telemetry: Telemetry::default(),
             name,
             domains: domains.into_iter().map(Into::into).collect(),
             has_cors: preflight::has_cors(&routes),
@@ -79,6 +88,8 @@ impl VirtualHost {
             "the number of routes must not change"
         );
         Self {
+            escaped_slashes: self.escaped_slashes,
+            telemetry: self.telemetry.clone(),
             name: self.name.clone(),
             domains: self.domains.clone(),
             has_cors: preflight::has_cors(&routes),

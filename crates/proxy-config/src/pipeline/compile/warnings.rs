@@ -6,6 +6,7 @@ mod certificates;
 mod mismatches;
 mod redirects;
 mod selectors;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 
@@ -95,6 +96,7 @@ impl Validated {
         }
         warnings.extend(mismatches::unused_hashes(set));
         warnings.extend(mismatches::unusable_h2(set));
+        warnings.extend(telemetry::missing_outputs(set));
         if has_kind(ids, &[Kind::Authorization, Kind::Segment, Kind::Service]) {
             warnings.extend(authorization::warnings(set));
         }

@@ -30,10 +30,17 @@ pub(super) fn changed_routes(
         routes,
         headers,
         error_pages,
+        buffering,
+        access_log,
+        tracing,
+        escaped_slashes,
         expect: _,
     } = own;
     if (domains, filters, headers) != (&other.domains, &other.filters, &other.headers)
+        || *buffering != other.buffering
         || *error_pages != other.error_pages
+        || (access_log, tracing) != (&other.access_log, &other.tracing)
+        || *escaped_slashes != other.escaped_slashes
         || matching_filters(own) != matching_filters(other)
     {
         return None;

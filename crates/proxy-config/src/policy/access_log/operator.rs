@@ -1,4 +1,6 @@
 //! The values that an access log can show: Skein's standard fields and Envoy's command operators.
+//!
+//! The variables of header values and error pages take their names from the same table.
 
 use std::str::FromStr;
 
@@ -114,6 +116,8 @@ pub enum Operator {
     Address(AddressOf, AddressPart),
     /// A property of the downstream TLS connection.
     Tls(TlsProperty),
+    /// A field of the client certificate.
+    Certificate(CertificateField),
     /// Why connecting to the upstream failed.
     UpstreamFailure,
     /// The filter and rule that rejected a TCP connection or UDP session.
@@ -179,7 +183,12 @@ pub enum TlsProperty {
     Version,
     /// The cipher suite.
     Cipher,
-    /// The subject of the client certificate.
+}
+
+/// A field of a client certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CertificateField {
+    /// Its subject.
     Subject,
     /// Its URI names.
     UriSans,
@@ -187,6 +196,23 @@ pub enum TlsProperty {
     DnsSans,
     /// Its SHA-256 fingerprint.
     Fingerprint,
+    /// Its SHA-1 fingerprint.
+    Sha1Fingerprint,
+    /// Its issuer.
+    Issuer,
+    /// Its serial number.
+    Serial,
+    /// The whole certificate, in percent-encoded PEM.
+    Pem,
+}
+
+impl CertificateField {
+    pub(crate) fn is_new_in_0_3(self) -> bool {
+        matches!(
+            self,
+            Self::Sha1Fingerprint | Self::Issuer | Self::Serial | Self::Pem
+        )
+    }
 }
 
 /// The operators that take no argument.
@@ -194,7 +220,7 @@ pub enum TlsProperty {
 const PLAIN: &[(&str, Operator)] = {
     use AddressOf::{Client, Local, Peer};
     use AddressPart::{Ip, Port, Whole};
-    use Operator::{Address, Field, Tls};
+    use Operator::{Address, Certificate, Field, Tls};
     &[
         ("BYTES_RECEIVED", Field(StandardField::BytesReceived)),
         ("BYTES_SENT", Field(StandardField::BytesSent)),
@@ -205,10 +231,14 @@ const PLAIN: &[(&str, Operator)] = {
         ("DOWNSTREAM_LOCAL_ADDRESS", Address(Local, Whole)),
         ("DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT", Address(Local, Ip)),
         ("DOWNSTREAM_LOCAL_PORT", Address(Local, Port)),
-        ("DOWNSTREAM_PEER_DNS_SAN", Tls(TlsProperty::DnsSans)),
-        ("DOWNSTREAM_PEER_FINGERPRINT_256", Tls(TlsProperty::Fingerprint)),
-        ("DOWNSTREAM_PEER_SUBJECT", Tls(TlsProperty::Subject)),
-        ("DOWNSTREAM_PEER_URI_SAN", Tls(TlsProperty::UriSans)),
+        ("DOWNSTREAM_PEER_CERT", Certificate(CertificateField::Pem)),
+        ("DOWNSTREAM_PEER_DNS_SAN", Certificate(CertificateField::DnsSans)),
+        ("DOWNSTREAM_PEER_FINGERPRINT_1", Certificate(CertificateField::Sha1Fingerprint)),
+        ("DOWNSTREAM_PEER_FINGERPRINT_256", Certificate(CertificateField::Fingerprint)),
+        ("DOWNSTREAM_PEER_ISSUER", Certificate(CertificateField::Issuer)),
+        ("DOWNSTREAM_PEER_SERIAL", Certificate(CertificateField::Serial)),
+        ("DOWNSTREAM_PEER_SUBJECT", Certificate(CertificateField::Subject)),
+        ("DOWNSTREAM_PEER_URI_SAN", Certificate(CertificateField::UriSans)),
         ("DOWNSTREAM_REMOTE_ADDRESS", Address(Client, Whole)),
         ("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", Address(Client, Ip)),
         ("DOWNSTREAM_REMOTE_PORT", Address(Client, Port)),
@@ -224,6 +254,7 @@ const PLAIN: &[(&str, Operator)] = {
         ("RESPONSE_DURATION", Operator::ResponseDuration),
         ("RESPONSE_FLAGS", Field(StandardField::Flags)),
         ("ROUTE_NAME", Field(StandardField::RouteName)),
+        ("START_TIME", Field(StandardField::Time)),
         ("STREAM_ID", Field(StandardField::RequestId)),
         ("TRACE_ID", Field(StandardField::TraceId)),
         ("UPSTREAM_CLUSTER", Field(StandardField::Cluster)),
@@ -251,6 +282,17 @@ const WITH_ARGUMENT: [(&str, &str); 9] = [
 ];
 
 impl Operator {
+    /// The operators that take no argument, each under its first name.
+    pub(crate) fn plain() -> impl Iterator<Item = &'static (&'static str, Self)> {
+        PLAIN.iter().filter(|(name, it)| it.name() == Some(*name))
+    }
+
+    /// Envoy's name of an operator that takes no argument.
+    pub fn name(&self) -> Option<&'static str> {
+        let found = PLAIN.iter().find(|(_, it)| it == self);
+        found.map(|(name, _)| *name)
+    }
+
     /// The names of all operators.
     pub(super) fn names() -> impl Iterator<Item = &'static str> {
         let plain = PLAIN.iter().map(|(name, _)| *name);
@@ -261,8 +303,6 @@ impl Operator {
     pub(super) fn new(name: &str, argument: &str) -> Result<Self, ValueError> {
         let path = || Box::from([Header::Field(StandardField::Path)]);
         Ok(match (name, argument) {
-            ("START_TIME", "") => Self::Field(StandardField::Time),
-            ("START_TIME", format) => Self::StartTime(format.parse()?),
             ("GRPC_STATUS", "" | "CAMEL_STRING") => Self::GrpcStatus(GrpcStatusStyle::Camel),
             ("GRPC_STATUS", "SNAKE_STRING") => Self::GrpcStatus(GrpcStatusStyle::Snake),
             ("GRPC_STATUS", "NUMBER") => Self::Field(StandardField::GrpcStatus),
@@ -276,6 +316,7 @@ impl Operator {
                 Some((_, operator)) => operator.clone(),
                 None => return Err(misuse(name)),
             },
+            ("START_TIME", format) => Self::StartTime(format.parse()?),
             ("FIELD", field) => Self::Field(field.parse()?),
             ("REQ" | "REQUEST_HEADER", names) => Self::Request(headers(names, request_header)?),
             ("REQ_WITHOUT_QUERY", names) => {

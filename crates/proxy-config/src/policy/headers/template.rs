@@ -11,6 +11,9 @@ use http::{HeaderName, HeaderValue};
 
 use super::secret::SecretHeader;
 use crate::diagnostic::suggest;
+use crate::policy::access_log::operator::{
+    AddressOf, AddressPart, CertificateField, Operator, StandardField, TlsProperty,
+};
 use crate::value::http::HeaderText;
 use crate::value::{ValueError, text_form};
 
@@ -64,45 +67,20 @@ pub enum Variable {
     Path,
     /// The method.
     Method,
-    /// The client certificate's values for this `x-forwarded-client-cert` key, joined by `,`.
-    ClientCertificate(&'static str),
+    /// A field of the verified client certificate.
+    ClientCertificate(CertificateField),
+    /// A property of the downstream TLS connection.
+    Tls(TlsProperty),
+    /// The port that the client connected to.
+    LocalPort,
+    /// The machine's host name.
+    Hostname,
+    /// The trace id, if tracing is enabled.
+    TraceId,
     /// The values of a request header before any edit in `headers`, joined by `, `.
     RequestHeader(HeaderName),
 }
 
-/// Envoy's names of the variables that need no argument.
-const PLAIN: [(&str, Variable); 12] = [
-    (
-        "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
-        Variable::ClientAddress,
-    ),
-    (
-        "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT",
-        Variable::PeerAddress,
-    ),
-    ("PROTOCOL", Variable::Protocol),
-    ("START_TIME", Variable::StartTime),
-    ("VIRTUAL_HOST_NAME", Variable::VirtualHost),
-    ("UPSTREAM_CLUSTER", Variable::Cluster),
-    ("UPSTREAM_HOST", Variable::Endpoint),
-    ("RESPONSE_CODE", Variable::Status),
-    (
-        "DOWNSTREAM_PEER_SUBJECT",
-        Variable::ClientCertificate("Subject"),
-    ),
-    (
-        "DOWNSTREAM_PEER_FINGERPRINT_256",
-        Variable::ClientCertificate("Hash"),
-    ),
-    (
-        "DOWNSTREAM_PEER_URI_SAN",
-        Variable::ClientCertificate("URI"),
-    ),
-    (
-        "DOWNSTREAM_PEER_DNS_SAN",
-        Variable::ClientCertificate("DNS"),
-    ),
-];
 /// The pseudo-headers that `REQ(...)` accepts.
 const PSEUDO: [(&str, Variable); 3] = [
     (":authority", Variable::Host),
@@ -111,6 +89,39 @@ const PSEUDO: [(&str, Variable); 3] = [
 ];
 
 impl Variable {
+    /// The variables that need no argument, with their names.
+    fn plain() -> impl Iterator<Item = (&'static str, Self)> {
+        Operator::plain().filter_map(|(name, it)| Some((*name, Self::from_operator(it)?)))
+    }
+
+    /// `None` if only access logs have this operator.
+    fn from_operator(operator: &Operator) -> Option<Self> {
+        Some(match *operator {
+            Operator::Address(AddressOf::Client, AddressPart::Ip) => Self::ClientAddress,
+            Operator::Address(AddressOf::Peer, AddressPart::Ip) => Self::PeerAddress,
+            Operator::Address(AddressOf::Local, AddressPart::Port) => Self::LocalPort,
+            Operator::Field(StandardField::Protocol) => Self::Protocol,
+            Operator::Field(StandardField::Time) => Self::StartTime,
+            Operator::Field(StandardField::VirtualHost) => Self::VirtualHost,
+            Operator::Field(StandardField::Cluster) => Self::Cluster,
+            Operator::Field(StandardField::Upstream) => Self::Endpoint,
+            Operator::Field(StandardField::TraceId) => Self::TraceId,
+            Operator::ResponseCode => Self::Status,
+            Operator::Certificate(field) => Self::ClientCertificate(field),
+            Operator::Tls(property) => Self::Tls(property),
+            Operator::Hostname => Self::Hostname,
+            _ => return None,
+        })
+    }
+
+    pub(crate) fn is_new_in_0_3(&self) -> bool {
+        match self {
+            Self::ClientCertificate(field) => field.is_new_in_0_3(),
+            Self::Tls(_) | Self::LocalPort | Self::Hostname | Self::TraceId => true,
+            _ => false,
+        }
+    }
+
     fn is_response_only(&self) -> bool {
         matches!(self, Self::Endpoint | Self::Status)
     }
@@ -130,10 +141,10 @@ impl Variable {
                     format!("`{name}` is not a header name; write it as %REQ(x-tenant)%")
                 });
         }
-        if let Some((_, variable)) = PLAIN.iter().find(|(known, _)| *known == text) {
-            return Ok(variable.clone());
+        if let Some((_, variable)) = Self::plain().find(|(known, _)| *known == text) {
+            return Ok(variable);
         }
-        let names = PLAIN.iter().map(|(name, _)| *name);
+        let names = Self::plain().map(|(name, _)| name);
         let known: Vec<&str> = names.chain(["REQ(name)"]).collect();
         Err(format!(
             "`%{text}%` is not a variable; {} (a percent sign is written `%%`)",
@@ -159,24 +170,26 @@ impl HeaderTemplate {
 
     /// The name of the first variable that is only available in responses.
     pub(crate) fn response_only_variable(&self) -> Option<&'static str> {
+        self.find_variable(Variable::is_response_only)
+    }
+
+    /// The name of the first variable that passes `test`, unless it takes an argument.
+    pub(crate) fn find_variable(&self, test: fn(&Variable) -> bool) -> Option<&'static str> {
         let Value::Dynamic(parts) = &self.value else {
             return None;
         };
         let found = parts.iter().find_map(|part| match part {
-            Part::Variable(variable) if variable.is_response_only() => Some(variable),
+            Part::Variable(variable) if test(variable) => Some(variable),
             _ => None,
         })?;
-        let named = PLAIN.iter().find(|(_, variable)| variable == found);
-        named.map(|(name, _)| *name)
+        let named = Variable::plain().find(|(_, variable)| variable == found);
+        named.map(|(name, _)| name)
     }
 
     /// Whether any variable comes from the client certificate.
     pub(crate) fn uses_client_certificate(&self) -> bool {
-        let Value::Dynamic(parts) = &self.value else {
-            return false;
-        };
-        let mut parts = parts.iter();
-        parts.any(|part| matches!(part, Part::Variable(Variable::ClientCertificate(_))))
+        self.find_variable(|it| matches!(it, Variable::ClientCertificate(_)))
+            .is_some()
     }
 
     /// The value for one request; `None` where it is empty or too long.
@@ -271,7 +284,10 @@ text_form!(
      names: `%REQ(name)%` (a request header after any filters, or `:authority`, `:path`, `:method`), \
      `%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%` (the client, after trusted hops), \
      `%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%` (the peer), `%PROTOCOL%`, `%START_TIME%`, \
-     `%VIRTUAL_HOST_NAME%` and `%UPSTREAM_CLUSTER%`. From the client certificate: \
+     `%VIRTUAL_HOST_NAME%`, `%UPSTREAM_CLUSTER%`, `%TRACE_ID%`, `%HOSTNAME%`, \
+     `%DOWNSTREAM_LOCAL_PORT%`, `%REQUESTED_SERVER_NAME%`, `%DOWNSTREAM_TLS_VERSION%` and \
+     `%DOWNSTREAM_TLS_CIPHER%`. From the client certificate: `%DOWNSTREAM_PEER_CERT%`, \
+     `%DOWNSTREAM_PEER_ISSUER%`, `%DOWNSTREAM_PEER_SERIAL%`, `%DOWNSTREAM_PEER_FINGERPRINT_1%`, \
      `%DOWNSTREAM_PEER_SUBJECT%`, `%DOWNSTREAM_PEER_FINGERPRINT_256%`, \
      `%DOWNSTREAM_PEER_URI_SAN%` and `%DOWNSTREAM_PEER_DNS_SAN%`. In responses only: \
      `%UPSTREAM_HOST%` and `%RESPONSE_CODE%`.",
@@ -325,7 +341,7 @@ mod tests {
                 "%PROTOCOLL%",
                 "`%PROTOCOLL%` is not a variable; did you mean `PROTOCOL`?",
             ),
-            ("%x%", "use one of: DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT,"),
+            ("%x%", "use one of: DOWNSTREAM_"),
             ("%REQ(a b)%", "`a b` is not a header name"),
             ("%REQ()%", "`` is not a header name"),
         ] {

@@ -78,6 +78,7 @@ fn an_identity_matches_only_its_own_part_of_the_certificate() {
         subject: Some("CN=db.internal".into()),
         uri_sans: vec!["spiffe://example.org/web.internal".into()],
         dns_sans: vec!["Web.Example.com".into()],
+        der: Vec::new(),
     });
     for (pattern, expected) in [
         ("*", true),

@@ -9,6 +9,7 @@ use std::io::Write as _;
 use std::time::SystemTime;
 
 use http::{HeaderName, header};
+use proxy_config::access_log::CertificateField;
 use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Variable};
 use proxy_filters::{Request as _, Response};
 use tls::PeerIdentity;
@@ -18,6 +19,7 @@ use crate::http::request::context::RequestContext;
 use crate::http::request::forwarded::X_REQUEST_ID;
 use crate::http::request::head::{CowHead, remove_connection_fields};
 use crate::net::clock::timestamp;
+use crate::net::properties::{HOSTNAME, certificate_field};
 use crate::protocol::lookalikes::remove_lookalikes;
 
 /// Applies the header edits of all levels.
@@ -42,7 +44,7 @@ impl HeaderEdits {
 }
 
 fn has_edits(level: &HeaderChanges) -> bool {
-    !level.request.is_empty() || !level.response.is_empty()
+    !level.request.is_empty() || !level.response.is_empty() || !level.response_on_success.is_empty()
 }
 
 impl Stage for HeaderEdits {
@@ -76,12 +78,17 @@ impl Stage for HeaderEdits {
         response: &'a mut Response<'_>,
     ) -> Decision<'a> {
         let cluster = context.upstream.as_ref().map(|upstream| &*upstream.cluster);
-        let edits = || context.header_edits(cluster).flat_map(|it| &it.response);
+        let status = response.status.as_u16();
+        let edits = || {
+            context
+                .header_edits(cluster)
+                .flat_map(move |it| it.of_response(status))
+        };
         if edits().next().is_none() {
             return Decision::Continue;
         }
         let endpoint = response.endpoint.unwrap_or_default();
-        let variables = Variables::for_response(context, response.status.as_u16(), endpoint);
+        let variables = Variables::for_response(context, status, endpoint);
         remove_connection_fields(response.headers);
         for edit in edits() {
             edit.apply(response.headers, &|variable, out| {
@@ -149,9 +156,16 @@ impl<'a> Variables<'a> {
                 out.extend_from_slice(target.query.as_bytes());
             }
             Variable::Method => out.extend_from_slice(context.received.method.as_str().as_bytes()),
-            Variable::ClientCertificate(key) => {
+            Variable::Tls(property) => append(out, context.connection.tls_property(*property)),
+            Variable::LocalPort => append(out, Some(context.connection.addresses.local.port())),
+            Variable::Hostname => append(out, Some(&*HOSTNAME)),
+            Variable::TraceId => append(
+                out,
+                context.trace.map(|it| format!("{:032x}", it.span.trace_id)),
+            ),
+            Variable::ClientCertificate(field) => {
                 if let Some(identity) = context.peer_identity() {
-                    write_certificate_field(identity, key, out);
+                    write_certificate_field(identity, *field, out);
                 }
             }
             Variable::RequestHeader(name) => self.write_request_header(name, out),
@@ -173,19 +187,16 @@ impl<'a> Variables<'a> {
     }
 }
 
-/// Appends what `X-Forwarded-Client-Cert` has under `key`. Multiple names are joined by commas.
-pub(crate) fn write_certificate_field(identity: &PeerIdentity, key: &str, out: &mut Vec<u8>) {
-    let names = match key {
-        "Hash" => return append(out, Some(&identity.fingerprint)),
-        "Subject" => return append(out, identity.subject.as_ref()),
-        "URI" => &identity.uri_sans,
-        "DNS" => &identity.dns_sans,
-        _ => return,
-    };
-    for (index, name) in names.iter().enumerate() {
-        out.extend_from_slice(if index > 0 { b"," } else { b"" });
-        out.extend_from_slice(PeerIdentity::escape_san(name).as_bytes());
-    }
+/// Alternative names are escaped as in `X-Forwarded-Client-Cert`.
+pub(crate) fn write_certificate_field(
+    identity: &PeerIdentity,
+    field: CertificateField,
+    out: &mut Vec<u8>,
+) {
+    append(
+        out,
+        certificate_field(identity, field, PeerIdentity::escape_san),
+    );
 }
 
 pub(crate) fn append(out: &mut Vec<u8>, value: Option<impl Display>) {

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use proxy_config::access_log::TlsProperty;
 use proxy_config::compiled::Caller;
 use tls::{Negotiated, PeerIdentity, Session};
 
@@ -11,12 +12,13 @@ use super::local_client::{DialledService, LocalClient};
 use crate::cluster::ClientSession;
 use crate::context::{Worker, WorkerListener};
 use crate::net::io::Stream;
+use crate::net::properties::tls_property;
 use crate::net::proxy_protocol::AddressPair;
 use crate::protocol::message::RequestHead;
 use crate::sample::shape::Ends;
 use crate::stats::rejection::RejectReason;
 
-/// A downstream HTTP/1 or HTTP/2 connection, without its socket.
+/// A downstream HTTP connection, without its socket.
 #[derive(Debug)]
 pub(crate) struct ConnectionInfo {
     /// Unique in this process.
@@ -57,29 +59,44 @@ impl ConnectionInfo {
         peer: SocketAddr,
         session: ClientSession,
     ) -> Self {
+        let addresses = AddressPair {
+            client: peer,
+            local: listener.active().address,
+        };
+        let negotiated = stream.session().and_then(Session::negotiated);
+        let identity = stream.session().and_then(Session::peer);
+        let mut info = Self::with_tls(worker, listener, addresses, negotiated, identity);
+        (info.is_tls, info.session) = (stream.is_tls(), session);
+        if info.worker.sampler.is_enabled() {
+            info.ends = Ends::of(stream, &info.listener.active().config, addresses);
+        }
+        info
+    }
+
+    /// An encrypted connection, with the result of its handshake.
+    pub(crate) fn with_tls(
+        worker: Rc<Worker>,
+        listener: Rc<WorkerListener>,
+        addresses: AddressPair,
+        negotiated: Option<Negotiated>,
+        identity: Option<PeerIdentity>,
+    ) -> Self {
         static NEXT_ID: AtomicU64 = AtomicU64::new(1);
-        let certificate = stream.session().and_then(Session::peer).map(|identity| {
+        let certificate = identity.map(|identity| {
             Rc::new(ClientCertificate {
                 xfcc_element: identity.xfcc_element(),
                 identity,
             })
         });
-        let addresses = AddressPair {
-            client: peer,
-            local: listener.active().address,
-        };
         Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             addresses,
-            ends: match worker.sampler.is_enabled() {
-                true => Ends::of(stream, &listener.active().config, addresses),
-                false => Ends::new(addresses),
-            },
-            peer_ip: peer.ip().to_canonical().to_string(),
-            is_tls: stream.is_tls(),
-            tls: stream.session().and_then(Session::negotiated).map(Rc::new),
+            ends: Ends::new(addresses),
+            peer_ip: addresses.client.ip().to_canonical().to_string(),
+            is_tls: true,
+            tls: negotiated.map(Rc::new),
             certificate,
-            session,
+            session: ClientSession::default(),
             caller: None,
             local: None,
             worker,
@@ -140,6 +157,10 @@ impl ConnectionInfo {
     /// The address of the client of a request on this connection. IPv4 is never mapped into IPv6.
     pub(crate) fn client_ip(&self, head: &RequestHead) -> IpAddr {
         (head.origin.client).unwrap_or_else(|| self.addresses.client.ip().to_canonical())
+    }
+
+    pub(crate) fn tls_property(&self, property: TlsProperty) -> Option<&str> {
+        tls_property(self.tls.as_deref()?, property)
     }
 
     pub(crate) fn scheme(&self) -> &'static str {

@@ -1,10 +1,11 @@
-//! Keeps an escaped slash in a service call from evading the filters of a VirtualHost.
+//! Applies `escaped_slashes`, and keeps an escaped slash from evading routes and filters.
 //!
-//! An Authorization judges both meanings of such a path. Routes and filters see only the escaped
-//! one, although the instance may decode it.
+//! An Authorization judges both meanings of a service call's path. Routes and filters see only the
+//! escaped one, although the instance may decode it.
 
 use std::sync::Arc;
 
+use proxy_config::VirtualHost;
 use proxy_config::compiled::{EscapedSlashes, Route, UrlRules};
 use proxy_config::filter::FilterKind;
 
@@ -12,13 +13,29 @@ use super::context::IncomingRequest;
 use super::target::Target;
 use crate::protocol::message::HeadError;
 
-impl<'a> IncomingRequest<'a, '_> {
-    /// The target, if the listener accepts it.
+impl<'a, 'l> IncomingRequest<'a, 'l> {
+    /// The virtual host that routes this request, whose target has `host`.
+    pub(crate) fn virtual_host(&self, host: &str) -> Option<&'l Arc<VirtualHost>> {
+        let host = self.connection.dialled_host().unwrap_or(host);
+        self.listener.router.virtual_host(host)
+    }
+
+    /// The target, if the listener and the virtual host accept it.
     #[inline]
     pub(crate) fn target(&self) -> Result<Target<'a>, HeadError> {
         let clients = &self.listener.clients;
         let rules = clients.url_rules(&self.routing.config.defaults);
-        let target = Target::parse(self.head, rules, self.connection.is_tls)?;
+        let mut host = None;
+        let target = Target::parse_for_host(self.head, rules, self.connection.is_tls, |name| {
+            host = self.virtual_host(name);
+            host?.escaped_slashes
+        })?;
+        if let Some(host) = host {
+            let headers = self.trusted_headers(&target);
+            let view = headers.view(&self.head.method, &target);
+            host.check_escaped_slashes(&self.listener.filters, &view)
+                .map_err(|error| HeadError::Malformed(error.reply_body()))?;
+        }
         if clients.is_transparent()
             && target.path.normalized.contains('%')
             && self.may_evade_filters(&target, rules)

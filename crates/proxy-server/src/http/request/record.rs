@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use proxy_config::PathCondition;
+use proxy_config::access_log::LogSelection;
 use proxy_config::compiled::{Action, Route};
 use proxy_filters::FilterLog;
 use proxy_trace::SpanContext;
@@ -55,6 +56,8 @@ pub(crate) struct RequestRecord<'a> {
     /// The counters of the request's flow, once it is being forwarded.
     pub(crate) flow: Option<Rc<FlowCounters>>,
     pub(crate) route: Option<&'a Arc<Route>>,
+    /// The `access_log` of the virtual host, if none of its routes matches.
+    pub(crate) unrouted_log: Option<&'a LogSelection>,
     /// The path condition of the route, if the request is traced.
     pub(crate) route_path: Option<&'a PathCondition>,
     pub(crate) upstream: Option<Rc<Upstream>>,
@@ -88,6 +91,7 @@ impl RequestRecord<'_> {
             is_denied_remotely: false,
             flow: None,
             route: None,
+            unrouted_log: None,
             route_path: None,
             upstream: None,
             endpoint: None,
@@ -245,6 +249,8 @@ impl RequestRecord<'_> {
             details: &self.details,
             response: self.response.as_deref(),
             route: self.route.map(Arc::as_ref),
+            selection: (self.route)
+                .map_or(self.unrouted_log, |it| it.telemetry.access_log.as_deref()),
             attempts: self.attempts,
             request_id: &self.request_id,
             trace_id: self.span.map(|span| span.trace_id),

@@ -3,7 +3,7 @@
 //! Implements the precedence between the target and the `Host` header (RFC 9112, 3.2).
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
-use proxy_config::compiled::{Rewrite, RewriteError, UrlRules};
+use proxy_config::compiled::{EscapedSlashes, Rewrite, RewriteError, UrlRules};
 use proxy_config::{PathError, RequestPath, normalize_host};
 
 use crate::protocol::message::{HeadError, RequestHead};
@@ -26,13 +26,24 @@ impl<'a> Target<'a> {
         rules: impl Into<UrlRules>,
         is_tls: bool,
     ) -> Result<Self, HeadError> {
+        Self::parse_for_host(head, rules.into(), is_tls, |_| None)
+    }
+
+    /// The same, where `of_host` returns a host's own `escaped_slashes`. It is called only if the
+    /// path has an escaped slash.
+    pub(crate) fn parse_for_host(
+        head: &'a RequestHead,
+        rules: UrlRules,
+        is_tls: bool,
+        of_host: impl FnOnce(&str) -> Option<EscapedSlashes>,
+    ) -> Result<Self, HeadError> {
         let host_field = host_header(head)?;
-        let (rules, target) = (rules.into(), head.target());
+        let target = head.target();
         let malformed = |error: PathError| HeadError::Malformed(error.reply_body());
         rules.check_characters(target).map_err(malformed)?;
         if head.method == Method::CONNECT {
             return Self::parse_connect(match head.version {
-                Version::HTTP_2 => host_field,
+                Version::HTTP_2 | Version::HTTP_3 => host_field,
                 _ => target,
             });
         }
@@ -53,7 +64,13 @@ impl<'a> Target<'a> {
         let path = match path {
             "" => RequestPath::from_normalized("/".into()),
             "*" => RequestPath::from_normalized(path.into()),
-            path => RequestPath::new(path, rules).map_err(malformed)?,
+            path => {
+                let read = |setting| RequestPath::new(path, rules.with_escaped_slashes(setting));
+                match read(Some(EscapedSlashes::Refuse)) {
+                    Err(PathError::EscapedSlash) => read(of_host(host)).map_err(malformed)?,
+                    result => result.map_err(malformed)?,
+                }
+            }
         };
         Ok(Self { host, path, query })
     }
@@ -139,7 +156,6 @@ fn strip_scheme(target: &str, is_tls: bool) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use proxy_config::EscapedSlashes;
 
     use super::*;
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, HeaderName};
+use proxy_config::access_log::LogSelection;
 use proxy_config::compiled::{Caller, ResourceName, Route};
 use proxy_filters::FilterLog;
 use smallvec::SmallVec;
@@ -66,6 +67,8 @@ pub(crate) struct HttpEntry<'a> {
     pub(crate) details: &'a str,
     pub(crate) response: Option<&'a ResponseInfo>,
     pub(crate) route: Option<&'a Route>,
+    /// The `access_log` of the route or virtual host.
+    pub(crate) selection: Option<&'a LogSelection>,
     pub(crate) attempts: u32,
     pub(crate) request_id: &'a str,
     pub(crate) trace_id: Option<u128>,

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::sync::LazyLock;
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::header::{HOST, USER_AGENT};
@@ -14,6 +13,7 @@ use proxy_config::compiled::ResourceName;
 
 use super::entry::{Entry, HttpEntry};
 use crate::net::clock::timestamp;
+use crate::net::properties::{HOSTNAME, certificate_field, tls_property};
 use crate::stats::flags::ResponseFlag;
 
 /// The names of gRPC's status codes as Envoy spells them, by code.
@@ -36,11 +36,6 @@ const GRPC_STATUSES: [(&str, &str); 17] = [
     ("DataLoss", "DATA_LOSS"),
     ("Unauthenticated", "UNAUTHENTICATED"),
 ];
-
-static HOSTNAME: LazyLock<String> = LazyLock::new(|| {
-    let system = rustix::system::uname();
-    system.nodename().to_string_lossy().into_owned()
-});
 
 /// A value in a log line.
 #[derive(Debug)]
@@ -158,7 +153,13 @@ impl<'a> Entry<'a> {
                     AddressPart::Port => number(address.port()),
                 }
             }
-            Operator::Tls(property) => self.tls_property(*property)?,
+            Operator::Tls(TlsProperty::ServerName) if self.tls.is_none() => {
+                text(self.passthrough_name?)
+            }
+            Operator::Tls(property) => non_empty(tls_property(self.tls?, *property)?)?,
+            Operator::Certificate(field) => {
+                text(certificate_field(self.certificate?, *field, Cow::Borrowed)?)
+            }
             Operator::UpstreamFailure => {
                 let has_failed =
                     (self.flags).contains(&ResponseFlag::UpstreamConnectFailure.code());
@@ -216,22 +217,6 @@ impl<'a> Entry<'a> {
             (AddressOf::Client | AddressOf::Peer, _) => self.peer,
         };
         Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
-    }
-
-    fn tls_property(&self, property: TlsProperty) -> Option<Value<'a>> {
-        let list = |names: &[String]| (!names.is_empty()).then(|| text(names.join(",")));
-        match property {
-            TlsProperty::ServerName => {
-                let terminated = self.tls.and_then(|tls| tls.server_name.as_deref());
-                terminated.or(self.passthrough_name).map(text)
-            }
-            TlsProperty::Version => non_empty(self.tls?.version),
-            TlsProperty::Cipher => non_empty(self.tls?.cipher),
-            TlsProperty::Subject => self.certificate?.subject.as_deref().map(text),
-            TlsProperty::UriSans => list(&self.certificate?.uri_sans),
-            TlsProperty::DnsSans => list(&self.certificate?.dns_sans),
-            TlsProperty::Fingerprint => non_empty(&self.certificate?.fingerprint),
-        }
     }
 }
 

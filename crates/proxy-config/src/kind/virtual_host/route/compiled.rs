@@ -11,6 +11,7 @@ use crate::policy::hash::HashPolicy;
 use crate::policy::headers::HeaderChanges;
 use crate::policy::retry::compiled::RetryPolicy;
 use crate::policy::rewrite::Rewrite;
+use crate::policy::telemetry::Telemetry;
 use crate::policy::upgrade::Upgrades;
 use crate::value::name::ResourceName;
 
@@ -41,6 +42,8 @@ pub struct Route {
     pub headers: [Arc<HeaderChanges>; 2],
     /// The error pages of the virtual host, then those of the route.
     pub error_pages: [ErrorPages; 2],
+    /// Its access logging and trace sampling, with what it inherits from the virtual host.
+    pub telemetry: Telemetry,
     /// The filters of the virtual host and the route.
     pub filters: Arc<RouteFilters>,
 }

@@ -1,0 +1,69 @@
+//! The access logging and trace sampling of one virtual host or route.
+
+use std::sync::Arc;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::policy::access_log::selection::LogSelection;
+use crate::value::percent::Percent;
+
+/// Overrides the trace sampling of Defaults, which must have a collector in `tracing`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SamplingSpec {
+    /// The percentage of requests that are sampled, unless the client has decided.
+    ///
+    /// Default: from the virtual host, or else from Defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sample_percent: Option<Percent>,
+    /// Follows the sampling decision in a request's trace headers.
+    ///
+    /// Default: from the virtual host, or else from Defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_sampling: Option<bool>,
+}
+
+/// What a virtual host or route overrides.
+#[derive(Debug, Clone, Default)]
+pub struct Telemetry {
+    /// Which requests go to which logs.
+    pub access_log: Option<Arc<LogSelection>>,
+    /// Which requests have spans.
+    pub sampling: Option<SamplingSpec>,
+}
+
+impl Telemetry {
+    /// These settings, overridden by those of a more specific level.
+    pub(crate) fn with(
+        &self,
+        access_log: Option<&LogSelection>,
+        sampling: Option<SamplingSpec>,
+    ) -> Self {
+        let access_log = access_log.map(|it| Arc::new(it.inheriting(self.access_log.as_deref())));
+        let inherited = self.sampling.unwrap_or_default();
+        let sampling = sampling.map(|own| SamplingSpec {
+            sample_percent: own.sample_percent.or(inherited.sample_percent),
+            client_sampling: own.client_sampling.or(inherited.client_sampling),
+        });
+        Self {
+            access_log: access_log.or_else(|| self.access_log.clone()),
+            sampling: sampling.or(self.sampling),
+        }
+    }
+
+    /// A line for each override.
+    pub(crate) fn explain(&self) -> Vec<String> {
+        let SamplingSpec {
+            sample_percent,
+            client_sampling,
+        } = self.sampling.unwrap_or_default();
+        let verb = client_sampling.map(|it| if it { "follows" } else { "ignores" });
+        let lines = [
+            (self.access_log.as_ref()).map(|it| format!("access log: {it}")),
+            sample_percent.map(|it| format!("tracing samples {it}%")),
+            verb.map(|it| format!("tracing {it} the client's sampling decision")),
+        ];
+        lines.into_iter().flatten().collect()
+    }
+}
