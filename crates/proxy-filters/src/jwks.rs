@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::{HeaderValue, header};
+use http::header;
 use proxy_client::{Client, ClientOptions, Limits, Permits};
 use proxy_config::filter::jwt::{KeySet, RemoteJwks, SkippedKeys};
+use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::api::factory::StartError;
 use crate::api::metrics::{Metric, MetricSink, MetricValue};
+use crate::discovery;
 use file::KeyFile;
 use status::{Fetched, Status};
 
@@ -205,10 +207,40 @@ impl Shared {
 
     /// The error is for the log.
     async fn fetch(&self, client: &Client) -> Result<(KeySet, SkippedKeys), String> {
-        let mut request = http::Request::new(Bytes::new());
-        *request.uri_mut() = self.settings.url.uri().clone();
-        let accepted = HeaderValue::from_static("application/json, application/jwk-set+json, */*");
-        request.headers_mut().insert(header::ACCEPT, accepted);
+        let url = match self.settings.discovers {
+            true => self
+                .discover(client)
+                .await
+                .map_err(|error| format!("discovery failed: {error}"))?,
+            false => self.settings.url.uri().to_string(),
+        };
+        KeySet::from_fetched(&self.get(client, url).await?).map_err(|error| error.to_string())
+    }
+
+    /// The key set's URL. It is read for every fetch, because the issuer may move its keys.
+    async fn discover(&self, client: &Client) -> Result<String, String> {
+        /// Issuers without a login, such as Kubernetes, publish little more.
+        #[derive(Deserialize)]
+        struct Document {
+            issuer: String,
+            jwks_uri: String,
+        }
+
+        let issuer = &self.settings.url;
+        let body = self.get(client, discovery::document_url(issuer)).await?;
+        let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+        let found: Document = serde_json::from_slice(json)
+            .map_err(|_| "the response is not JSON with `issuer` and `jwks_uri`")?;
+        discovery::check(issuer, &found.issuer, [&found.jwks_uri])?;
+        Ok(found.jwks_uri)
+    }
+
+    async fn get(&self, client: &Client, url: String) -> Result<Bytes, String> {
+        let accepted = "application/json, application/jwk-set+json, */*";
+        let request = http::Request::get(url).header(header::ACCEPT, accepted);
+        let request = request
+            .body(Bytes::new())
+            .map_err(|error| error.to_string())?;
         let limits = Limits {
             timeout: self.settings.timeout,
             body_bytes_max: RESPONSE_BYTES_MAX,
@@ -220,7 +252,7 @@ impl Shared {
         if !response.status.is_success() {
             return Err(format!("the server responded with {}", response.status));
         }
-        KeySet::from_fetched(&response.body).map_err(|error| error.to_string())
+        Ok(response.body)
     }
 
     fn record_success(&self, keys: Arc<KeySet>) {

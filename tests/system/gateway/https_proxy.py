@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
-# summary: A node's calls for ACME, key sets, authorization and spans, through tinyproxy and Squid
+# summary: A node's calls for ACME, discovery, key sets, authorization and spans, through tinyproxy and Squid
 # needs: root ip unshare openssl pebble-challtestsrv caddy=conda:caddy tinyproxy=apt:tinyproxy-bin
 # needs: squid=deb:squid,apt:squid-common,apt:libecap3,apt:libltdl7,apt:libnetfilter-conntrack3
 """Checks --https-proxy and HTTPS_PROXY against two real proxies that require a password.
@@ -27,7 +27,7 @@ from step_ca import StepCa
 PROXY_SOURCE, NODE_IP = "127.0.8.1", "127.0.7.1"
 PASSWORD = "hunter2"
 URL = f"http://ann:{PASSWORD}@proxy.test:3128"
-CALLS = {"keys.test", "authz.test", "spans.test"}
+CALLS = {"issuer.test", "keys.test", "authz.test", "spans.test"}
 TINYPROXY = f"""
 Listen 127.0.0.1
 Port 3128
@@ -63,7 +63,7 @@ name: api
 listeners: [api]
 domains: ["*"]
 filters:
-  - jwt: {{ issuer: me, audiences: [api], jwks: {{ url: "https://keys.test:{port}/" }} }}
+  - jwt: {{ issuer: "https://issuer.test:{port}", audiences: [api], jwks: {{ discover: true }} }}
   - ext_authz: {{ url: "https://authz.test:{port}", timeout: 30s }}
 routes: [{{ respond: {{ status: 200 }} }}]
 """
@@ -77,7 +77,8 @@ class Outside(Handler):
         if not self.headers.get("user-agent", "").startswith("skein/") or "proxy-authorization" in self.headers:
             return self.respond(403)
         self.server.state.sources[self.connection.server_name] = self.client_address[0]
-        self.respond(200, self.server.state.key_set)
+        is_discovery = self.path == "/.well-known/openid-configuration"
+        self.respond(200, self.server.state.discovery if is_discovery else self.server.state.key_set)
 
     do_POST = do_GET
 
@@ -91,12 +92,13 @@ class Calls:
         openssl(box, "genrsa -out jwt.key 2048")
         modulus = bytes.fromhex(openssl(box, "rsa -in jwt.key -noout -modulus").decode().split("=")[1])
         self.key_set = json.dumps({"keys": [{"kty": "RSA", "n": base64url(modulus), "e": "AQAB"}]})
-        claims = {"iss": "me", "aud": "api", "exp": 1 << 32}
-        self.token = make_jwt("RS256", claims, lambda it: openssl(box, "dgst -sha256 -sign jwt.key", it.encode()))
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(*make_certificate(box, "outside", ",".join(f"DNS:{it}" for it in CALLS), ca="root"))
         tls.sni_callback = lambda stream, name, _: setattr(stream, "server_name", name)
         self.server = Upstream(handler=Outside, state=self, tls=tls)
+        claims = {"iss": f"https://issuer.test:{self.server.port}", "aud": "api", "exp": 1 << 32}
+        self.discovery = json.dumps({"issuer": claims["iss"], "jwks_uri": f"https://keys.test:{self.server.port}/"})
+        self.token = make_jwt("RS256", claims, lambda it: openssl(box, "dgst -sha256 -sign jwt.key", it.encode()))
 
     def start_node(self, *flags: str, **environment: str) -> Node:
         node = LoopbackNode(self.box, "n1", NODE_IP, "--workers=1", *flags)

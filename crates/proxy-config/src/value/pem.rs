@@ -3,7 +3,7 @@
 //! Ensures that no private key is stored in a readable field. Whether a certificate is usable is
 //! checked by the node. No error quotes the input, which may be a key.
 
-mod blocks;
+pub(crate) mod blocks;
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,7 +23,7 @@ const CERTIFICATE: &str = "CERTIFICATE";
 /// A certificate that may be followed by OpenSSL's trust settings (`openssl x509 -trustout`).
 const TRUSTED: &str = "TRUSTED CERTIFICATE";
 /// Every label of a certificate. All are stored as the first, which is the only one that 0.1 reads.
-const CERTIFICATES: [&str; 4] = [
+pub(crate) const CERTIFICATES: [&str; 4] = [
     CERTIFICATE,
     "X509 CERTIFICATE",
     "X.509 CERTIFICATE",

@@ -28,7 +28,8 @@ impl KeyFile {
     pub(super) fn new(cache_dir: &Path, settings: &RemoteJwks) -> Self {
         // Keys that were fetched with one CA must not be trusted by a filter with another.
         let ca = settings.trusted_ca.as_ref().map(ToString::to_string);
-        let origin = format!("{} {}", settings.url, ca.unwrap_or_default());
+        let kind = if settings.discovers { "issuer " } else { "" };
+        let origin = format!("{kind}{} {}", settings.url, ca.unwrap_or_default());
         let dir = cache_dir.join("jwks");
         let path = dir.join(format!(
             "{}.json",

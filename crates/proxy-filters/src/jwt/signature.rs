@@ -1,19 +1,22 @@
 //! Chooses the keys for a token, and verifies its signature.
 
+use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::DecodingKey;
-use proxy_config::filter::jwt::{Curve, KeyMaterial, KeySet, PublicKey};
+use proxy_config::filter::jwt::{
+    Algorithm, CANDIDATE_KEYS_MAX, Curve, KeyMaterial, KeySet, PublicKey,
+};
 
 use super::rejection::Rejection;
-use super::token::Token;
-
-/// The maximum number of keys to try for one token, which matters if it has no `kid`.
-const CANDIDATES_MAX: usize = 8;
+use super::token::{Scheme, Token};
 
 /// Verifies `token` with the keys of the provider at this position.
 pub(super) fn verify(token: &Token<'_>, keys: &KeySet, provider: usize) -> Result<(), Rejection> {
+    let Scheme::PublicKey(algorithm) = token.algorithm else {
+        return Err(Rejection::UnsupportedAlgorithm);
+    };
     let id = token.key_id.as_deref();
     let has_id = |key: &PublicKey| id.is_some() && key.id() == id;
     let is_named = keys.keys().iter().any(has_id);
@@ -23,26 +26,39 @@ pub(super) fn verify(token: &Token<'_>, keys: &KeySet, provider: usize) -> Resul
         } else {
             id.is_none() || key.id().is_none()
         };
-        may_be_meant && key.fits(token.algorithm)
+        may_be_meant && key.fits(algorithm)
     };
     let mut candidates = keys
         .keys()
         .iter()
         .filter(is_candidate)
-        .take(CANDIDATES_MAX)
+        .take(CANDIDATE_KEYS_MAX)
         .peekable();
     match candidates.peek() {
         None if is_named => Err(Rejection::WrongAlgorithm),
         None => Err(Rejection::UnknownKey { provider }),
-        Some(_) => match candidates.any(|key| is_signed_by(token, key)) {
+        Some(_) => match candidates.any(|key| is_signed_by(token, algorithm, key)) {
             true => Ok(()),
             false => Err(Rejection::InvalidSignature),
         },
     }
 }
 
-/// `key` must fit the token's algorithm.
-fn is_signed_by(token: &Token<'_>, key: &PublicKey) -> bool {
+/// Verifies `token` with shared secrets, whatever its `kid`.
+pub(super) fn verify_hmac(token: &Token<'_>, secrets: &[Vec<u8>]) -> Result<(), Rejection> {
+    let Scheme::Hmac(algorithm) = token.algorithm else {
+        return Err(Rejection::WrongAlgorithm);
+    };
+    let tag = URL_SAFE_NO_PAD.decode(token.signature).unwrap_or_default();
+    let mut keys = secrets.iter().map(|it| hmac::Key::new(algorithm, it));
+    match keys.any(|key| hmac::verify(&key, token.message.as_bytes(), &tag).is_ok()) {
+        true => Ok(()),
+        false => Err(Rejection::InvalidSignature),
+    }
+}
+
+/// `key` must fit `algorithm`.
+fn is_signed_by(token: &Token<'_>, algorithm: Algorithm, key: &PublicKey) -> bool {
     let message = token.message.as_bytes();
     let key = match key.material() {
         KeyMaterial::Rsa { modulus, exponent } => {
@@ -63,10 +79,5 @@ fn is_signed_by(token: &Token<'_>, key: &PublicKey) -> bool {
     };
     let verify =
         |algorithm| jsonwebtoken::crypto::verify(token.signature, message, &key, algorithm);
-    token
-        .algorithm
-        .name()
-        .parse()
-        .and_then(verify)
-        .unwrap_or(false)
+    algorithm.name().parse().and_then(verify).unwrap_or(false)
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use proxy_config::filter::jwt::Algorithm;
@@ -12,7 +13,7 @@ use crate::api::request::Claims;
 
 /// A well-formed token.
 pub(super) struct Token<'a> {
-    pub(super) algorithm: Algorithm,
+    pub(super) algorithm: Scheme,
     pub(super) key_id: Option<String>,
     pub(super) claims: Claims,
     pub(super) lifetime: Lifetime,
@@ -33,7 +34,7 @@ impl<'a> Token<'a> {
         let [header, payload, signature] = [header, payload, signature].map(without_padding);
         let (header, claims) = (decode_object(header)?, decode_object(payload)?);
         let algorithm = member(&header, "alg", Value::as_str)?.ok_or(Rejection::Malformed)?;
-        let algorithm = Algorithm::from_name(algorithm).ok_or(Rejection::UnsupportedAlgorithm)?;
+        let algorithm = Scheme::from_name(algorithm).ok_or(Rejection::UnsupportedAlgorithm)?;
         // RFC 7515, 4.1.11: `crit` lists extensions that must be understood, and none is.
         if header.contains_key("crit") {
             return Err(Rejection::UnsupportedExtension);
@@ -65,6 +66,24 @@ impl<'a> Token<'a> {
             one => one.map(std::slice::from_ref).unwrap_or_default(),
         };
         audiences.iter().filter_map(Value::as_str)
+    }
+}
+
+/// A token's `alg`. A provider has keys for only one of the two kinds.
+#[derive(Clone, Copy)]
+pub(super) enum Scheme {
+    PublicKey(Algorithm),
+    Hmac(hmac::Algorithm),
+}
+
+impl Scheme {
+    fn from_name(name: &str) -> Option<Self> {
+        Some(match name {
+            "HS256" => Self::Hmac(hmac::HMAC_SHA256),
+            "HS384" => Self::Hmac(hmac::HMAC_SHA384),
+            "HS512" => Self::Hmac(hmac::HMAC_SHA512),
+            _ => Self::PublicKey(Algorithm::from_name(name)?),
+        })
     }
 }
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::HeaderValue;
-use proxy_config::filter::jwt::{Jwks, Jwt, KeySet, Provider, find_claim};
+use proxy_config::filter::jwt::{Jwks, Jwt, KeySet, Provider, find_claim, hmac_key_error};
+use proxy_config::secret::{SecretValue, SecretValueSource, trim_value};
 use serde_json::Value;
 
 use super::rejection::Rejection;
@@ -28,6 +29,7 @@ pub(super) struct Verifier {
 
 enum Keys {
     Inline(Arc<KeySet>),
+    Hmac(Vec<Vec<u8>>),
     Remote(Arc<RemoteKeys>),
 }
 
@@ -50,6 +52,10 @@ impl Verifier {
     ) -> Result<Self, StartError> {
         let start = |provider: &Provider| match &provider.jwks {
             Jwks::Inline(keys) => Ok(Keys::Inline(keys.clone())),
+            Jwks::Hmac(sources) => {
+                let keys = sources.iter().map(|source| hmac_key(source, node));
+                keys.collect::<Result<_, _>>().map(Keys::Hmac)
+            }
             Jwks::Remote(remote) => {
                 let (permits, cache_dir) = (node.permits_of(namespace), node.cache_dir.as_deref());
                 let keys = node
@@ -78,11 +84,14 @@ impl Verifier {
             .position(is_issuer)
             .ok_or(Rejection::WrongIssuer)?;
         let generation = self.generation(provider);
-        let keys = match &self.keys[provider] {
-            Keys::Inline(keys) => keys.clone(),
-            Keys::Remote(remote) => remote.keys().ok_or(Rejection::NoKeys { provider })?,
-        };
-        signature::verify(&token, &keys, provider)?;
+        match &self.keys[provider] {
+            Keys::Inline(keys) => signature::verify(&token, keys, provider)?,
+            Keys::Hmac(secrets) => signature::verify_hmac(&token, secrets)?,
+            Keys::Remote(remote) => {
+                let keys = remote.keys().ok_or(Rejection::NoKeys { provider })?;
+                signature::verify(&token, &keys, provider)?;
+            }
+        }
         let audiences = &providers[provider].audiences;
         let is_allowed = |audience: &str| audiences.iter().any(|allowed| allowed == audience);
         if !audiences.is_empty() && !token.audiences().any(is_allowed) {
@@ -107,7 +116,7 @@ impl Verifier {
 
     pub(super) fn remote_keys(&self, provider: usize) -> Option<&RemoteKeys> {
         match &self.keys[provider] {
-            Keys::Inline(_) => None,
+            Keys::Inline(_) | Keys::Hmac(_) => None,
             Keys::Remote(remote) => Some(remote),
         }
     }
@@ -136,6 +145,19 @@ impl Verifier {
             headers: claims.chain(payload).collect(),
         }
     }
+}
+
+fn hmac_key(source: &SecretValueSource, node: &NodeContext) -> Result<Vec<u8>, StartError> {
+    let value = node.open_secret(source)?;
+    if let Some(error) = hmac_key_error(&SecretValue::new(&value)) {
+        let SecretValueSource { name, key, .. } = source;
+        return Err(StartError(format!("Secret/{name}: values.{key} {error}")));
+    }
+    // Random bytes may end like a line.
+    Ok(match str::from_utf8(&value) {
+        Ok(_) => trim_value(&value).to_vec(),
+        Err(_) => value,
+    })
 }
 
 /// Checks only the signature and the lifetime. The error is the rule that the token breaks.

@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::api::request::Claims;
+use crate::discovery::{self, quoted};
 use crate::jwt::verify_once;
 use crate::session_store::lock;
 
@@ -124,20 +125,9 @@ impl Provider {
     }
 
     async fn discover(&self) -> Result<Metadata, Failure> {
-        let issuer = self.settings.issuer.to_string();
-        let issuer = issuer.trim_end_matches('/');
-        let request = Request::get(format!("{issuer}/.well-known/openid-configuration"));
+        let issuer = &self.settings.issuer;
+        let request = Request::get(discovery::document_url(issuer));
         let found: Metadata = self.json("discovery", request, String::new()).await?;
-        if found.issuer.trim_end_matches('/') != issuer {
-            let other = quoted(&found.issuer);
-            return Err(Failure::Refused(format!(
-                "the provider's issuer is {other}; set `issuer` to that"
-            )));
-        }
-        let is_safe = |url: &String| {
-            url.starts_with("https://")
-                || (url.starts_with("http://") && !self.settings.issuer.is_https())
-        };
         let required = [
             &found.authorization_endpoint,
             &found.token_endpoint,
@@ -147,17 +137,9 @@ impl Provider {
             .userinfo_endpoint
             .iter()
             .chain(&found.end_session_endpoint);
-        let insecure = required
-            .into_iter()
-            .chain(optional)
-            .find(|url| !is_safe(url));
-        match insecure {
-            Some(url) => Err(Failure::Refused(format!(
-                "the endpoint {} is not an https URL",
-                quoted(url)
-            ))),
-            None => Ok(found),
-        }
+        let endpoints = required.into_iter().chain(optional);
+        discovery::check(issuer, &found.issuer, endpoints).map_err(Failure::Refused)?;
+        Ok(found)
     }
 
     /// Exchanges a code or a refresh token.
@@ -294,11 +276,6 @@ fn check_claims(claims: &Claims, issuer: &str, client: &str) -> Result<(), &'sta
 pub(super) fn with_query(url: &str, fields: &[(&str, &str)]) -> String {
     let separator = if url.contains('?') { '&' } else { '?' };
     format!("{url}{separator}{}", form(fields))
-}
-
-/// Untrusted text for a log.
-pub(super) fn quoted(text: &str) -> String {
-    format!("{:?}", text.chars().take(200).collect::<String>())
 }
 
 fn form(fields: &[(&str, &str)]) -> String {

@@ -1,5 +1,6 @@
 //! Tests of `jwt` through the proxy.
 
+use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -253,4 +254,70 @@ async fn an_https_key_server_must_have_a_certificate_from_the_trusted_ca() {
         gateway.get(Protocol::Http1, "/", &headers).await.status,
         503
     );
+}
+
+fn hs256(secret: &[u8], issuer: &str) -> String {
+    let parts = [json!({ "alg": "HS256" }), json!({ "iss": issuer })];
+    let message = parts.map(|it| BASE64.encode(it.to_string())).join(".");
+    let tag = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, secret),
+        message.as_bytes(),
+    );
+    format!("Bearer {message}.{}", BASE64.encode(tag))
+}
+
+#[tokio::test]
+async fn hmac_pem_and_discovered_keys_verify_only_their_own_tokens() {
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let issuer = Issuer(Ed25519KeyPair::from_pkcs8(&key.serialize_der()).unwrap());
+    let (keys, pem, secret) = (issuer.key_set(), key.public_key_pem(), "s".repeat(32));
+    let key_server = Backend::http(move |_| ok(&keys)).await;
+    let jwks_uri = format!("http://{}/keys", key_server.address);
+    let provider = Backend::http(move |request| {
+        let issuer = format!("http://{}", request.header("host")[0]);
+        ok(&json!({ "issuer": issuer, "jwks_uri": jwks_uri }).to_string())
+    })
+    .await;
+    let url = format!("http://{}", provider.address);
+    let impostor = format!("{url}/tenant");
+    let filters = json!([{ "jwt": { "providers": [
+        { "issuer": "hmac", "jwks": { "hmac": { "secret": "tokens", "key": "key" } } },
+        { "issuer": "pem", "jwks": { "pem": pem } },
+        { "issuer": url, "jwks": { "discover": true, "timeout": "1m" } },
+        { "issuer": impostor, "jwks": { "discover": true, "timeout": "1m" } },
+    ] } }]);
+    let values = json!({ "key": format!("{secret}\r\n") });
+    let yaml = with_filters(&filters.to_string());
+    let gateway = Gateway::start(&format!(
+        "{yaml}---\nkind: Secret\nname: tokens\nvalues: {values}\n"
+    ))
+    .await;
+    gateway
+        .proxy
+        .wait_for_metric("skein_jwks_fetches_total", "success", 1.0)
+        .await;
+    let signed = |name: &str| issuer.bearer(&json!({ "iss": name }));
+    for (token, rule) in [
+        (hs256(secret.as_bytes(), "hmac"), None),
+        (signed("pem"), None),
+        (signed(&url), None),
+        (signed(&impostor), Some("no keys available")),
+        (signed("hmac"), Some("algorithm does not fit the key")),
+        (hs256(b"", "hmac"), Some("invalid signature")),
+        (hs256(pem.as_bytes(), "pem"), Some("unsupported algorithm")),
+        (
+            hs256(secret.as_bytes(), &url),
+            Some("unsupported algorithm"),
+        ),
+    ] {
+        let reply = gateway
+            .get(PROTOCOLS[0], "/", &[("authorization", &token)])
+            .await;
+        if let Some(rule) = rule {
+            let line = gateway.log_line(reply.header("x-request-id")).await;
+            assert_eq!(line["details"], format!("jwt: {rule}"));
+        } else {
+            reply.assert_ok();
+        }
+    }
 }

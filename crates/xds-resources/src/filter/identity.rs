@@ -93,7 +93,7 @@ pub(super) fn basic_auth(settings: &BasicAuth, cx: &Context<'_>) -> Result<Vec<S
     Ok(steps)
 }
 
-pub(super) fn jwt(settings: &Jwt, at: &Place, cx: &mut Context<'_>) -> Step {
+pub(super) fn jwt(settings: &Jwt, at: &Place, cx: &mut Context<'_>) -> Result<Step, Refusal> {
     let Jwt {
         providers,
         policy,
@@ -118,7 +118,7 @@ pub(super) fn jwt(settings: &Jwt, at: &Place, cx: &mut Context<'_>) -> Step {
     for (index, own) in providers.iter().enumerate() {
         let name = format!("provider-{index}");
         accepted.push(json!({"provider_name": name}));
-        named.insert(name, merged(provider(own, at, cx), common.clone()));
+        named.insert(name, merged(provider(own, at, cx)?, common.clone()));
     }
     if policy.is_optional {
         accepted.push(json!({"allow_missing": {}}));
@@ -128,8 +128,8 @@ pub(super) fn jwt(settings: &Jwt, at: &Place, cx: &mut Context<'_>) -> Step {
         _ => json!({"requires_any": {"requirements": accepted}}),
     };
     let fields = json!({"providers": named, "requirement_map": {"token": requirement}});
-    Step::new("jwt_authn", "JwtAuthentication", fields)
-        .with_route("PerRouteConfig", json!({"requirement_name": "token"}))
+    Ok(Step::new("jwt_authn", "JwtAuthentication", fields)
+        .with_route("PerRouteConfig", json!({"requirement_name": "token"})))
 }
 
 fn token_sources(policy: &CredentialPolicy, at: &Place, cx: &mut Context<'_>) -> Value {
@@ -156,7 +156,7 @@ fn token_sources(policy: &CredentialPolicy, at: &Place, cx: &mut Context<'_>) ->
     })
 }
 
-fn provider(provider: &Provider, at: &Place, cx: &mut Context<'_>) -> Value {
+fn provider(provider: &Provider, at: &Place, cx: &mut Context<'_>) -> Result<Value, Refusal> {
     let Provider {
         issuer,
         audiences,
@@ -164,9 +164,18 @@ fn provider(provider: &Provider, at: &Place, cx: &mut Context<'_>) -> Value {
     } = provider;
     let keys = match jwks {
         Jwks::Inline(keys) => json!({"local_jwks": {"inline_string": json!(**keys).to_string()}}),
+        Jwks::Hmac(_) => {
+            let reason = "Envoy would need the HMAC key in its listener, not in a secret";
+            return Err(Refusal::new("jwks", reason));
+        }
+        Jwks::Remote(remote) if remote.discovers => {
+            let reason = "Envoy cannot discover keys, and needs their `url`";
+            return Err(Refusal::new("jwks", reason));
+        }
         Jwks::Remote(remote) => {
             let RemoteJwks {
                 url,
+                discovers: _,
                 trusted_ca,
                 refresh,
                 timeout,
@@ -184,5 +193,8 @@ fn provider(provider: &Provider, at: &Place, cx: &mut Context<'_>) -> Value {
             }})
         }
     };
-    merged(json!({"issuer": issuer, "audiences": audiences}), keys)
+    Ok(merged(
+        json!({"issuer": issuer, "audiences": audiences}),
+        keys,
+    ))
 }

@@ -2,6 +2,7 @@
 
 mod key;
 mod key_set;
+mod pem;
 mod provider;
 
 use std::collections::{BTreeMap, HashSet};
@@ -24,8 +25,10 @@ use crate::value::http::HeaderName;
 use crate::value::is_default;
 use crate::value::units::Time;
 pub use key::{Algorithm, Curve, KeyMaterial, PublicKey};
-pub use key_set::{KeySet, SkippedKeys};
-pub use provider::{Jwks, JwksSpec, JwtProviderSpec, Provider, RemoteJwks};
+pub use key_set::{CANDIDATE_KEYS_MAX, KeySet, SkippedKeys};
+pub use pem::PublicKeyPem;
+pub(super) use provider::is_issuer;
+pub use provider::{Jwks, JwksSpec, JwtProviderSpec, Provider, RemoteJwks, hmac_key_error};
 
 const PROVIDERS_MAX: usize = 32;
 const CLAIM_HEADERS_MAX: usize = 64;
@@ -133,9 +136,9 @@ impl FilterSettings for JwtSpec {
         if providers.is_empty() {
             provider::validate_claims(issuer.as_deref(), audiences, at);
             match jwks {
-                Some(jwks) => jwks.validate(at.field("jwks")),
+                Some(jwks) => jwks.validate(issuer.as_deref(), at.field("jwks")),
                 None => at.reject(
-                    "`jwks` is missing; add `jwks: { url: URL }` or `jwks: { inline: JSON }`",
+                    "`jwks` is missing; add `jwks: { url: URL }` or `jwks: { discover: true }`",
                 ),
             }
         } else {
@@ -163,7 +166,7 @@ impl FilterSettings for JwtSpec {
         let listed =
             listed.map(|(index, it)| (&it.jwks, format!("{path}.providers[{index}].jwks")));
         let all = own.chain(listed);
-        all.filter_map(|(jwks, path)| jwks.reference(namespace, &path))
+        all.flat_map(|(jwks, path)| jwks.references(namespace, &path))
             .collect()
     }
 
@@ -185,7 +188,7 @@ impl FilterSettings for JwtSpec {
             Some(jwks) => Box::new([Provider {
                 issuer: issuer.clone(),
                 audiences: audiences.clone(),
-                jwks: jwks.compile(context)?,
+                jwks: jwks.compile(issuer.as_deref(), context)?,
             }]),
             None => providers
                 .iter()

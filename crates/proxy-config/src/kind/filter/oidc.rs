@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::FilterSettings;
 use super::credentials::{is_printable, one_or_more};
-use super::jwt::{ClaimHeader, validate_claim_headers};
+use super::jwt::{ClaimHeader, is_issuer, validate_claim_headers};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::secret::secret_dependency;
@@ -134,7 +134,7 @@ impl FilterSettings for OidcSpec {
             session_lifetime,
         } = self;
         at.field("issuer").reject_if(
-            issuer.uri().query().is_some() || issuer.uri().path().contains("/.well-known/"),
+            !is_issuer(issuer),
             "this is not an issuer; copy `issuer` from the provider's discovery document",
         );
         at.field("client_id").reject_if(

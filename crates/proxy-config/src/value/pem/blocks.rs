@@ -1,4 +1,4 @@
-//! Splits the text of a Secret's field into PEM blocks.
+//! Splits the text of a field into PEM blocks.
 //!
 //! Every BEGIN line yields a block or an error; only lines that start with `#` are comments. No
 //! error quotes the text, which may be a private key.
@@ -25,14 +25,15 @@ const ENCODED_DER: &str = "it is DER or PKCS#12 in base64, not PEM; decode it wi
      pkcs12 -nodes`";
 const BINARY: &str = "it is binary or UTF-16, not PEM; convert it with `openssl x509 -inform DER`, \
     `openssl pkey -inform DER`, `openssl pkcs12 -nodes` or `iconv -f UTF-16`";
-const PATH: &str = "it is a path; a Secret holds the PEM text itself, so paste the file's contents";
+const PATH: &str =
+    "it is a path; this field holds the PEM text itself, so paste the file's contents";
 
 /// One PEM block. It is displayed in its canonical form.
-pub(super) struct Block {
-    pub(super) label: String,
+pub(crate) struct Block {
+    pub(crate) label: String,
     /// The base64 lines as they were wrapped, so that a stored Secret reads back unchanged.
     lines: String,
-    pub(super) der: Vec<u8>,
+    pub(crate) der: Vec<u8>,
     /// By its label (PKCS#8) or by its `Proc-Type` header (RFC 1421).
     pub(super) is_encrypted: bool,
 }
@@ -45,7 +46,7 @@ impl fmt::Display for Block {
 }
 
 /// The blocks of a text, in order. Empty if it is ordinary text without any.
-pub(super) fn blocks(text: &str) -> Result<Vec<Block>, ValueError> {
+pub(crate) fn blocks(text: &str) -> Result<Vec<Block>, ValueError> {
     split(text).map_err(|error| ValueError(error.into()))
 }
 

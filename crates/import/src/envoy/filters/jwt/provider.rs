@@ -120,7 +120,7 @@ fn keys(provider: Field<'_>, cx: &Context<'_, '_>) -> Result<Value, Lost> {
     let spec = serde_json::from_value::<JwtSpec>(json!({"jwks": {"inline": text}}));
     let keys = spec.ok().map(|spec| json!(spec)["jwks"].take());
     let why = "this provider's tokens are not accepted, because Skein cannot use its keys; use \
-               public RSA, EC or Ed25519 keys, and no HMAC secrets";
+               public RSA, EC or Ed25519 keys, or put an HMAC key into a Secret for `jwks.hmac`";
     let keys = keys.ok_or_else(|| lost(source, Impact::Security, why))?;
     if text.contains("\"oct\"") {
         source.differs(

@@ -93,7 +93,7 @@ fn a_bad_inline_key_is_an_error_and_a_bad_fetched_key_is_skipped() {
         (with(rsa(2048), "d", json!("hunter2")), "is private"),
         (
             json!({ "kty": "oct", "alg": "HS256", "k": "hunter2" }),
-            "HMAC is not supported",
+            "`jwks.hmac`",
         ),
         (
             with(ec.clone(), "alg", json!("ES384")),
@@ -184,6 +184,12 @@ fn invalid_jwt_settings_are_rejected() {
     for (fields, error) in [
         ("issuer: a", "`jwks` is missing"),
         ("jwks: {}", "exactly one source"),
+        (
+            "jwks: { url: 'https://a', hmac: { secret: a, key: b } }",
+            "exactly one source",
+        ),
+        ("issuer: a, jwks: { discover: true }", "not an issuer's URL"),
+        ("jwks: { pem: text }", "0 PEM blocks"),
         ("jwks: { inline: '[]' }", "not a key set"),
         (
             "jwks: { url: 'http://id.test', trusted_ca: ca }",

@@ -13,7 +13,7 @@ use serde_json::Value;
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 const ED25519: &str = "Ed25519";
 
-/// A signature algorithm. `none` and HMAC are deliberately absent.
+/// A public-key algorithm. `none` and HMAC are absent, so that no public key can fit them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of RFC 7518, 3.1")]
 pub enum Algorithm {
@@ -210,7 +210,7 @@ impl Serialize for PublicKey {
 /// Why a key cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KeyError {
-    #[error("is private or a shared secret; use a set of public keys, since HMAC is not supported")]
+    #[error("is private or a shared secret; use a set of public keys, or `jwks.hmac` for a secret")]
     Secret,
     #[error("is an RSA key of {0} bits; use 2048 to 8192 bits")]
     RsaSize(usize),

@@ -12,6 +12,8 @@ use serde_json::Value;
 use super::key::{Jwk, KeyError, PublicKey};
 use crate::value::ValueError;
 
+/// The maximum number of keys to try for one token, which matters if no `kid` selects one.
+pub const CANDIDATE_KEYS_MAX: usize = 8;
 /// The maximum number of usable keys in a set.
 const KEYS_MAX: usize = 1024;
 /// The most skipped keys that a message names, and the most characters of each `kid`.
@@ -61,7 +63,7 @@ impl KeySet {
         Self::new(keys, &skipped)
     }
 
-    fn new(keys: Vec<PublicKey>, skipped: &SkippedKeys) -> Result<Self, ValueError> {
+    pub(super) fn new(keys: Vec<PublicKey>, skipped: &SkippedKeys) -> Result<Self, ValueError> {
         match keys.len() {
             0 if !skipped.is_empty() => {
                 Err(ValueError(format!("the set has no usable key; {skipped}")))
@@ -121,7 +123,7 @@ fn json_keys(json: &[u8]) -> Result<Vec<Value>, ValueError> {
     match set.get_mut("keys").map(Value::take) {
         Some(Value::Array(keys)) => Ok(keys),
         _ if set.get("jwks_uri").is_some() => Err(ValueError(
-            "this is an OpenID discovery document; use the URL in its `jwks_uri`".into(),
+            "this is an OpenID discovery document; use the URL in its `jwks_uri`, or `discover: true`".into(),
         )),
         _ => Err(ValueError(NOT_A_SET.into())),
     }
@@ -132,6 +134,11 @@ impl FromStr for KeySet {
     type Err = ValueError;
 
     fn from_str(json: &str) -> Result<Self, ValueError> {
+        if json.trim_start().starts_with("-----BEGIN") {
+            return Err(ValueError(
+                "this is PEM, not a JSON Web Key Set; move it to `pem`".into(),
+            ));
+        }
         let read = |(index, key): (usize, Value)| {
             Jwk::deserialize(key)
                 .map_err(|_| ValueError(format!("keys[{index}] {}", KeyError::Malformed)))
