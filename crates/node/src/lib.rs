@@ -10,6 +10,7 @@
 //! | `mesh` | Membership, endpoint discovery, rate limit shares, reports and scheduled snapshots |
 //! | `config` | Admission, history, staging and activation of the config |
 //! | `acme` | Obtaining, renewing and serving managed certificates |
+//! | `tickets` | The shared keys of TLS session tickets |
 //! | `services` | Instances, certificates and names of services |
 //! | `oidc` | Storing the sessions of `oidc` filters |
 //! | `agent` | The feed from servers to agents, at both ends |
@@ -33,6 +34,7 @@ mod oidc;
 mod rollouts;
 mod runtime;
 mod services;
+mod tickets;
 mod trust;
 mod xds;
 

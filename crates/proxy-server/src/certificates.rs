@@ -15,7 +15,9 @@ use std::thread;
 use std::time::Duration;
 
 use proxy_config::compiled::{ClusterTls, CompiledConfig, Listener, ResourceName};
-use tls::{ClientContext, Expiry, LoadError, ServerContext};
+use tls::{
+    ClientContext, Expiry, LoadError, ServerContext, ServerSettings, SharedTickets, TicketKeys,
+};
 use tokio::sync::watch;
 
 use crate::certificates::private_keys::PrivateKeys;
@@ -40,6 +42,7 @@ pub struct ClusterError {
 pub(crate) struct Certificates {
     loaded: Arc<Mutex<Loaded>>,
     pub(crate) keys: Arc<dyn PrivateKeys>,
+    pub(crate) ticket_keys: TicketKeys,
 }
 
 /// The state shared with the reload thread.
@@ -88,7 +91,11 @@ impl Certificates {
         thread::Builder::new()
             .name("certificates".into())
             .spawn(move || watch_files(&weak, reload_interval, &*thread_keys))?;
-        Ok(Self { loaded, keys })
+        Ok(Self {
+            loaded,
+            keys,
+            ticket_keys: TicketKeys::default(),
+        })
     }
 
     /// Loads the acceptors of a config's TLS listeners. Unchanged ones are reused.
@@ -106,7 +113,13 @@ impl Certificates {
                 acceptors.insert(name.clone(), Ok(current.clone()));
                 continue;
             }
-            let acceptor = acceptor_settings(tls, &*self.keys).and_then(|settings| match current {
+            let tickets = Some(SharedTickets {
+                keys: self.ticket_keys.clone(),
+                listener: name.to_string(),
+            });
+            let settings =
+                acceptor_settings(tls, &*self.keys).map(|it| ServerSettings { tickets, ..it });
+            let acceptor = settings.and_then(|settings| match current {
                 Some(current) if *current.settings() == settings => Ok(current),
                 Some(current) => current.reconfigure(settings).map(Arc::new),
                 None => ServerContext::load(settings).map(Arc::new),

@@ -1,8 +1,8 @@
 //! TLS for the node's ports and for the proxy: loading, validation and hot reload of certificates,
 //! and both sides of a connection.
 //!
-//! This is the only crate that uses rustls, whose types appear in no public signature. It does not
-//! authorize anything, and knows application protocols only by their ALPN names.
+//! This is the only crate that uses rustls, whose types are public only for QUIC's keys. It does
+//! not authorize anything, and knows application protocols only by their ALPN names.
 
 mod clock;
 mod error;
@@ -37,7 +37,9 @@ pub use proxy::client_policy::HandshakePolicy;
 pub use proxy::downstream::{ClientAuth, Expiry, ServerContext, ServerSettings};
 pub use proxy::inspect::ServedChain;
 pub use proxy::managed::{ACME_ALPN, ChallengeContext, ServerCertificate};
+pub use proxy::quic::{QuicContext, QuicSession};
 pub use proxy::session::{Negotiated, Session};
+pub use proxy::tickets::{SharedTickets, TicketKey, TicketKeys};
 pub use proxy::upstream::{ClientContext, ClientSettings};
 pub use source::{LoadError, PemSource, TlsFiles};
 #[doc(hidden)]

@@ -4,6 +4,8 @@ pub(crate) mod client_policy;
 pub(crate) mod downstream;
 pub(crate) mod inspect;
 pub(crate) mod managed;
+pub(crate) mod quic;
 pub(crate) mod session;
 pub(crate) mod sni;
+pub(crate) mod tickets;
 pub(crate) mod upstream;

@@ -17,6 +17,7 @@ use crate::mesh::reports::attach_to_servers;
 use crate::oidc;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, tasks};
+use crate::tickets;
 use crate::trust::identity::keeper::{Keeper, Source};
 use crate::trust::identity::local::LocalIdentity;
 
@@ -137,6 +138,10 @@ impl<'a> Agent<'a> {
             "managed certificates",
             certificates.follow(replica.certificates()),
         );
+        let (records, keys) = (replica.certificates(), data_plane.data_keys.clone());
+        let record = move || records.borrow().as_ref()?.get(tickets::KEY).cloned();
+        let follow = tickets::local::follow(data_plane.proxy.ticket_keys(), keys, record);
+        tasks.spawn("ticket keys", follow);
         let client = Client {
             replica,
             identity: self.identity.clone(),

@@ -39,6 +39,7 @@ use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
 use crate::runtime::identity::NodeIdentity;
+use crate::tickets;
 use crate::trust::identity::adoption::Adoption;
 use crate::trust::records::Records;
 use crate::trust::secrets::data_keys::Transit;
@@ -253,6 +254,7 @@ impl Node {
             data_plane.active.subscribe(),
         );
         acme::metrics::register(&mut registry, managed, active);
+        tickets::local::register(&mut registry, data_plane.proxy.ticket_keys());
         if let Some(identity) = &self.identity {
             identity.local.register(&mut registry);
         }

@@ -40,9 +40,10 @@ use crate::rollouts::driver::{Driver, Sources};
 use crate::runtime::identity::NodeIdentity;
 use crate::runtime::node::{Node, TaskOutputs};
 use crate::services::certificates::Issuer;
+use crate::tickets::{self, rotation::TicketRotation};
 use crate::trust::identity::keeper::{Keeper, Source};
 use crate::trust::identity::own_record;
-use crate::trust::records::Records;
+use crate::trust::records::{self, Records};
 use crate::trust::secrets::data_keys::{self, Rotation};
 
 /// Starts all tasks except those of the store's server. Call it on the control runtime.
@@ -98,6 +99,7 @@ pub(super) fn start_store_server(node: &Node, store: &Store, server: &StoreServe
     node.tasks.spawn("data key rotation", rotation.run());
     node.tasks.spawn("adoption", node.adoption(server).run());
     start_certificate_tasks(node, store, server);
+    start_ticket_tasks(node, server);
     let cache = node.config_cache.clone();
     let collector = Collector {
         store: store.clone(),
@@ -177,6 +179,22 @@ fn start_certificate_tasks(node: &Node, store: &Store, server: &StoreServer) {
         DnsSolver::new(options, keys.clone()),
     );
     node.tasks.spawn("certificate manager", manager.run());
+}
+
+/// The tasks that rotate the TLS ticket keys, and feed them to the proxy.
+fn start_ticket_tasks(node: &Node, server: &StoreServer) {
+    let (keys, limits) = (&node.data_plane.data_keys, &node.info.options.limits);
+    let store = server.store().clone();
+    let rotation = TicketRotation {
+        store: store.clone(),
+        records: Records::new(server.clone(), keys.clone(), limits.clone()),
+        keys: keys.clone(),
+        config: node.config_cache.clone(),
+    };
+    node.tasks.spawn("ticket key rotation", rotation.run());
+    let record = move || records::get(&store.image(), tickets::KEY);
+    let follow = tickets::local::follow(node.data_plane.proxy.ticket_keys(), keys.clone(), record);
+    node.tasks.spawn("ticket keys", follow);
 }
 
 /// The tasks that feed committed config and endpoints to the proxy.

@@ -16,6 +16,7 @@ pub(crate) fn acceptor_settings(
         .map(|source| certificate_and_key(source, keys));
     Ok(ServerSettings {
         certificates: certificates.collect::<Result<_, _>>()?,
+        tickets: None,
         require_sni_match: tls.strict_sni,
         client_auth: tls.client.as_ref().map(|client| ClientAuth {
             ca: trusted_ca(&client.trusted_ca),

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use rustls::ServerConfig;
-use rustls::server::{NoServerSessionStorage, ProducesTickets};
+use rustls::server::NoServerSessionStorage;
 
 use crate::clock::now;
 use crate::error::advice::REISSUE;
@@ -21,6 +21,7 @@ use crate::proxy::client_policy::{HandshakePolicy, TrustedClients};
 use crate::proxy::managed::ServerCertificate;
 use crate::proxy::session::Session;
 use crate::proxy::sni::{NamedCertificate, SniResolver};
+use crate::proxy::tickets::{SharedTickets, Ticketer};
 use crate::source::{LoadError, PemSource, read};
 use crate::verify::ca::{ClientVerifier, ExpectedNames};
 use crate::version::{Version, versions};
@@ -39,6 +40,8 @@ pub struct ServerSettings {
     pub min_version: Version,
     /// The ALPN protocols, in order of preference; if empty, ALPN is not used.
     pub alpn: Vec<Box<str>>,
+    /// `None` resumes sessions only in this process.
+    pub tickets: Option<SharedTickets>,
 }
 
 /// Client certificate requirements.
@@ -74,6 +77,7 @@ pub(crate) struct Loaded {
     config: Arc<ServerConfig>,
     resolver: Arc<SniResolver>,
     expiries: Vec<Expiry>,
+    ticketer: Option<Ticketer>,
     policy: Arc<HandshakePolicy>,
 }
 
@@ -95,8 +99,8 @@ impl ServerContext {
         Ok(Self(Reloadable::load(settings)?, WarningLimit::default()))
     }
 
-    /// Builds the replacement for this context with new settings. Session tickets stay valid unless
-    /// the client requirements or the minimum version changed.
+    /// Builds the replacement for this context with new settings. Session tickets stay valid while
+    /// the client requirements and the minimum version are unchanged.
     ///
     /// # Errors
     /// As for [`ServerContext::load`].
@@ -128,8 +132,12 @@ impl ServerContext {
     /// # Errors
     /// The system has no source of randomness.
     pub fn session_with(&self, certificate: &ServerCertificate) -> Result<Session, TlsError> {
-        let mut config = ServerConfig::clone(&self.0.current().config);
+        let mut config = self.config();
         config.cert_resolver = certificate.resolver();
+        if let Some(ticketer) = self.ticketer() {
+            ticketer.bind_to(certificate.binding);
+            config.ticketer = Arc::new(ticketer);
+        }
         Session::server(Arc::new(config))
     }
 
@@ -139,6 +147,16 @@ impl ServerContext {
             .current()
             .resolver
             .has_unexpired_match(server_name, now())
+    }
+
+    /// A copy of the active config, to adapt for one handshake.
+    pub(super) fn config(&self) -> ServerConfig {
+        ServerConfig::clone(&self.0.current().config)
+    }
+
+    /// A copy of the active ticketer, unless sessions are never resumed.
+    pub(super) fn ticketer(&self) -> Option<Ticketer> {
+        self.0.current().ticketer.clone()
     }
 
     pub(super) fn resolver(&self) -> Arc<SniResolver> {
@@ -213,8 +231,17 @@ impl Source for ServerSettings {
             not_after: pair.not_after,
         });
         let expiries = expiries.collect();
-        let previous = before.map(|(_, loaded)| Arc::clone(&loaded.config.ticketer));
-        let previous = previous.filter(|ticketer| ticketer.enabled());
+        let previous = before.and_then(|(_, loaded)| loaded.ticketer.as_ref());
+        let ticketer = match self.client_auth {
+            // Resumption does not verify the client certificate again, and each ticket yields
+            // another, so an expired certificate would be accepted forever.
+            Some(_) => None,
+            None => Ticketer::new(
+                self.tickets.as_ref(),
+                pairs.iter().map(|it| it.binding),
+                previous,
+            ),
+        };
         let clients = self.client_auth.as_ref().zip(contents.client_ca.as_ref());
         let clients = clients.map(|(settings, read)| settings.trusted_clients(read));
         let policy = HandshakePolicy {
@@ -223,11 +250,16 @@ impl Source for ServerSettings {
             clients: clients.transpose()?,
         };
         let resolver = Arc::new(SniResolver::new(pairs, self.require_sni_match));
-        let config = self.config(Arc::clone(&resolver), policy.clients.as_ref(), previous)?;
+        let config = self.config(
+            Arc::clone(&resolver),
+            policy.clients.as_ref(),
+            ticketer.clone(),
+        )?;
         Ok(Loaded {
             config: Arc::new(config),
             resolver,
             expiries,
+            ticketer,
             policy: Arc::new(policy),
         })
     }
@@ -251,7 +283,7 @@ impl ServerSettings {
         &self,
         resolver: Arc<SniResolver>,
         trusted: Option<&TrustedClients>,
-        ticketer: Option<Arc<dyn ProducesTickets>>,
+        ticketer: Option<Ticketer>,
     ) -> Result<ServerConfig, LoadError> {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions(self.min_version))
@@ -270,20 +302,12 @@ impl ServerSettings {
             .collect();
         // Resumption uses stateless tickets, which any worker can decrypt.
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        match ticketer.map_or_else(new_ticketer, Ok) {
-            // Resumption does not verify the client certificate again, and each ticket yields
-            // another, so an expired certificate would be accepted forever.
-            Ok(ticketer) if trusted.is_none() => config.ticketer = ticketer,
-            // Client certificates are in use, or the system has no source of randomness.
-            _ => config.send_tls13_tickets = 0,
+        match ticketer {
+            Some(ticketer) => config.ticketer = Arc::new(ticketer),
+            None => config.send_tls13_tickets = 0,
         }
         Ok(config)
     }
-}
-
-/// Encrypts tickets with keys that rotate every six hours, and still accepts the previous key.
-fn new_ticketer() -> Result<Arc<dyn ProducesTickets>, rustls::Error> {
-    rustls::crypto::aws_lc_rs::Ticketer::new()
 }
 
 impl ClientAuth {

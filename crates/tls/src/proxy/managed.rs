@@ -16,6 +16,7 @@ use crate::error::connection::TlsError;
 use crate::load::material::{CertificatePem, certified_key};
 use crate::provider::provider;
 use crate::proxy::session::Session;
+use crate::proxy::tickets::Binding;
 use crate::source::{LoadError, PemSource, read};
 
 /// The ALPN protocol of the TLS-ALPN-01 challenge (RFC 8737, 6.2).
@@ -26,6 +27,7 @@ pub const ACME_ALPN: &str = "acme-tls/1";
 pub struct ServerCertificate {
     resolver: Arc<SingleCertAndKey>,
     not_after: u64,
+    pub(crate) binding: Binding,
 }
 
 impl ServerCertificate {
@@ -34,15 +36,17 @@ impl ServerCertificate {
     /// # Errors
     /// Either is malformed, or they do not match.
     pub fn load(chain: &PemSource, key: &PemSource) -> Result<Self, LoadError> {
-        let (certified, validity) = certified_key(CertificatePem {
+        let pem = CertificatePem {
             chain_source: chain,
             key_source: key,
             chain: &read(chain)?,
             key: &read(key)?,
-        })?;
+        };
+        let (certified, validity) = certified_key(pem)?;
         Ok(Self {
             resolver: Arc::new(certified.into()),
             not_after: validity.not_after,
+            binding: Binding::of_key(pem)?,
         })
     }
 

@@ -39,6 +39,28 @@ pub struct Negotiated {
     pub cipher: &'static str,
 }
 
+impl Negotiated {
+    pub(super) fn new(state: &rustls::CommonState, server_name: Option<&str>) -> Option<Self> {
+        use rustls::CipherSuite as Suite;
+        let version = match state.protocol_version()? {
+            rustls::ProtocolVersion::TLSv1_2 => "TLSv1.2",
+            _ => "TLSv1.3",
+        };
+        // Only for TLS 1.3 do the names in rustls differ from IANA's.
+        let cipher = match state.negotiated_cipher_suite()?.suite() {
+            Suite::TLS13_AES_128_GCM_SHA256 => "TLS_AES_128_GCM_SHA256",
+            Suite::TLS13_AES_256_GCM_SHA384 => "TLS_AES_256_GCM_SHA384",
+            Suite::TLS13_CHACHA20_POLY1305_SHA256 => "TLS_CHACHA20_POLY1305_SHA256",
+            other => other.as_str()?,
+        };
+        Some(Self {
+            server_name: server_name.map(Box::from),
+            version,
+            cipher,
+        })
+    }
+}
+
 /// Logs the failed handshakes with the endpoints of one cluster.
 #[derive(Debug)]
 pub(crate) struct FailureLog {
@@ -202,27 +224,11 @@ impl Session {
 
     /// What the handshake agreed on, once it has got that far.
     pub fn negotiated(&self) -> Option<Negotiated> {
-        use rustls::CipherSuite as Suite;
         let server_name = match &self.connection {
-            Connection::Server(server) => server.server_name().map(Box::from),
+            Connection::Server(server) => server.server_name(),
             Connection::Client(_) => None,
         };
-        let version = match self.connection.protocol_version()? {
-            rustls::ProtocolVersion::TLSv1_2 => "TLSv1.2",
-            _ => "TLSv1.3",
-        };
-        // Only for TLS 1.3 do the names in rustls differ from IANA's.
-        let cipher = match self.connection.negotiated_cipher_suite()?.suite() {
-            Suite::TLS13_AES_128_GCM_SHA256 => "TLS_AES_128_GCM_SHA256",
-            Suite::TLS13_AES_256_GCM_SHA384 => "TLS_AES_256_GCM_SHA384",
-            Suite::TLS13_CHACHA20_POLY1305_SHA256 => "TLS_CHACHA20_POLY1305_SHA256",
-            other => other.as_str()?,
-        };
-        Some(Negotiated {
-            server_name,
-            version,
-            cipher,
-        })
+        Negotiated::new(&self.connection, server_name)
     }
 
     /// The identity in the peer's verified certificate, if it sent one.
@@ -233,6 +239,10 @@ impl Session {
     }
 
     pub(super) fn peer_chain(&self) -> &[CertificateDer<'static>] {
+        // Verified clients get no tickets, so an identity in one was forged by a holder of its key.
+        if matches!(self.connection, Connection::Server(_)) && self.is_resumed() {
+            return &[];
+        }
         self.connection.peer_certificates().unwrap_or_default()
     }
 }

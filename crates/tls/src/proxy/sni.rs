@@ -14,6 +14,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use webpki::EndEntityCert;
 
 use crate::load::material::{CERTIFICATE_HINT, CertificatePem, certified_key};
+use crate::proxy::tickets::Binding;
 use crate::source::LoadError;
 use crate::x509::certificate::has_alt_names;
 use crate::x509::validity::date;
@@ -24,6 +25,7 @@ pub(crate) struct NamedCertificate {
     /// DNS names in lower case, including wildcards such as `*.x`.
     names: Vec<Box<str>>,
     pub(crate) not_after: u64,
+    pub(crate) binding: Binding,
 }
 
 impl NamedCertificate {
@@ -45,6 +47,7 @@ impl NamedCertificate {
             names: names.collect(),
             not_after: validity.not_after,
             key: Arc::new(key),
+            binding: Binding::of_key(pem)?,
         })
     }
 

@@ -12,6 +12,7 @@ use crate::agent::feed::entry::{Entries, Entry};
 use crate::config::cache::CachedConfig;
 use crate::config::edition;
 use crate::config::staging::record::Current;
+use crate::tickets;
 use crate::trust::records;
 
 /// Cheap to clone.
@@ -31,13 +32,14 @@ pub(super) struct Catalog {
     pub(super) modules: Entries,
     /// The records of automatic HTTPS, including those that never leave the servers.
     pub(super) certificates: Entries,
+    pub(super) ticket_keys: Option<Entry>,
     /// The active roll-out, while it has not reached all nodes.
     pub(super) staged: Option<Current>,
     /// The catalog of the agents that wait for `staged`. It has the same sequence number.
     previous: Option<Arc<Self>>,
 }
 
-/// Whether endpoints or certificates may differ between the images.
+/// Whether endpoints, certificates or ticket keys may differ between the images.
 pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
     let Ok(changes) = after.changes_since(before.revision() + 1) else {
         return true;
@@ -45,6 +47,7 @@ pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
     let mut events = changes.flat_map(|changes| &changes.events);
     events.any(|event| event.kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()))
         || records::changed(before, after, acme::PREFIX)
+        || records::changed(before, after, tickets::KEY)
 }
 
 impl Catalog {
@@ -72,6 +75,7 @@ impl Catalog {
         self.revision = image.revision();
         self.staged = config.rollout.clone().filter(Current::is_staged);
         self.read_entries(before, image);
+        self.ticket_keys = records::get(image, tickets::KEY).map(Entry::of_record);
         let known = self.previous.take();
         let previous = config.previous.as_deref().map(|config| {
             let mut previous = Self {
@@ -80,6 +84,7 @@ impl Catalog {
                 staged: self.staged.clone(),
                 endpoints: self.endpoints.clone(),
                 certificates: self.certificates.clone(),
+                ticket_keys: self.ticket_keys.clone(),
                 ..known.as_deref().unwrap_or(&*self).clone()
             };
             previous.set_config(image, config, before.is_none());

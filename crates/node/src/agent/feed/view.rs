@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
-use model::{ENDPOINT_PREFIX, MODULE_PREFIX};
+use model::{ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
 use proxy_config::compiled::{ResourceName, TargetNode};
 use proxy_config::{Compiled, Kind, NodeClass, Selection};
 
@@ -11,6 +11,7 @@ use crate::acme;
 use crate::agent::feed::catalog::Catalog;
 use crate::agent::feed::entry::{Entries, Entry};
 use crate::agent::wire::{self, CANARIES_KEY, EDITION_KEY, Section};
+use crate::tickets;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -55,6 +56,14 @@ impl View {
             || !next.catalog.certificates.ptr_eq(&self.catalog.certificates)
         {
             next.update_certificates(agent);
+        }
+        if next.catalog.config_revision != self.catalog.config_revision
+            || next.catalog.ticket_keys != self.catalog.ticket_keys
+        {
+            let entry = next.catalog.ticket_keys.clone();
+            let entry = entry.filter(|_| tickets::is_needed_by(next.selection.resources()));
+            let key = format!("{INTERNAL_PREFIX}{}", tickets::KEY);
+            set(&mut next.entries, &key.into(), entry);
         }
         next
     }

@@ -233,6 +233,7 @@ fn tls_upstream(dropped: usize, needs_certificate: bool) -> (SocketAddr, String)
     let inline = |text: &str| PemSource::inline("pem", "test", text);
     let context = ServerContext::load(ServerSettings {
         certificates: vec![(inline(&pem), inline(&key.serialize_pem()))],
+        tickets: None,
         require_sni_match: false,
         client_auth: needs_certificate.then(|| ClientAuth {
             ca: inline(&pem),

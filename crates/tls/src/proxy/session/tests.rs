@@ -20,6 +20,7 @@ fn pair(dir: &Path) -> (ServerContext, ClientContext) {
             certificate.clone(),
             PemSource::new("key", dir.join("a.key")),
         )],
+        tickets: None,
         require_sni_match: false,
         client_auth: None,
         min_version: Version::V13,
