@@ -29,6 +29,7 @@ pub use crate::policy::access_log::format::LogFormat;
 pub use crate::policy::access_log::path::LogPath;
 pub use crate::policy::access_log::{AccessLogSpec, AccessLogsSpec};
 pub use crate::policy::balance::SlowStartSpec;
+pub use crate::policy::buffering::BufferingSpec;
 pub use crate::policy::connections::{ConnectionKeepaliveSpec, ConnectionsSpec, TcpKeepaliveSpec};
 pub use crate::policy::direct_response::RespondSpec;
 pub use crate::policy::error_pages::{ErrorFileSpec, ErrorPageSpec};

@@ -1,6 +1,7 @@
 //! Counters, response flags, recent failures and the access log.
 
 pub(crate) mod access_log;
+pub(crate) mod buffer_memory;
 pub(crate) mod calls;
 pub(crate) mod counters;
 pub(crate) mod failures;
@@ -15,8 +16,10 @@ pub(crate) mod signal;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use access_log::output::LogOutputs;
+use buffer_memory::BufferMemory;
 use calls::CallStats;
 use failures::FailureLog;
 use flows::FlowStats;
@@ -32,6 +35,7 @@ pub(crate) struct NodeStats {
     pub(crate) failures: FailureLog,
     pub(crate) calls: CallStats,
     pub(crate) instances: HostedInstances,
+    pub(crate) buffers: Arc<BufferMemory>,
 }
 
 impl NodeStats {
@@ -48,6 +52,7 @@ impl NodeStats {
             failures: FailureLog::default(),
             calls: CallStats::new(workers),
             instances: HostedInstances::default(),
+            buffers: Arc::default(),
         })
     }
 }

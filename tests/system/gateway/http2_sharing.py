@@ -1,19 +1,23 @@
 #!/usr/bin/env python3
 # tier: long
-# summary: no request harms others on a shared HTTP/2 connection to nginx, Node or Hypercorn; 1,000 gRPC streams
-# needs: ip unshare nginx=deb:nginx node hypercorn=pip:hypercorn==0.17.* python:grpc
-"""Holds ten POSTs open on an upstream connection while another client sends something that the upstream dislikes."""
+# summary: shared and recycled connections to nginx, Node and Hypercorn; 1,000 gRPC streams; buffering for gunicorn
+# needs: ip unshare nginx=deb:nginx node hypercorn=pip:hypercorn==0.17.* gunicorn=pip:gunicorn==23.* python:grpc
+"""Checks that a request is harmed neither by other clients of its upstream nor by the end of a pooled connection."""
 
 import asyncio
 import contextlib
 import http.client
 import resource
+import signal
 import socket
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 from harness.addresses import Ports, is_refused
 from harness.checks import TIMEOUT_SECONDS, check, check_equal, passed, until
+from harness.client import request
 from harness.meshes import single_node
 from harness.nodes import Node
 from harness.sandbox import Sandbox, sandbox
@@ -24,6 +28,10 @@ POSTS = 10
 # nghttp2 allows a burst of 1,000.
 CANCELLATIONS = 1010
 GRPC_STREAMS = 1000
+UPLOADS = 2200
+UPLOAD = b"x" * 100_000
+# More than the sockets on the path can hold.
+DOWNLOAD_BYTES = 32 << 20
 
 NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr info;
@@ -56,6 +64,48 @@ async def app(scope, receive, send):
             pass
         await send({"type": "http.response.start", "status": 200, "headers": FIELDS.get(scope["path"], [])})
         await send({"type": "http.response.body", "body": b"ok"})
+"""
+# `mirror` makes nginx read the body before it responds.
+RECYCLING_NGINX = """
+daemon off; user root; pid recycling.pid; error_log stderr;
+events {{}}
+http {{
+  log_format uri $request_uri; access_log processed.log uri if=$sent_http_x_processed;
+  keepalive_requests 10; client_body_buffer_size 1m;
+  client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+  server {{
+    listen {h1}; listen {h2} http2;
+    location / {{ mirror /read; try_files /none @done; }}
+    location /read {{ return 204; }}
+    location @done {{ add_header x-processed 1; return 200; }}
+  }}
+}}
+"""
+# Like Django, this reads only as much as Content-Length announces.
+WSGI = """
+def app(environ, start_response):
+    body = environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
+    start_response("200 OK", [])
+    return [body, bytes(int(environ["QUERY_STRING"] or 0))]
+"""
+BUFFERING = """
+{{ kind: Listener, name: buffering, bind: "{bind}", protocol: http }}
+---
+kind: VirtualHost
+name: buffering
+listeners: [buffering]
+domains: ["*"]
+routes:
+  - {{ match: {{ path_prefix: /h1 }}, to: h1 }}
+  - {{ match: {{ path_prefix: /h2 }}, to: h2 }}
+  - {{ match: {{ path: /streamed }}, to: gunicorn, timeout: 1s }}
+  - {{ to: gunicorn, buffering: {{ request: 1MiB, response: 64MiB }} }}
+---
+{{ kind: Cluster, name: h1, endpoints: ["{h1}"] }}
+---
+{{ kind: Cluster, name: h2, http: h2, endpoints: ["{h2}"] }}
+---
+{{ kind: Cluster, name: gunicorn, endpoints: ["{gunicorn}"] }}
 """
 CONFIG = """
 ---
@@ -177,6 +227,52 @@ async def check_grpc_streams(edge: str, upstream: str) -> None:
     passed(f"a unary call succeeds beside {GRPC_STREAMS} open streams of its channel")
 
 
+def check_recycling(box: Sandbox, edge: str, ports: Ports) -> None:
+    config = box.write("recycling.conf", RECYCLING_NGINX.format(h1=ports.address("h1"), h2=ports.address("h2")))
+    nginx = box.start("recycling", "nginx", "-e", "stderr", "-p", box.home, "-c", config)
+    until("nginx listens", lambda: not is_refused(ports.ip, ports["h2"]))
+
+    def upload(method: str, cluster: str, number: int) -> int:
+        # A reload closes idle HTTP/1.1 connections without notice, after which a POST is not safe to resend.
+        if number % 500 == 250 and (method, cluster) != ("POST", "h1"):
+            nginx.send_signal(signal.SIGHUP)
+        return request(f"http://{edge}/{cluster}/{method}/{number}", method, UPLOAD).status
+
+    for method, cluster in [("POST", "h1"), ("PUT", "h1"), ("POST", "h2")]:
+        with ThreadPoolExecutor(32) as clients:
+            statuses = Counter(clients.map(upload, [method] * UPLOADS, [cluster] * UPLOADS, range(UPLOADS)))
+        check_equal(f"the statuses of {method} over {cluster}", statuses, {200: UPLOADS})
+    nginx.stop()
+    posts = Counter(line for line in (box.home / "processed.log").read_text().split() if "POST" in line)
+    check_equal("how often nginx processed each POST", Counter(posts.values()), {1: 2 * UPLOADS})
+    passed(f"none of {3 * UPLOADS} uploads of 100 kB is lost while nginx recycles connections, and no POST is repeated")
+
+
+def check_slow_clients(box: Sandbox, port: int, ports: Ports) -> None:
+    box.write("wsgi.py", WSGI)
+    box.start("gunicorn", "gunicorn", "--workers=1", "--timeout=0", "--bind", ports.address("gunicorn"), "wsgi:app")
+    until("gunicorn responds", lambda: status(send(port, message("GET /"))) == 200)
+
+    def start_upload(path: str, framing: str) -> socket.socket:
+        client = send(port, message(f"POST {path}", framing, "expect: 100-continue"))
+        check_equal("the interim response", client.recv(100), b"HTTP/1.1 100 Continue\r\n\r\n")
+        return client
+
+    with start_upload("/streamed", "content-length: 2"):
+        check_equal("the status beside a streamed upload", status(send(port, message("GET /streamed"))), 504)
+    sized, chunked = start_upload("/", "content-length: 2"), start_upload("/", "transfer-encoding: chunked")
+    reader = send(port, message(f"GET /?{DOWNLOAD_BYTES}"))
+    reader.recv(1, socket.MSG_PEEK)
+    check_equal("the status beside slow clients", status(send(port, message("GET /"))), 200)
+    sized.sendall(b"ab")
+    chunked.sendall(b"1\r\na\r\n1\r\nb\r\n0\r\n\r\n")
+    for client, expected in [(sized, b"ab"), (chunked, b"ab"), (reader, bytes(DOWNLOAD_BYTES))]:
+        with client, http.client.HTTPResponse(client) as response:
+            response.begin()
+            check(response.read() == expected, "a slow client got the wrong body")
+    passed("with buffering, slow clients leave gunicorn's only worker free, and a chunked upload has a length")
+
+
 def start(box: Sandbox, node: Node, edges: Ports, ports: Ports) -> None:
     nginx = NGINX.format(bind=ports.address("nginx"), origin=Upstream(handler=Origin).address)
     box.start("nginx", "nginx", "-e", "stderr", "-p", box.home, "-c", box.write("nginx.conf", nginx))
@@ -193,9 +289,14 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files_max, open_files_max))
     with sandbox(isolated=True) as box:
         edges, ports = Ports(), Ports()
-        start(box, single_node(box, "--workers=1"), edges, ports)
+        node = single_node(box, "--workers=1")
+        start(box, node, edges, ports)
         check_isolation(edges)
         asyncio.run(check_grpc_streams(edges.address("grpc"), ports.address("grpc")))
+        upstreams = {name: ports.address(name) for name in ("h1", "h2", "gunicorn")}
+        node.apply(BUFFERING.format(bind=edges.address("buffering"), **upstreams), "--wait")
+        check_recycling(box, edges.address("buffering"), ports)
+        check_slow_clients(box, edges["buffering"], ports)
 
 
 if __name__ == "__main__":

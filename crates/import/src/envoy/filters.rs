@@ -72,6 +72,7 @@ pub(super) struct Effects<'a> {
     jwt_rules: Vec<usize>,
     pub(super) edits: Edits<'a>,
     pub(super) max_request_body: Option<u64>,
+    pub(super) buffers_request: bool,
 }
 
 /// The entries of a listener's `filters` for a network-level RBAC filter.
@@ -145,6 +146,7 @@ impl<'a> HttpFilters<'a> {
             effects.jwt_rules.extend(own.jwt_rules);
             let limits = [effects.max_request_body, own.max_request_body];
             effects.max_request_body = limits.into_iter().flatten().min();
+            effects.buffers_request |= own.buffers_request;
             edits.push(own.edits);
         }
         let mut edits: Vec<_> = edits.iter().collect();
@@ -221,7 +223,8 @@ impl<'a> HttpFilters<'a> {
             ("compressor" | "gzip", _) => Vec::from_iter(compress::convert(config, own)),
             ("basic_auth", _) => vec![credentials::basic_auth(config, own)?],
             ("api_key_auth", _) => vec![credentials::api_key(config, own)],
-            ("buffer" | "body_size_limit", _) => {
+            (kind @ ("buffer" | "body_size_limit"), _) => {
+                effects.buffers_request = kind == "buffer";
                 let limit = own.and_then(|own| own.get("buffer")).or(own);
                 effects.max_request_body = number(limit.unwrap_or(config), "max_request_bytes");
                 Vec::new()
@@ -267,11 +270,6 @@ impl<'a> HttpFilter<'a> {
             true => "discovered".to_owned(),
             false => kind_of(&extension),
         };
-        if kind == "buffer" {
-            let why = "the size limit applies, but the body is forwarded as it arrives, and gains \
-                       no `content-length`";
-            field.differs(Impact::Behavior, why);
-        }
         Self {
             field,
             config,

@@ -56,6 +56,16 @@ fn rbac(action: &str, permission: &str, principal: &str) -> String {
 }
 
 #[test]
+fn buffer_limits_become_buffering() {
+    let route = format!("{REST}, per_request_buffer_limit_bytes: 2048");
+    let imported = import_filters(&[filter("buffer", "max_request_bytes: 1024")], &[&route]);
+    assert_eq!(
+        each(&imported, "buffering"),
+        json!([{"request": "1KiB", "retry": "2KiB"}])
+    );
+}
+
+#[test]
 fn a_protecting_filter_that_is_not_converted_denies_requests() {
     let jwt = |provider: &str| {
         format!(

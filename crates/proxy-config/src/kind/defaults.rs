@@ -12,6 +12,7 @@ use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, ResourceId};
 use crate::kind::secret::{header_dependencies, secret_dependency, tsig_dependency};
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
+use crate::policy::buffering::{Buffering, BufferingSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
 use crate::policy::forwarded::validate_trusted_proxies;
@@ -50,6 +51,19 @@ pub struct DefaultsSpec {
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_request_body: Option<Size>,
+    /// The body buffers of all virtual hosts, except those under `.skein`.
+    ///
+    /// Default: bodies stream.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub buffering: Option<Box<BufferingSpec>>,
+    /// The memory that the body buffers of one node share, 1MiB to 1024GiB. At the limit, a request
+    /// that must be buffered gets a 503. Response and retry buffers stop growing when half is in use.
+    ///
+    /// Default: `256MiB`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub max_buffer_memory: Option<Size>,
     /// The `retry` policy of routes that set none. `{ times: 0 }` disables retries.
     ///
     /// Default: 2 retries on `connect-failure` and `reset`.
@@ -162,6 +176,8 @@ impl ResourceKind for DefaultsSpec {
             edition: _,
             route_timeout: _,
             max_request_body: _,
+            buffering,
+            max_buffer_memory,
             retry,
             connect_timeout,
             trusted_proxies,
@@ -200,6 +216,9 @@ impl ResourceKind for DefaultsSpec {
         at.field("idle_timeout").nonzero_time(*idle_timeout);
         at.field("stream_idle_timeout")
             .nonzero_time(*stream_idle_timeout);
+        BufferingSpec::validate(buffering.as_deref(), at.field("buffering"));
+        at.field("max_buffer_memory")
+            .in_range(*max_buffer_memory, Size(1 << 20)..=Size(1 << 40));
         at.field("max_head_size").head_size(*max_head_size);
         if let Some(tracing) = tracing {
             tracing.validate(at.field("tracing"));
@@ -241,6 +260,7 @@ pub(crate) struct InheritedDefaults {
     pub(crate) route_timeout: Option<Duration>,
     pub(crate) is_route_timeout_set: bool,
     pub(crate) max_request_body: Option<u64>,
+    pub(crate) buffering: Buffering,
     pub(crate) retry: Arc<RetryPolicy>,
     pub(crate) connect_timeout: Duration,
     pub(crate) acme_directory: Option<HttpUrl>,
@@ -266,6 +286,8 @@ impl CompiledDefaults {
             edition,
             route_timeout,
             max_request_body,
+            ref buffering,
+            max_buffer_memory,
             ref retry,
             connect_timeout,
             ref trusted_proxies,
@@ -299,6 +321,7 @@ impl CompiledDefaults {
             escaped_slashes: escaped_slashes.unwrap_or(built_in.escaped_slashes),
             lenient_urls: lenient_urls.unwrap_or(built_in.lenient_urls),
             max_head_bytes: max_head_bytes.unwrap_or(built_in.max_head_bytes),
+            max_buffer_bytes: max_buffer_memory.map_or(built_in.max_buffer_bytes, |it| it.0),
             head_timeout: or(head_timeout, built_in.head_timeout),
             idle_timeout: or(idle_timeout, built_in.idle_timeout),
             stream_idle_timeout: or(stream_idle_timeout, built_in.stream_idle_timeout),
@@ -314,6 +337,7 @@ impl CompiledDefaults {
             route_timeout: route_timeout.map_or(Some(DEFAULT_ROUTE_TIMEOUT), Time::as_limit),
             is_route_timeout_set: route_timeout.is_some(),
             max_request_body: max_request_body.and_then(Size::as_limit),
+            buffering: Buffering::default().overridden_by(buffering.as_deref()),
             retry: Arc::new(retry.unwrap_or(RetryPolicy::BUILT_IN)),
             connect_timeout: or(connect_timeout, DEFAULT_CONNECT_TIMEOUT),
             acme_directory: acme.as_ref().and_then(|acme| acme.directory.clone()),
@@ -342,6 +366,8 @@ pub struct Defaults {
     pub lenient_urls: bool,
     /// The maximum size of a request head; a larger one gets a 431.
     pub max_head_bytes: usize,
+    /// The memory that the body buffers of a node share.
+    pub max_buffer_bytes: u64,
     /// The timeout for receiving a complete request head.
     pub head_timeout: Duration,
     /// The timeout for a downstream connection without requests.
@@ -368,6 +394,7 @@ impl Default for Defaults {
             escaped_slashes: EscapedSlashes::default(),
             lenient_urls: false,
             max_head_bytes: 60 * 1024,
+            max_buffer_bytes: 256 << 20,
             head_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(3600),
             stream_idle_timeout: Duration::from_secs(300),

@@ -22,8 +22,8 @@ const LISTED_MAX: usize = 32;
 const BACK_OFF_FACTOR: u32 = 10;
 
 /// A retry policy. A request is retried only within the cluster's retry budget, and only if that is
-/// safe: nothing of it was sent, or its method is idempotent and its body of at most 64 KiB was
-/// buffered. `non_idempotent` and the gRPC conditions allow other methods.
+/// safe: nothing of it was sent, or its method is idempotent and its body fits the route's
+/// `buffering`. `non_idempotent` and the gRPC conditions allow other methods.
 ///
 /// An endpoint may close an idle connection just as a request is sent on it. An idempotent request
 /// is then resent once, regardless of `when` and the budget, unless `times` is 0. This does not
@@ -77,7 +77,7 @@ pub struct RetrySpec {
     /// endpoint. The first good response wins and the other attempt is cancelled. At most two run
     /// at a time; when one fails, the next may replace it. Requests that cannot be resent are not
     /// hedged, nor are upgrades, requests that expect 100 Continue, and requests whose body is
-    /// larger than 64 KiB or takes longer than `per_try_timeout` to arrive. Their single attempt
+    /// too large for `buffering` or streams for longer than `per_try_timeout`. Their single attempt
     /// runs until the route's `timeout`.
     ///
     /// Default: `false`.

@@ -257,15 +257,15 @@ fn explains_each_kind_of_mismatch() {
 
 #[test]
 fn explains_every_timeout_and_limit() {
-    let more = "{kind: VirtualHost, name: shop, domains: [shop.test], routes: [
+    let more = "{kind: VirtualHost, name: shop, domains: [shop.test], buffering: {request: 2MiB, response: 2MiB}, routes: [
         {to: slow, grpc_timeout_max: 9s, max_request_body: 1MiB, max_stream_duration: 7m, idle_timeout: 6m,
-         rewrite: {host_from_endpoint: true}}]}
+         buffering: {request: 1MiB}, rewrite: {host_from_endpoint: true}}]}
 ---
 {kind: Cluster, name: slow, endpoints: ['10.0.0.2:80'], http: h2, probe: {http: /up, every: 3s, timeout: 2s, unhealthy_after: 4},
  connections: {connection_keepalive: {interval: 8s, timeout: 4s}}, prefer_zone: true,
  outlier: {consecutive_gateway_failure: 3, failure_percentage_threshold: 80, success_rate: false}}
 ---
-{kind: Defaults, drain_timeout: 11s, request_timeout: 12m, trusted_hops: 2}";
+{kind: Defaults, drain_timeout: 11s, request_timeout: 12m, trusted_hops: 2, buffering: {response: 3MiB, retry: 3MiB}}";
     let config = compiled(&with(&set(BASE), more)).config;
     struct Panics;
     impl proxy_config::LiveState for Panics {
@@ -297,6 +297,9 @@ fn explains_every_timeout_and_limit() {
         "grpc-timeout replaces the timeout, up to 9s",
         "max stream duration 7m",
         "max request body 1MiB",
+        "request buffer 1MiB",
+        "response buffer 2MiB",
+        "retry buffer 3MiB",
         "idle timeout 6m",
         "HTTP/2 PING every 8s with timeout 4s",
         "health check: GET /up every 3s, timeout 2s, unhealthy after 4 failures, healthy after 2 \

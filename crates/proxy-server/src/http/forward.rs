@@ -22,6 +22,8 @@ mod race;
 mod relay;
 mod replay;
 pub(crate) mod request;
+mod request_buffer;
+mod response_buffer;
 mod retry_policy;
 mod retry_state;
 mod reuse;
@@ -33,6 +35,7 @@ pub(crate) mod upload;
 use std::future::{Future as _, poll_fn};
 use std::pin::pin;
 
+use futures_util::FutureExt as _;
 use proxy_config::compiled::{Split, SplitTarget};
 use rand::RngExt as _;
 
@@ -44,6 +47,7 @@ use self::outcome::Outcome;
 pub(super) use self::relay::{RelayError, relay};
 use self::replay::BufferedBody;
 use self::request::UpstreamRequest;
+use self::response_buffer::{BufferingWriter, ResponseBuffer};
 use self::retry_state::RetryState;
 use self::upload::Upload;
 use crate::http::request::client::Client;
@@ -77,6 +81,43 @@ pub(crate) fn choose_cluster<'a>(
     split.choose(context.worker().rng().random_range(0..split.total.max(1)))
 }
 
+/// Makes the attempts, and then sends what remains in the response buffer.
+async fn dispatch_and_deliver<W: ResponseWriter, B: RequestBody>(
+    request: &UpstreamRequest<'_>,
+    client: &mut Client<'_, W>,
+    upload: &mut Upload<'_, B>,
+    record: &mut RequestRecord<'_>,
+) -> Outcome {
+    let buffer = ResponseBuffer::<W::Body<'_>>::new(request.context);
+    let buffer = buffer.as_deref();
+    let mut delivery = buffer.map(|it| Box::pin(it.deliver().fuse()));
+    let outcome = {
+        let client = &mut Client {
+            writer: &mut BufferingWriter {
+                writer: Some(&mut *client.writer),
+                buffer,
+            },
+            timer: &mut *client.timer,
+            response: &mut *client.response,
+        };
+        let mut retries = RetryState::new(&request.context.route.retry, request);
+        let mut dispatching = pin!(dispatch(request, client, upload, &mut retries, record));
+        poll_fn(|cx| {
+            let outcome = dispatching.as_mut().poll(cx);
+            if let Some(delivery) = &mut delivery {
+                let _ = delivery.as_mut().poll(cx);
+            }
+            outcome
+        })
+        .await
+    };
+    if let Some((buffer, mut delivery)) = buffer.zip(delivery) {
+        upload.release_unneeded_buffer();
+        buffer.finish(delivery.as_mut(), client.timer, record).await;
+    }
+    outcome
+}
+
 /// Sends `request` to its cluster and its mirrors, and relays the cluster's response to the client.
 pub(crate) async fn forward<W: ResponseWriter, B: RequestBody>(
     request: &UpstreamRequest<'_>,
@@ -99,8 +140,7 @@ pub(crate) async fn forward<W: ResponseWriter, B: RequestBody>(
 
     let tracked = track(record, context.connection);
     context.tracked.set(Some(tracked.key));
-    let mut retries = RetryState::new(&context.route.retry, request);
-    let mut dispatching = pin!(dispatch(request, client, upload, &mut retries, record));
+    let mut dispatching = pin!(dispatch_and_deliver(request, client, upload, record));
     // Config changes wake the request, because they may start or cancel its drain.
     let mut in_flight = context.worker().in_flight.enter();
     poll_fn(|cx| {

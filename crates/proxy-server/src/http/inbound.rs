@@ -232,7 +232,7 @@ async fn forward_to_instance<W: ResponseWriter, B: RequestBody>(
     if let Some(upgrade) = upgrade {
         request.set_upgrade(upgrade);
     }
-    let mut upload = Upload::new(body, context.upload);
+    let mut upload = Upload::new(body, context, &upstream.cluster);
     let outcome = forward(&request, client, &mut upload, record).await;
     record.bytes_received = upload.bytes_received();
     outcome

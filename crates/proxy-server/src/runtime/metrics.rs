@@ -3,9 +3,11 @@
 //! Defines names, help texts and labels, and sums the workers' counters on each scrape.
 
 mod access_log;
+mod buffers;
 mod calls;
 mod clusters;
 mod filters;
+mod http3;
 mod outlier;
 mod report;
 mod routes;
@@ -103,8 +105,10 @@ impl Collector for ProxyMetrics {
         calls::encode(&mut encoder, &self.stats.calls.read())?;
         clusters::encode(&mut encoder, &sources)?;
         tls::encode(&mut encoder, &sources, &self.certificates)?;
+        http3::encode(&mut encoder, &sources)?;
         udp::encode(&mut encoder, &sources)?;
         filters::encode(&mut encoder, &self.filters)?;
+        buffers::encode(&mut encoder, &self.stats.buffers)?;
         spans::encode(&mut encoder, self.spans.counts())?;
         let help = "Time that a worker spent working rather than waiting for events";
         let mut metric =

@@ -1,5 +1,7 @@
 //! Error pages for local replies and upstream responses.
 
+mod combined;
+
 use std::fs;
 
 use proxy_server::ProxyOptions;

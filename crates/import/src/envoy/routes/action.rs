@@ -73,7 +73,7 @@ impl<'a> Action<'a> {
         effects: &Effects<'a>,
         cx: &mut Context<'a, '_>,
     ) -> Result<Self, Lost> {
-        let settings = forward::settings(field, scope, effects);
+        let settings = forward::settings(route, field, scope, effects);
         let mut upgrades = settings["upgrades"].as_array().into_iter().flatten();
         if route.at("match.connect_matcher").is_some() && !upgrades.any(|it| it == "connect") {
             let why = "the route responds with 503, because Skein cannot pass CONNECT on to \

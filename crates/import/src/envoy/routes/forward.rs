@@ -14,16 +14,18 @@ use crate::envoy::matchers::conditions::{Condition, Conditions, Header};
 use crate::envoy::matchers::path::Overlap;
 use crate::envoy::matchers::text::Test;
 use crate::envoy::read::Read;
-use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, text};
+use crate::envoy::settings::{check_field, drop_enabled, duration, is_on, number, text};
 use crate::field::Field;
 use crate::finding::Impact;
 use crate::value::{self, without_defaults};
 
 /// Envoy's default. Skein's has the same length, but ends at the response head.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
+const BUFFER_BYTES_MAX: u64 = 256 << 20;
 const MANAGER_STREAM_DURATION: &str = "common_http_protocol_options.max_stream_duration";
 
 pub(super) fn settings(
+    route: Field<'_>,
     action: Field<'_>,
     scope: &HostScope<'_, '_>,
     effects: &Effects<'_>,
@@ -39,10 +41,27 @@ pub(super) fn settings(
         "max_stream_duration": stream.filter(|it| !it.is_zero()).map(value::duration),
         "grpc_timeout_max": grpc_timeout_max(action).map(value::duration),
         "max_request_body": effects.max_request_body.map(value::size),
+        "buffering": buffering(route, scope.host.field, effects),
         "retry": retry::convert(action, scope.host.field),
         "upgrades": upgrades(manager, action),
         "hash": hashes.collect::<Vec<_>>(),
     }))
+}
+
+fn buffering(route: Field<'_>, host: Field<'_>, effects: &Effects<'_>) -> Value {
+    let request = effects.max_request_body.filter(|_| effects.buffers_request);
+    let retry = retry_buffer(route).or_else(|| retry_buffer(host));
+    if request.max(retry) > Some(BUFFER_BYTES_MAX) {
+        route.differs(Impact::Behavior, "Skein buffers at most 256 MiB of a body");
+    }
+    let size = |bytes: u64| value::size(bytes.min(BUFFER_BYTES_MAX));
+    without_defaults(json!({"request": request.map(size), "retry": retry.map(size)}))
+}
+
+/// The limit of a route or a virtual host for the bodies that it retries and mirrors.
+pub(super) fn retry_buffer(level: Field<'_>) -> Option<u64> {
+    let deprecated = number(level, "per_request_buffer_limit_bytes");
+    number(level, "request_body_buffer_limit").or(deprecated)
 }
 
 /// Accounts for the manager's settings for routes, which may have no route to apply to.

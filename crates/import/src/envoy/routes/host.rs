@@ -220,7 +220,7 @@ fn account_for_host(host: Field<'_>) {
     ];
     let why = "Skein adds no headers about retries; see its access log for the attempts";
     drop_enabled(host, &counts, Impact::Behavior, why);
-    route::drop_buffer_limits(host);
+    super::forward::retry_buffer(host);
     for name in ["retry_policy", "hedge_policy", "request_mirror_policies"] {
         let routes = host.list("routes").into_iter();
         let mut actions = routes.filter_map(|route| route.peek("route"));

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::policy::buffering::Buffering;
+
 /// A route's timeouts and size limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RouteLimits {
@@ -20,4 +22,6 @@ pub struct RouteLimits {
     pub grpc_timeout_max: Option<Duration>,
     /// The maximum size of a request body in bytes; `None` means no limit.
     pub body: Option<u64>,
+    /// The sizes of the body buffers.
+    pub buffering: Buffering,
 }

@@ -23,7 +23,7 @@ const MIRRORS_MAX: usize = 4;
 
 /// Sends copies of requests to another cluster and discards its responses (Envoy's shadowing). The
 /// copy is sent once the request has been received, and never delays it. It is skipped if the body
-/// is larger than 64 KiB or was not read because no endpoint was reachable, if the worker has 128
+/// exceeds `buffering` or was not read because no endpoint was reachable, if the worker has 128
 /// copies in flight, or if the mirror cluster is at its limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -48,7 +48,8 @@ fn reports_every_unknown_field_with_position_and_suggestion() {
             "VirtualHost/shop: routes[1].colour: unknown field `colour`; use one of: name, \
              match, filters, skip_filters, to, \
              rewrite, redirect, respond, files, timeout, idle_timeout, max_stream_duration, \
-             grpc_timeout_max, max_request_body, retry, upgrades, hash, mirror, subset, headers, \
+             grpc_timeout_max, max_request_body, buffering, \
+             retry, upgrades, hash, mirror, subset, headers, \
              error_pages (in.yaml:10:3)",
         ]
     );

@@ -66,7 +66,7 @@ pub(crate) async fn read_prefix<W: ResponseWriter>(
 }
 
 /// Runs `reading` within the request's deadlines, after any 100 Continue that the client waits for.
-pub(super) async fn read_ahead<W: ResponseWriter, T>(
+pub(crate) async fn read_ahead<W: ResponseWriter, T>(
     context: &mut RequestContext<'_>,
     client: &mut Client<'_, W>,
     is_untouched: bool,

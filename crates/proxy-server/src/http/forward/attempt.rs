@@ -198,7 +198,7 @@ fn classify_response_error(
         ResponseError::ConnectionClosed => {
             counters.resets_received.increment();
             let failure = if delivery.is_unsent { NotSent } else { Reset };
-            match delivery.is_reused && request.context.upload.is_replayable.get() {
+            match delivery.is_reused && request.context.upload.is_resendable.get() {
                 true => Stale(failure, ReplyReason::UpstreamClosed),
                 false => Failed(failure, ReplyReason::UpstreamClosed),
             }

@@ -23,6 +23,11 @@ use crate::stats::counters::GaugeGuard;
 
 /// How many pooled connections may turn out to be closed before that counts as a failed attempt.
 const STALE_CONNECTIONS_MAX: u32 = 3;
+/// The same for HTTP/2 connections that close gracefully.
+const GOAWAYS_MAX: u32 = 8;
+/// After this many, the request shares no further connection. On a busy upstream that recycles its
+/// connections, newer requests could otherwise use up each one first.
+const SHARED_GOAWAYS_MAX: u32 = 3;
 
 /// Makes attempts until a response is relayed or no retry is left.
 pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
@@ -99,7 +104,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
 ) -> Result<Outcome, Pause> {
     let (context, upstream) = (request.context, request.upstream);
     let group = upstream.group(request.subset);
-    let mut stale_connections = 0;
+    let (mut stale_connections, mut goaways) = (0, 0);
     loop {
         let Some(choice) = group.and_then(|group| pick(request, retries, group)) else {
             if let Some(pause) = retries.claim_pause(Undelivered::NoInstance) {
@@ -119,7 +124,12 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
         } else {
             attempt(request, client, upload, choice.endpoint, retries, record).await
         };
-        stale_connections += u32::from(matches!(result, AttemptResult::Stale(..)));
+        match result {
+            AttemptResult::Stale(_, ReplyReason::UpstreamRefused) => goaways += 1,
+            AttemptResult::Stale(..) => stale_connections += 1,
+            _ => {}
+        }
+        retries.is_suspect |= goaways >= SHARED_GOAWAYS_MAX;
         let is_unprocessed = match result {
             AttemptResult::Finished(outcome) => {
                 if matches!(outcome, Outcome::Relayed) {
@@ -132,6 +142,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
             AttemptResult::Retry => false,
             AttemptResult::Stale(failure, _)
                 if stale_connections <= STALE_CONNECTIONS_MAX
+                    && goaways <= GOAWAYS_MAX
                     && retries.claim_resend(failure, context.upload) =>
             {
                 continue;

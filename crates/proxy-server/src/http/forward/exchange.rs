@@ -119,6 +119,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
             return ExchangeEnd::Retry;
         }
         self.retries.release_retry_permit();
+        request.context.upload.is_last_attempt.set(true);
 
         let reuse = self.reuse(framing);
         let status = response.status;

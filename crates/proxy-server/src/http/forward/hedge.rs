@@ -1,6 +1,6 @@
 //! Hedging: a second attempt beside a slow one (Envoy's `hedge_on_per_try_timeout`).
 //!
-//! Each attempt has its own upload state and its own copy of the body. The first acceptable
+//! Each attempt has its own upload state, and they share the body. The first acceptable
 //! response wins, and the other attempt is cancelled. Interim responses are not relayed.
 
 use std::cell::RefCell;
@@ -22,7 +22,6 @@ use super::retry_policy::AttemptFailure;
 use super::retry_state::RetryState;
 use super::upload::{Upload, UploadError};
 use crate::cluster::AttemptOutcome;
-use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::reply::ReplyReason;
 use crate::http::request::client::Client;
 use crate::http::request::context::RequestContext;
@@ -277,11 +276,8 @@ impl<W: ResponseWriter, B: RequestBody> Hedge<'_, '_, W, B> {
             timer: &mut Timer::new(now),
             response: &mut ResponseHead::default(),
         };
-        let mut body = ReplayBody::new(self.body.clone(), |cx| {
-            self.client_body.borrow_mut().poll_disconnect(cx)
-        });
-        // The buffered body has already passed through the filters.
-        let mut upload = Upload::new(FilteredBody::new(&mut body, BodyFilters::default()), &state);
+        let mut body = ReplayBody::new(|cx| self.client_body.borrow_mut().poll_disconnect(cx));
+        let mut upload = Upload::replay(&mut body, self.body.clone(), &context);
         let mut record = RequestRecord::new(parent.started);
         record.attempts = number;
         record.endpoint = Some(request.upstream.endpoints[endpoint].clone());

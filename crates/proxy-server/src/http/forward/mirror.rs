@@ -24,7 +24,6 @@ use super::retry_state::RetryState;
 use super::upload::Upload;
 use crate::cluster::Upstream;
 use crate::context::{ActiveListener, Routing};
-use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::filter::chain::FilterChain;
 use crate::http::request::client::Client;
 use crate::http::request::connection::ConnectionInfo;
@@ -179,8 +178,8 @@ impl MirroredRequest {
             timer: &mut Timer::new(now),
             response: &mut ResponseHead::default(),
         };
-        let body = &mut ReplayBody::new(self.body.clone(), |_| Poll::Pending);
-        let upload = &mut Upload::new(FilteredBody::new(body, BodyFilters::default()), &state);
+        let body = &mut ReplayBody::new(|_| Poll::Pending);
+        let upload = &mut Upload::replay(body, self.body.clone(), &context);
         let policy = NO_RETRIES;
         let retries = &mut RetryState::new(&policy, &request);
         dispatch(

@@ -2,6 +2,7 @@
 
 use super::retry_policy::AttemptFailure;
 use super::reuse::UpstreamReuse;
+use crate::http::filter::body_prefix::PrefixError;
 use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::deadlines::Timeout;
 use crate::protocol::io::ResponseError;
@@ -20,6 +21,15 @@ pub(crate) enum Outcome {
 impl From<ReplyReason> for Outcome {
     fn from(reason: ReplyReason) -> Self {
         Self::Reply(LocalReply::error(reason))
+    }
+}
+
+impl From<PrefixError> for Outcome {
+    fn from(error: PrefixError) -> Self {
+        match error {
+            PrefixError::Disconnected => Self::Disconnected,
+            PrefixError::Reply(reply) => Self::Reply(reply),
+        }
     }
 }
 

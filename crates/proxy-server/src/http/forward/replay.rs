@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use http::HeaderMap;
 
 use crate::protocol::io::{BodySource, RequestBody};
@@ -15,53 +15,43 @@ pub(super) struct BufferedBody {
     pub(super) trailers: Option<HeaderMap>,
 }
 
-/// Reads a [`BufferedBody`] from its start.
+/// The source of an upload that already has its [`BufferedBody`]. It only watches the client.
 #[derive(Debug)]
 pub(super) struct ReplayBody<D> {
-    remaining: BufferedBody,
     poll_disconnect: D,
 }
 
 impl<D: FnMut(&mut Context<'_>) -> Poll<()>> ReplayBody<D> {
-    /// `poll_disconnect` watches the client that the body came from.
-    pub(super) fn new(body: BufferedBody, poll_disconnect: D) -> Self {
-        Self {
-            remaining: body,
-            poll_disconnect,
-        }
+    pub(super) fn new(poll_disconnect: D) -> Self {
+        Self { poll_disconnect }
     }
 }
 
 impl<D> BodySource for ReplayBody<D> {
     fn step(&mut self) -> Result<Step, BodyError> {
-        Ok(match self.remaining.data.len() {
-            0 => Step::End,
-            count => Step::Data(count),
-        })
+        Ok(Step::End)
     }
 
     async fn fill(&mut self) -> Result<(), BodyError> {
         Ok(())
     }
 
-    fn data(&self, count: usize) -> &[u8] {
-        &self.remaining.data[..count]
+    fn data(&self, _: usize) -> &[u8] {
+        &[]
     }
 
-    fn consume(&mut self, count: usize) {
-        self.remaining.data.advance(count);
-    }
+    fn consume(&mut self, _: usize) {}
 
-    fn take(&mut self, count: usize) -> Bytes {
-        self.remaining.data.split_to(count)
+    fn take(&mut self, _: usize) -> Bytes {
+        Bytes::new()
     }
 
     fn is_finished(&self) -> bool {
-        self.remaining.data.is_empty() && self.remaining.trailers.is_none()
+        true
     }
 
     fn take_trailers(&mut self) -> Option<HeaderMap> {
-        self.remaining.trailers.take()
+        None
     }
 }
 

@@ -68,6 +68,8 @@ impl<'a> UpstreamRequest<'a> {
         head: &'a CowHead<'a>,
         target: &'a Target<'a>,
     ) -> Self {
+        // The expectation of a buffered request has been met.
+        let is_buffered = context.framing != Framing::Empty && context.upload.is_complete();
         Self {
             context,
             filters,
@@ -82,8 +84,9 @@ impl<'a> UpstreamRequest<'a> {
             is_grpc: context.is_grpc || grpc::is_call(head),
             is_mirror: false,
             authenticates_connection: has_credentials(&head.headers),
-            expects_continue: context.expects_continue(),
-            forwards_expect: head.version != Version::HTTP_10
+            expects_continue: !is_buffered && context.expects_continue(),
+            forwards_expect: !is_buffered
+                && head.version != Version::HTTP_10
                 && upstream.cluster.http_options.forward_expect,
         }
     }

@@ -37,7 +37,8 @@ pub(super) struct RetryState<'a> {
     pub(super) count: u32,
     /// How often it was sent again after a closed pooled connection may have delivered it.
     resends: u32,
-    /// The request may have ended an HTTP/2 connection, so it shares no further one.
+    /// The request may have ended an HTTP/2 connection, or several have turned it away, so it shares
+    /// no further one.
     pub(super) is_suspect: bool,
     /// The request was lost on a pooled connection. The other pooled ones may be dead as well.
     pub(super) needs_new_connection: bool,
@@ -187,7 +188,7 @@ impl<'a> RetryState<'a> {
             self.resends += u32::from(is_first && self.is_idempotent);
             is_first && self.is_idempotent
         };
-        is_safe && upload.is_replayable.get()
+        is_safe && upload.is_resendable.get()
     }
 
     /// Like [`RetryState::claim_resend`], but at most once, and always on a new connection.
@@ -252,7 +253,10 @@ impl<'a> RetryState<'a> {
         }
         let safety = RetrySafety {
             idempotent: self.is_idempotent,
-            body_buffered: upload.is_replayable.get(),
+            body_buffered: match failure {
+                AttemptFailure::NotSent | AttemptFailure::Refused => upload.is_resendable.get(),
+                _ => upload.is_replayable.get(),
+            },
         };
         if !should_retry(self.policy, failure, safety) {
             return false;
@@ -307,7 +311,7 @@ impl<'a> RetryState<'a> {
     fn is_undelivered(&self, failure: AttemptFailure, upload: &UploadState) -> bool {
         self.upstream.cluster.service.is_some()
             && matches!(failure, AttemptFailure::NotSent | AttemptFailure::Refused)
-            && upload.is_replayable.get()
+            && upload.is_resendable.get()
     }
 
     fn has_other_instance(&self) -> bool {

@@ -30,6 +30,8 @@ pub(crate) enum ReplyReason {
     BodyTimeout,
     /// The worker is at its connection limit.
     Overload,
+    /// The node has no memory left to buffer the request body.
+    BufferOverflow,
     /// The request's listener, route or cluster was removed, and the drain timeout expired.
     Drained,
     /// No virtual host or route matches.
@@ -159,10 +161,11 @@ impl ReplyReason {
                 "the request's body stalled (see stream_idle_timeout and idle_timeout)"),
             Self::Overload => (503, Overload, "proxy_internal_response",
                 "too many clients are connected"),
+            Self::BufferOverflow => (503, Overload, "proxy_internal_response",
+                "too many request bodies are being buffered (see max_buffer_memory)"),
             Self::Drained => (503, DrainTimeout, "proxy_internal_response",
                 "the listener, route or cluster was removed, and the drain timeout expired"),
-            Self::NoRoute => (404, NoRoute, "destination_not_found",
-                "no route matches"),
+            Self::NoRoute => (404, NoRoute, "destination_not_found", "no route matches"),
             Self::Misdirected => (421, NoRoute, "http_request_error",
                 "this host needs a connection with its own server name (see sni_domains)"),
             Self::ServiceHost => (404, NoRoute, "destination_not_found",
@@ -176,8 +179,7 @@ impl ReplyReason {
                 "a header for the upstream is not available"),
             Self::NoCluster => (503, NoCluster, "destination_not_found",
                 "the route's cluster does not exist"),
-            Self::NoHealthyUpstream => (503, NoHealthyUpstream, "destination_unavailable",
-                "no healthy upstream"),
+            Self::NoHealthyUpstream => (503, NoHealthyUpstream, "destination_unavailable", "no healthy upstream"),
             Self::Overflow => (503, UpstreamOverflow, "connection_limit_reached",
                 "the upstream has too many requests in flight (see the cluster's limits)"),
             Self::TunnelOverflow => (503, UpstreamOverflow, "connection_limit_reached",

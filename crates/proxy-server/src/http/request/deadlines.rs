@@ -201,7 +201,7 @@ impl<'a> Deadlines<'a> {
         earliest([self.drain(), self.request(), self.end, route, self.idle()])
     }
 
-    /// For an established tunnel.
+    /// For an established tunnel, and for a buffered response whose upstream has finished.
     pub(crate) fn tunnel(&self) -> Option<Deadline> {
         earliest([self.drain(), self.end, self.idle()])
     }

@@ -31,6 +31,10 @@ pub(crate) struct UploadState {
     pub(crate) received: Cell<u64>,
     /// Everything read so far is buffered, so that a retry can send it again.
     pub(crate) is_replayable: Cell<bool>,
+    /// The same for a request that was refused or met a closed connection, which may be larger.
+    pub(crate) is_resendable: Cell<bool>,
+    /// A response has been accepted, so no attempt follows.
+    pub(crate) is_last_attempt: Cell<bool>,
     /// 100 Continue was sent to the client.
     pub(crate) has_sent_continue: Cell<bool>,
 }
@@ -46,6 +50,8 @@ impl UploadState {
             progress: Progress::new(started),
             received: Cell::new(0),
             is_replayable: Cell::new(true),
+            is_resendable: Cell::new(true),
+            is_last_attempt: Cell::new(false),
             has_sent_continue: Cell::new(false),
         }
     }
