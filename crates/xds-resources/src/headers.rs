@@ -21,7 +21,15 @@ pub(crate) fn host_metadata(name: &str) -> Value {
 
 /// The fields that route configurations, virtual hosts, routes and weighted clusters share.
 pub(crate) fn mutations(changes: &HeaderChanges) -> Result<Value, Refusal> {
-    let HeaderChanges { request, response } = changes;
+    let HeaderChanges {
+        request,
+        response,
+        response_on_success,
+    } = changes;
+    if !response_on_success.is_empty() {
+        let reason = "Envoy's header mutations cannot depend on the status; use `response`";
+        return Err(Refusal::new("headers", reason));
+    }
     if changes.secrets().next().is_some() {
         return Err(secret_refusal());
     }
@@ -59,6 +67,7 @@ pub(crate) fn combined(first: &HeaderChanges, then: &HeaderChanges) -> HeaderCha
     HeaderChanges {
         request: combine(&first.request, &then.request),
         response: combine(&first.response, &then.response),
+        response_on_success: combine(&first.response_on_success, &then.response_on_success),
     }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::matching::spec::MatchSpec;
 use crate::policy::rewrite::substitution::{RewriteError, TemplateText};
-use crate::policy::rewrite::{PathChange, PathRewriteFields, RegexRewriteSpec};
+use crate::policy::rewrite::{PathChange, PathRewriteFields, RegexRewriteSpec, split_port};
 use crate::validation::Validator;
 use crate::value::http::{HostPort, PathText};
 use crate::value::is_default;
@@ -38,6 +38,12 @@ pub struct RedirectSpec {
     /// Default: the host's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
+    /// Drops any port of the request's host. Not with `host` or `port`.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub strip_port: bool,
     /// Replaces the whole path.
     ///
     /// Default: unchanged.
@@ -86,6 +92,7 @@ impl RedirectSpec {
             scheme,
             host,
             port,
+            strip_port,
             path,
             path_prefix,
             path_regex,
@@ -99,7 +106,11 @@ impl RedirectSpec {
             path_regex,
             path_template,
         };
-        let keeps_origin = scheme.is_none() && host.is_none() && port.is_none();
+        let keeps_origin = scheme.is_none() && host.is_none() && port.is_none() && !strip_port;
+        at.field("strip_port").reject_if(
+            *strip_port && (host.is_some() || port.is_some()),
+            "`host` or `port` already replaces the request's port; remove it",
+        );
         at.reject_if(
             keeps_origin && path.is_empty() && !strip_query,
             "redirects to the same URL; set `scheme`, `host`, `port`, `path`, `path_prefix`, \
@@ -125,6 +136,7 @@ impl RedirectSpec {
             scheme,
             host,
             port,
+            strip_port,
             path,
             path_prefix,
             path_regex,
@@ -146,6 +158,7 @@ impl RedirectSpec {
             }),
             host: host.as_ref().map(|host| host.as_str().into()),
             port: *port,
+            strip_port: *strip_port,
             path: path.compile(matches),
             strip_query: *strip_query,
         }
@@ -176,6 +189,8 @@ pub struct Redirect {
     pub host: Option<Box<str>>,
     /// The port; `None` keeps the request's port, unless that is the old scheme's default.
     pub port: Option<u16>,
+    /// Whether the request's port is dropped.
+    pub strip_port: bool,
     /// The change to the path.
     pub path: PathChange,
     /// Whether the query is dropped.
@@ -193,6 +208,7 @@ impl Redirect {
         let host = self.host.as_deref().unwrap_or(request.host);
         let host = match self.port {
             Some(_) => split_port(host).0,
+            None if self.strip_port => split_port(host).0,
             // As in Envoy, the old scheme's default port is dropped when the scheme changes.
             None if self.host.is_none() && scheme != request.scheme => match split_port(host) {
                 (name, port) if port == default_port(request.scheme) => name,
@@ -215,15 +231,6 @@ impl Redirect {
     }
 }
 
-/// Splits `host` into the name and the digits of the port.
-fn split_port(host: &str) -> (&str, &str) {
-    let name_end = host.rfind(']').map_or(0, |at| at + 1);
-    match host[name_end..].find(':') {
-        Some(at) => (&host[..name_end + at], &host[name_end + at + 1..]),
-        None => (host, ""),
-    }
-}
-
 fn default_port(scheme: &str) -> &'static str {
     if scheme == "https" { "443" } else { "80" }
 }
@@ -242,6 +249,7 @@ mod tests {
         scheme: None,
         host: None,
         port: None,
+        strip_port: false,
         path: PathChange::Keep,
         strip_query: false,
     };
@@ -280,6 +288,14 @@ mod tests {
             (&https, "[::1]:80", "https://[::1]/a/b?c=d"),
             (&port(8443), "h:80", "https://h:8443/a/b?c=d"),
             (&port(8443), "[::1]", "https://[::1]:8443/a/b?c=d"),
+            (
+                &Redirect {
+                    strip_port: true,
+                    ..REDIRECT
+                },
+                "[::1]:81",
+                "http://[::1]/a/b?c=d",
+            ),
             (&other, "h:80", "http://other.test:81/x"),
         ] {
             assert_eq!(

@@ -62,6 +62,12 @@ pub struct RewriteSpec {
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub host_from_endpoint: bool,
+    /// Forwards the request's host without its port.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.3"))]
+    pub strip_port: bool,
     /// Rewrites the upstream's redirects and cookies to the scheme, host and path prefix that the
     /// client used. `{}` enables it.
     ///
@@ -87,8 +93,10 @@ pub struct RegexRewriteSpec {
 impl RewriteSpec {
     /// Rejects the fields that have no effect without an upstream.
     pub(crate) fn validate_for_files(&self, at: Validator<'_>) {
-        let sets_host =
-            self.host.is_some() || self.host_from_header.is_some() || self.host_from_endpoint;
+        let sets_host = self.host.is_some()
+            || self.host_from_header.is_some()
+            || self.host_from_endpoint
+            || self.strip_port;
         at.reject_if(
             sets_host || self.response.is_some(),
             "only a path rewrite applies to files; remove the other fields, or set `to`",
@@ -104,6 +112,7 @@ impl RewriteSpec {
             host,
             host_from_header,
             host_from_endpoint,
+            strip_port,
             response,
         } = self;
         let path = PathRewriteFields {
@@ -116,6 +125,7 @@ impl RewriteSpec {
             ("host", host.is_some()),
             ("host_from_header", host_from_header.is_some()),
             ("host_from_endpoint", *host_from_endpoint),
+            ("strip_port", *strip_port),
         ];
         at.reject_if(
             path.is_empty() && response.is_none() && hosts.iter().all(|(_, is_set)| !is_set),
@@ -138,6 +148,7 @@ impl RewriteSpec {
             host,
             host_from_header,
             host_from_endpoint,
+            strip_port,
             response,
         } = self;
         let path = PathRewriteFields {
@@ -152,6 +163,8 @@ impl RewriteSpec {
             HostChange::FromHeader(name)
         } else if *host_from_endpoint {
             HostChange::FromEndpoint
+        } else if *strip_port {
+            HostChange::StripPort
         } else {
             HostChange::Keep
         };
@@ -339,6 +352,17 @@ pub enum HostChange {
     FromHeader(http::HeaderName),
     /// The chosen endpoint's hostname, if it has one.
     FromEndpoint,
+    /// The request's host without its port.
+    StripPort,
+}
+
+/// Splits `host` into the name and the digits of the port.
+pub(super) fn split_port(host: &str) -> (&str, &str) {
+    let name_end = host.rfind(']').map_or(0, |at| at + 1);
+    match host[name_end..].find(':') {
+        Some(at) => (&host[..name_end + at], &host[name_end + at + 1..]),
+        None => (host, ""),
+    }
 }
 
 impl HostChange {
@@ -352,6 +376,7 @@ impl HostChange {
         match self {
             Self::Keep | Self::FromEndpoint => requested,
             Self::Fixed(host) => host,
+            Self::StripPort => split_port(requested).0,
             Self::FromHeader(name) => header(name)
                 .filter(|host| normalize_host(host).is_ok())
                 .unwrap_or(requested),
@@ -364,7 +389,7 @@ impl fmt::Display for HostChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::FromEndpoint => f.write_str(", or the endpoint's hostname"),
-            Self::Keep | Self::Fixed(_) | Self::FromHeader(_) => Ok(()),
+            Self::Keep | Self::Fixed(_) | Self::FromHeader(_) | Self::StripPort => Ok(()),
         }
     }
 }

@@ -22,6 +22,12 @@ pub(super) fn rewrite(rewrite: &Rewrite, matched: &PathCondition) -> Result<Valu
         HostChange::Fixed(host) => json!({"host_rewrite_literal": host}),
         HostChange::FromHeader(name) => json!({"host_rewrite_header": name.as_str()}),
         HostChange::FromEndpoint => json!({"auto_host_rewrite": true}),
+        HostChange::StripPort => {
+            return Err(Refusal::new(
+                "rewrite",
+                "Envoy cannot strip the port on a single route",
+            ));
+        }
     };
     let path = substitution(path, matched, "rewrite")?;
     Ok(merged(host, json!({"regex_rewrite": path})))
@@ -34,9 +40,21 @@ pub(super) fn redirect(redirect: &Redirect, matched: &PathCondition) -> Result<V
         scheme,
         host,
         port,
+        strip_port,
         path,
         strip_query,
     } = redirect;
+    let port = match (strip_port, *scheme) {
+        (false, _) => *port,
+        (true, Some("https")) => Some(443),
+        (true, Some(_)) => Some(80),
+        (true, None) => {
+            return Err(Refusal::new(
+                "redirect",
+                "for Envoy, `strip_port` needs `scheme`",
+            ));
+        }
+    };
     let host = host.as_deref().map(|host| match host.rsplit_once(':') {
         Some((name, own)) if port.is_some() && !own.ends_with(']') => name,
         _ => host,

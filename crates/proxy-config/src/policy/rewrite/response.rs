@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::validation::Validator;
 use crate::value::host::split_host;
-use crate::value::http::{HostPort, PathText};
+use crate::value::http::{HeaderText, HostPort, PathText};
 
-/// The maximum length of `hosts` and of `paths`. A URL is compared with every entry.
+/// The maximum length of `hosts`, `paths` and `urls`. A URL is compared with every entry.
 const ENTRIES_MAX: usize = 32;
 
 /// Returns the new value of a header, or `None` to keep it.
@@ -45,11 +45,26 @@ pub struct ResponseRewriteSpec {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, PathText>")]
     pub paths: BTreeMap<PathText, PathText>,
+    /// Rewrites only the URLs that start with one of these texts, as nginx's `proxy_redirect` does.
+    /// The longest is replaced, and a result that is a path gets the client's scheme and host.
+    /// Cookies then change only as `hosts` and `paths` specify.
+    ///
+    /// Default: every URL that points to the upstream is rewritten.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub urls: Option<BTreeMap<String, HeaderText>>,
 }
 
 impl ResponseRewriteSpec {
     pub(super) fn validate(&self, at: Validator<'_>) {
-        let Self { hosts, paths } = self;
+        let Self { hosts, paths, urls } = self;
+        if let Some(urls) = urls {
+            let at = at.field("urls");
+            at.max_entries(urls.len(), ENTRIES_MAX, "remove some");
+            at.reject_if(
+                urls.iter().any(|(from, to)| from.is_empty() || to.as_str().is_empty()),
+                "an entry is empty; write the starts of two URLs, such as \"http://app:3000/\": /app/",
+            );
+        }
         at.field("hosts")
             .max_entries(hosts.len(), ENTRIES_MAX, "remove some");
         at.field("paths")
@@ -58,11 +73,15 @@ impl ResponseRewriteSpec {
 
     /// `reversed` is the upstream's prefix and the client's, if the request's prefix is rewritten.
     pub(super) fn compile(&self, reversed: Option<(&str, &str)>) -> ResponseRewrite {
-        let Self { hosts, paths } = self;
+        let Self { hosts, paths, urls } = self;
         let trim = |prefix: &str| prefix.trim_end_matches('/').into();
         let listed = paths.iter().map(|(from, to)| (from.as_str(), to.as_str()));
-        let prefixes = reversed.into_iter().chain(listed);
+        let prefixes = reversed
+            .filter(|_| urls.is_none())
+            .into_iter()
+            .chain(listed);
         ResponseRewrite {
+            urls: urls.clone(),
             hosts: hosts.iter().map(|host| host.as_str().into()).collect(),
             prefixes: prefixes.map(|(from, to)| (trim(from), trim(to))).collect(),
         }
@@ -85,6 +104,7 @@ pub struct Origins<'a> {
 /// The compiled form of `rewrite.response`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResponseRewrite {
+    urls: Option<BTreeMap<String, HeaderText>>,
     hosts: Box<[Box<str>]>,
     /// The client's prefix for each of the upstream's, both without a trailing slash.
     prefixes: BTreeMap<Box<str>, Box<str>>,
@@ -114,6 +134,18 @@ impl ResponseRewrite {
 
     /// A reference with a relative path is kept, because the client resolves it correctly.
     fn url(&self, url: &str, origins: &Origins<'_>) -> Option<String> {
+        if let Some(urls) = &self.urls {
+            let mut urls = urls.iter().rev();
+            let (to, rest) =
+                urls.find_map(|(from, to)| Some((to.as_str(), url.strip_prefix(&**from)?)))?;
+            return Some(match to.starts_with('/') {
+                true => format!(
+                    "{}://{}{to}{rest}",
+                    origins.client_scheme, origins.client_host
+                ),
+                false => format!("{to}{rest}"),
+            });
+        }
         if url.starts_with('/') && !url.starts_with("//") {
             return self.path(url);
         }
@@ -158,7 +190,8 @@ impl ResponseRewrite {
 
     fn upstream_hosts<'a>(&'a self, origins: &Origins<'a>) -> impl Iterator<Item = &'a str> {
         let listed = self.hosts.iter().map(|host| &**host);
-        listed.chain(origins.upstream_hosts.iter().copied())
+        let implied = origins.upstream_hosts.iter().copied();
+        listed.chain(implied.filter(|_| self.urls.is_none()))
     }
 
     /// Replaces the prefix of an absolute path, which a query or a fragment may follow.
@@ -266,6 +299,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         return;
     };
     let rewrite = ResponseRewrite {
+        urls: None,
         hosts: Box::default(),
         prefixes: [("/a".into(), "".into())].into(),
     };

@@ -37,6 +37,22 @@ fn urls_of_the_upstream_get_the_clients_origin_and_prefix() {
 }
 
 #[test]
+fn listed_urls_replace_the_automatic_rewrite() {
+    let json = r#"{ "urls": { "http://": "https://", "http://app/": "/site/" } }"#;
+    let spec: ResponseRewriteSpec = serde_json::from_str(json).unwrap();
+    let rewrite = spec.compile(Some(("/", "/site")));
+    for (url, expected) in [
+        ("http://app/a", Some("https://www.shop.test:8443/site/a")),
+        ("http://other/a", Some("https://other/a")),
+        ("/a", None),
+    ] {
+        assert_eq!(rewrite.url(url, &ORIGINS).as_deref(), expected);
+    }
+    let cookie = "a=b; Path=/; Domain=app.internal";
+    assert_eq!(rewrite.cookie(cookie, &ORIGINS).unwrap(), cookie);
+}
+
+#[test]
 fn other_urls_are_kept() {
     for url in [
         "https://id.test/?next=http://app.internal/",
