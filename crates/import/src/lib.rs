@@ -1,4 +1,4 @@
-//! Converts the config of Envoy, Istio and the Gateway API to Skein's. The crate does no I/O.
+//! Converts the config of nginx, Envoy, Istio and the Gateway API to Skein's. The crate does no I/O.
 //!
 //! Two rules hold whatever a converter does. Every field of the input is either read or reported,
 //! because `field` records what was read. And the result is a valid config, because `output`
@@ -14,6 +14,7 @@ pub mod fuzz;
 mod gateway_api;
 mod istio;
 mod kubernetes;
+mod nginx;
 mod options;
 mod output;
 mod source;
@@ -21,5 +22,6 @@ mod value;
 
 pub use convert::{Conversion, convert};
 pub use finding::{Finding, Impact, report_lines};
+pub use nginx::{Environment, FileSystem, convert_nginx};
 pub use options::{Options, Product};
 pub use output::NO_RESOURCES;

@@ -61,11 +61,16 @@ impl Output {
     }
 
     /// Adds a resource that was made from `origin`. Fields that are null are left out.
-    pub(crate) fn add(&mut self, origin: Field<'_>, mut resource: Value) {
+    pub(crate) fn add(&mut self, origin: Field<'_>, resource: Value) {
+        self.add_at(origin.location().clone(), origin.path(), resource);
+    }
+
+    /// Like [`Self::add`], for an input that is not YAML.
+    pub(crate) fn add_at(&mut self, location: Location, path: String, mut resource: Value) {
         remove_nulls(&mut resource);
         self.drafts.push(Draft {
-            location: origin.location().clone(),
-            path: origin.path(),
+            location,
+            path,
             value: resource,
             parsed: None,
         });

@@ -1,4 +1,4 @@
-//! The streams and exit codes of `skein import envoy|istio|gateway-api`.
+//! The streams and exit codes of `skein import envoy|istio|gateway-api|nginx`.
 
 use crate::harness::skein::{CommandOutput, skein, skein_with_input};
 
@@ -61,4 +61,25 @@ fn bad_input_gives_an_error_and_no_config() {
     assert!(output.stderr.contains("CLUSTER=HOST:PORT"));
     let output = skein(&["import", "istio", "/nonexistent/a.yaml"]).exits(1);
     assert!(output.stderr.contains("/nonexistent/a.yaml"));
+}
+
+#[test]
+fn nginx_includes_and_variables_are_resolved() {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name, text| std::fs::write(directory.path().join(name), text).unwrap();
+    write("nginx.conf", "http { include /etc/nginx/*.site; }");
+    write(
+        "a.site",
+        "server { location / { proxy_pass http://${APP}; } }",
+    );
+    let path = directory.path().to_str().unwrap();
+    let unset = skein(&["import", "nginx", path]).exits(3);
+    assert!(
+        unset.stderr.contains("a.site:1: routing: proxy_pass"),
+        "{}",
+        unset.stderr
+    );
+    let complete = skein(&["import", "nginx", path, "--env", "APP=app:8000"]).ok();
+    assert!(complete.stdout.contains("app:8000"), "{}", complete.stdout);
+    assert_valid(&complete.stdout);
 }

@@ -4,10 +4,10 @@
 # needs: ip unshare envoy
 """Imports each file of a collection of real configs, and prints one line per file and the totals.
 
-The directory has the subdirectories envoy, istio and gateway-api with the projects' own examples, and wild/envoy with
-files from ordinary repositories; any may be missing. Fails if an import ends with another code than 0 or 3, if an
-output is not valid, or if too few files import with exit code 0: 65 % of wild/envoy, and the minimum of the examples
-that a real Envoy accepts.
+The directory has the subdirectories envoy, istio and gateway-api with the projects' own examples, and wild/envoy and
+wild/nginx with files from ordinary repositories; any may be missing. Fails if an import ends with another code than 0
+or 3, if an output is not valid, or if too few files import with exit code 0: 65 % of wild/envoy and of wild/nginx, and
+the minimum of the examples that a real Envoy accepts. An nginx file may be invalid, and then counts as not imported.
 """
 
 import argparse
@@ -32,6 +32,9 @@ class Outcome:
 
 def import_file(box: Sandbox, product: str, file: Path) -> Outcome:
     done = box.attempt("skein", "import", product, file)
+    if product == "nginx" and "the input is not valid" in done.stderr:
+        print(f"{done.returncode} {product}/{file.name}\n    {done.stderr.strip()}")
+        return Outcome(product, False, False)
     check(done.returncode in (0, 3), f"{file}: exit code {done.returncode}: {done.stderr}")
     verdict = box.attempt("skein", "config", "validate", "-f", box.write("config.yaml", done.stdout))
     check(verdict.returncode == 0, f"{file}: the output is not valid: {verdict.stdout}{verdict.stderr}{done.stderr}")
@@ -54,11 +57,11 @@ def import_all(box: Sandbox, corpus: Path, minimum: int) -> None:
     check(sum(complete) >= minimum, f"that is fewer than {minimum}")
 
 
-def import_wild(box: Sandbox, directory: Path) -> None:
-    if not (files := sorted(directory.glob("*.yaml"))):
+def import_wild(box: Sandbox, directory: Path, pattern: str) -> None:
+    if not (files := sorted(directory.glob(pattern))):
         return skip_part(f"needs configs from ordinary repositories in {directory}")
-    complete = sum(import_file(box, "envoy", file).is_complete for file in files)
-    print(f"wild/envoy: {complete} of {len(files)} files import with exit code 0")
+    complete = sum(import_file(box, directory.name, file).is_complete for file in files)
+    print(f"wild/{directory.name}: {complete} of {len(files)} files import with exit code 0")
     check(100 * complete >= WILD_PERCENT_MIN * len(files), f"that is less than {WILD_PERCENT_MIN} %")
 
 
@@ -71,7 +74,8 @@ def main() -> None:
         skip(f"needs a collection of configs in {options.directory}")
     with sandbox(isolated=True) as box:
         import_all(box, options.directory.resolve(), options.minimum)
-        import_wild(box, options.directory.resolve() / "wild/envoy")
+        import_wild(box, options.directory.resolve() / "wild/envoy", "*.yaml")
+        import_wild(box, options.directory.resolve() / "wild/nginx", "*.conf")
 
 
 if __name__ == "__main__":

@@ -13,4 +13,5 @@ mod gateway_api;
 mod istio_authorization;
 mod istio_routing;
 mod kubernetes;
+mod nginx;
 mod support;

@@ -2,6 +2,7 @@
 
 mod config;
 mod etcd;
+mod nginx;
 
 use std::process::ExitCode;
 
@@ -9,9 +10,10 @@ use import::Product;
 
 use self::config::{ImportConfig, ImportManifests};
 use self::etcd::Etcd;
+use self::nginx::ImportNginx;
 use crate::client::runner::Remote;
 
-/// Convert the config of Envoy, Istio or the Gateway API, or copy etcd's data
+/// Convert the config of nginx, Envoy, Istio or the Gateway API, or copy etcd's data
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ImportCommand {
     /// Convert Envoy bootstrap files and xDS resource lists to Skein config
@@ -30,6 +32,12 @@ Example:
 Example:
   skein import gateway-api gateway.yaml routes.yaml > skein.yaml")]
     GatewayApi(ImportManifests),
+    /// Convert nginx config files, or the output of `nginx -T`, to Skein config
+    #[command(after_help = "\
+Examples:
+  skein import nginx /etc/nginx/nginx.conf > skein.yaml
+  skein import nginx default.conf.template --env PORT=8080 > skein.yaml")]
+    Nginx(ImportNginx),
     Etcd(Box<Remote<Etcd>>),
 }
 
@@ -39,6 +47,7 @@ impl ImportCommand {
             Self::Envoy(command) => command.run(Product::Envoy, None),
             Self::Istio(command) => command.run(Product::Istio),
             Self::GatewayApi(command) => command.run(Product::GatewayApi),
+            Self::Nginx(command) => command.run(),
             Self::Etcd(command) => command.run(),
         }
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use import::{Conversion, Finding, Options, Product};
-use proxy_config::{Address, Name, Resource};
+use proxy_config::{Address, Diagnostic, Name, Resource};
 use serde::Serialize;
 
 use crate::client::runner::run_local;
@@ -13,12 +13,12 @@ use crate::cmd::config::documents::Inputs;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::{Format, Output, Report};
 
-/// The arguments that the three commands share.
+/// The arguments that the commands share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportConfig {
     /// YAML or JSON files, directories, or `-` for standard input; together they are one config
     #[arg(value_name = "FILE", required = true)]
-    files: Vec<PathBuf>,
+    pub(super) files: Vec<PathBuf>,
     /// An endpoint for a cluster or backend whose endpoints are not in the files; repeatable
     #[arg(long, value_name = "CLUSTER=HOST:PORT", value_parser = parse_cluster_endpoint)]
     cluster_endpoint: Vec<(String, String)>,
@@ -33,7 +33,7 @@ pub(crate) struct ImportConfig {
         hide_possible_values = true,
         default_value = "text"
     )]
-    output: Format,
+    pub(super) output: Format,
 }
 
 /// The arguments of the commands that read Kubernetes manifests.
@@ -77,7 +77,11 @@ impl ImportConfig {
         })
     }
 
-    fn report(&self, conversion: &Conversion, output: &mut Output<'_>) -> Result<(), CommandError> {
+    pub(super) fn report(
+        &self,
+        conversion: &Conversion,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
         let findings = &conversion.findings;
         let blocking = findings.iter().filter(|it| it.impact.is_blocking()).count();
         output.show(&ImportReport {
@@ -114,22 +118,32 @@ impl ImportConfig {
             .iter()
             .map(|(name, text)| (&**name, &**text))
             .collect();
-        let options = Options {
-            cluster_endpoints: self.cluster_endpoint.clone(),
-            namespace: namespace.map(ToString::to_string),
-        };
-        let check = |it: &Resource| node::validate_secret(it).map_err(|error| error.to_string());
-        let conversion = import::convert(product, &inputs, &options, &check);
-        let conversion = conversion.map_err(|errors| CommandError {
-            message: "the input is not valid; nothing was converted".into(),
-            ..CommandError::invalid(&errors)
-        })?;
+        let conversion = import::convert(product, &inputs, &self.options(namespace), &check_secret);
+        let conversion = conversion.map_err(|errors| invalid_input(&errors))?;
         if conversion.documents == 0 {
             return Err(CommandError::failed(
                 "the input has no documents; check the command that generates them",
             ));
         }
         Ok(conversion)
+    }
+
+    pub(super) fn options(&self, namespace: Option<&Name>) -> Options {
+        Options {
+            cluster_endpoints: self.cluster_endpoint.clone(),
+            namespace: namespace.map(ToString::to_string),
+        }
+    }
+}
+
+pub(super) fn check_secret(resource: &Resource) -> Result<(), String> {
+    node::validate_secret(resource).map_err(|error| error.to_string())
+}
+
+pub(super) fn invalid_input(errors: &[Diagnostic]) -> CommandError {
+    CommandError {
+        message: "the input is not valid; nothing was converted".into(),
+        ..CommandError::invalid(errors)
     }
 }
 

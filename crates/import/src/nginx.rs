@@ -1,0 +1,84 @@
+//! Converts nginx's config.
+//!
+//! `input` builds one tree, and `directives` reports what no later step reads. `request` then takes
+//! an unknown request through nginx's phases, once for each outcome of the tests on its way
+//! (`condition`), and each run gives one route. What cannot be converted responds with 503.
+
+mod access;
+mod condition;
+mod context;
+mod directives;
+mod http;
+mod input;
+mod listen;
+mod locations;
+mod pattern;
+mod request;
+mod stream;
+mod syntax;
+mod template;
+mod upstream;
+
+use proxy_config::{Diagnostic, Resource};
+
+use crate::convert::Conversion;
+use crate::options::Options;
+use context::Context;
+use input::Loader;
+pub use input::{Environment, FileSystem};
+use syntax::invalid;
+
+/// Converts `inputs`, pairs of name and text, as one nginx config. See [`crate::convert()`] for `check`.
+///
+/// # Errors
+/// The input is not valid, has no server, or exceeds a limit.
+pub fn convert_nginx(
+    inputs: &[(&str, &str)],
+    environment: Environment<'_>,
+    options: &Options,
+    check: &dyn Fn(&Resource) -> Result<(), String>,
+) -> Result<Conversion, Vec<Diagnostic>> {
+    let (loader, mut main) = Loader::load(inputs, environment)?;
+    let mut findings = directives::check(&mut main)?;
+    if main.children().iter().all(|it| it.get("server").is_none()) {
+        return Err(invalid(
+            &main.at,
+            "there is no `server` block",
+            "add the files that have them, or import the output of `nginx -T`",
+        ));
+    }
+    let mut cx = Context::new(&loader, options);
+    main.all("stream")
+        .for_each(|it| stream::convert(it, &mut cx));
+    let converted = main
+        .all("http")
+        .try_for_each(|it| http::convert(it, &mut cx));
+    converted.and_then(|()| cx.spend(0)).map_err(|error| {
+        invalid(
+            &main.at,
+            error,
+            "simplify the config, or import it in parts",
+        )
+    })?;
+    for (origin, cluster) in std::mem::take(&mut cx.clusters) {
+        cx.add(origin, cluster);
+    }
+    findings.extend(cx.findings);
+    let (yaml, resources) = cx.output.finish(check, &mut findings)?;
+    findings.sort_by_cached_key(|it| {
+        (
+            it.impact.is_blocking(),
+            it.location.file.clone(),
+            it.location.line,
+            it.location.column,
+            it.consequence.clone(),
+        )
+    });
+    findings.dedup();
+    Ok(Conversion {
+        yaml,
+        resources,
+        documents: inputs.len(),
+        findings,
+    })
+}

@@ -1,0 +1,282 @@
+//! The conditions that routes can express, and the search through their outcomes.
+
+use std::rc::Rc;
+
+use proxy_config::{Network, PathText};
+use serde_json::{Value, json};
+
+use super::pattern::{Regex, is_unreserved, path_byte};
+use crate::value::without_defaults;
+
+/// A set of decoded paths.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Paths {
+    Exact(Rc<str>),
+    /// Not segment by segment: `/api` includes `/apis`.
+    Prefix(Rc<str>),
+    Regex(Rc<Regex>),
+}
+
+impl Paths {
+    pub(super) fn start(&self) -> &str {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) => text,
+            Self::Regex(regex) if regex.start.is_empty() => "/",
+            Self::Regex(regex) => &regex.start,
+        }
+    }
+
+    pub(super) fn contains(&self, path: &str) -> Result<bool, String> {
+        match self {
+            Self::Exact(text) => Ok(**text == *path),
+            Self::Prefix(text) => Ok(path.starts_with(&**text)),
+            Self::Regex(regex) => regex.matches(path),
+        }
+    }
+
+    /// `false` if in doubt.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self == other
+            || match (self, other) {
+                (_, Self::Exact(path)) => self.contains(path) == Ok(true),
+                (Self::Exact(_), _) => false,
+                (Self::Prefix(text), _) => other.start().starts_with(&**text),
+                (Self::Regex(regex), _) => {
+                    other.start().starts_with(&regex.start)
+                        && regex.after(other.start()).is_ok_and(|it| it.is_anything())
+                }
+            }
+    }
+
+    /// The paths that are in the set once their prefix `from` is replaced by `to`.
+    pub(super) fn before_rewrite(&self, from: &str, to: &str) -> Result<Option<Self>, String> {
+        let moved = |text: &str| {
+            text.strip_prefix(to)
+                .map(|rest| Rc::from(format!("{from}{rest}")))
+        };
+        Ok(match self {
+            _ if self.covers(&Self::Prefix(to.into())) => Some(Self::Prefix(from.into())),
+            Self::Exact(text) => moved(text).map(Self::Exact),
+            Self::Prefix(text) => moved(text).map(Self::Prefix),
+            Self::Regex(regex) => match regex.after(to)? {
+                rest if rest.is_nothing() => None,
+                rest => Some(Self::Regex(rest.prefixed(from)?.into())),
+            },
+        })
+    }
+
+    fn intersection(&self, other: &Self) -> Result<Option<Self>, String> {
+        match (self, other) {
+            _ if other.covers(self) => Ok(Some(self.clone())),
+            _ if self.covers(other) => Ok(Some(other.clone())),
+            (Self::Exact(path), set) | (set, Self::Exact(path)) => set.contains(path).map(|_| None),
+            (Self::Prefix(text), set) | (set, Self::Prefix(text)) => set.before_rewrite(text, text),
+            (Self::Regex(one), Self::Regex(two)) => {
+                for (regex, set) in [(one, other), (two, self)] {
+                    let rest = regex.after(self.start().max(other.start()))?;
+                    if rest.is_nothing() {
+                        return Ok(None);
+                    } else if regex.after(&regex.start)?.is_anything() {
+                        return set.before_rewrite(&regex.start, &regex.start);
+                    }
+                }
+                match one.compare(two) {
+                    Some([_, _, false]) => Ok(None),
+                    Some([false, ..]) => Ok(Some(self.clone())),
+                    Some([_, false, _]) => Ok(Some(other.clone())),
+                    _ => Err(format!(
+                        "a route cannot require both {} and {}",
+                        one.text, two.text
+                    )),
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Test {
+    Path(Paths),
+    Methods(Vec<String>),
+    Header(Value),
+    Query(Value),
+    Client(Network),
+}
+
+/// The requests that pass some tests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Region {
+    pub(super) paths: Paths,
+    pub(super) others: Vec<Test>,
+}
+
+impl Region {
+    fn all() -> Self {
+        Self {
+            paths: Paths::Prefix("/".into()),
+            others: Vec::new(),
+        }
+    }
+
+    fn implies(&self, test: &Test) -> bool {
+        if let Test::Path(paths) = test {
+            return paths.covers(&self.paths);
+        }
+        self.others.iter().any(|own| match (own, test) {
+            (Test::Methods(own), Test::Methods(all)) => own.iter().all(|it| all.contains(it)),
+            (Test::Client(own), Test::Client(all)) => {
+                all.prefix_len() <= own.prefix_len() && all.contains(own.first_address())
+            }
+            _ => own == test,
+        })
+    }
+
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.paths.covers(&other.paths) && self.others.iter().all(|it| other.implies(it))
+    }
+
+    /// `None` if no request remains. The test is not implied.
+    fn narrowed(&self, test: &Test) -> Result<Option<Self>, String> {
+        let (mut others, mut test) = (self.others.clone(), test.clone());
+        if let Test::Path(paths) = &test {
+            return Ok(self
+                .paths
+                .intersection(paths)?
+                .map(|paths| Self { paths, others }));
+        }
+        for own in &self.others {
+            let is_disjoint = match (own, &mut test) {
+                (Test::Methods(own), Test::Methods(new)) => {
+                    new.retain(|it| own.contains(it));
+                    new.is_empty()
+                }
+                (Test::Client(own), Test::Client(new)) => !own.contains(new.first_address()),
+                (Test::Header(own), Test::Header(new)) | (Test::Query(own), Test::Query(new)) => {
+                    own["name"] == new["name"]
+                        && own["exact"].is_string()
+                        && new["exact"].is_string()
+                }
+                _ => false,
+            };
+            if is_disjoint {
+                return Ok(None);
+            }
+        }
+        others.push(test);
+        Ok(Some(Self {
+            paths: self.paths.clone(),
+            others,
+        }))
+    }
+
+    /// A route's `match`. `is_taken` reports whether earlier routes leave no request for a path.
+    pub(super) fn to_match(&self, is_taken: impl Fn(&str) -> bool) -> Value {
+        let is_plain =
+            |text: &str| text.bytes().all(is_unreserved) && text.parse::<PathText>().is_ok();
+        let literal = |text: &str| String::from_iter(text.bytes().map(path_byte));
+        let mut fields = match &self.paths {
+            Paths::Exact(path) if is_plain(path) => json!({"path": &**path}),
+            Paths::Exact(path) => json!({"path_regex": literal(path)}),
+            Paths::Prefix(text) => match text.strip_suffix('/') {
+                Some("") => json!({}),
+                Some(bare) if is_plain(text) && is_taken(bare) => json!({"path_prefix": bare}),
+                _ => json!({"path_regex": literal(text) + ".*"}),
+            },
+            Paths::Regex(regex) => json!({"path_regex": regex.for_paths()}),
+        };
+        let (mut headers, mut query) = (Vec::new(), Vec::new());
+        for test in &self.others {
+            match test {
+                Test::Path(_) => {}
+                Test::Methods(methods) => fields["methods"] = json!(methods),
+                Test::Client(network) => fields["client_ips"] = json!([network.to_string()]),
+                Test::Header(condition) => headers.push(condition),
+                Test::Query(condition) => query.push(condition),
+            }
+        }
+        (fields["headers"], fields["query"]) = (json!(headers), json!(query));
+        without_defaults(fields)
+    }
+}
+
+#[derive(Debug)]
+enum Step {
+    /// Earlier outcomes decide the test.
+    Known(Result<bool, String>),
+    Passed(Test, Region),
+    Failed(Test),
+}
+
+/// A depth-first search. Each run repeats the tests of the previous one up to the last that was
+/// assumed to pass, and fails that. So the runs come in the order of first-match routes, and a
+/// route needs only the tests that passed.
+#[derive(Debug)]
+pub(super) struct Search {
+    steps: Vec<Step>,
+    position: usize,
+    pub(super) region: Region,
+}
+
+impl Search {
+    pub(super) fn new() -> Self {
+        Self {
+            steps: Vec::new(),
+            position: 0,
+            region: Region::all(),
+        }
+    }
+
+    pub(super) fn is_repeating(&self) -> bool {
+        self.position < self.steps.len()
+    }
+
+    pub(super) fn test(&mut self, test: &Test) -> Result<bool, String> {
+        if !self.is_repeating() {
+            self.steps.push(self.decide(test));
+        }
+        self.position += 1;
+        match &self.steps[self.position - 1] {
+            Step::Known(outcome) => outcome.clone(),
+            Step::Failed(_) => Ok(false),
+            Step::Passed(_, region) => {
+                self.region = region.clone();
+                Ok(true)
+            }
+        }
+    }
+
+    fn decide(&self, test: &Test) -> Step {
+        if self.region.implies(test) {
+            return Step::Known(Ok(true));
+        }
+        let failed = || {
+            self.steps.iter().filter_map(|it| {
+                if let Step::Failed(test) = it {
+                    Some(test)
+                } else {
+                    None
+                }
+            })
+        };
+        match self.region.narrowed(test) {
+            Ok(None) => Step::Known(Ok(false)),
+            _ if failed().any(|it| it == test) => Step::Known(Ok(false)),
+            Ok(Some(region)) if failed().any(|it| region.implies(it)) => Step::Known(Ok(false)),
+            Ok(Some(region)) if region == self.region => Step::Known(Ok(true)),
+            Ok(Some(region)) => Step::Passed(test.clone(), region),
+            Err(error) => Step::Known(Err(error)),
+        }
+    }
+
+    /// Prepares the next run, if there is one.
+    pub(super) fn advance(&mut self) -> bool {
+        (self.position, self.region) = (0, Region::all());
+        while let Some(step) = self.steps.pop() {
+            if let Step::Passed(test, _) = step {
+                self.steps.push(Step::Failed(test));
+                return true;
+            }
+        }
+        false
+    }
+}

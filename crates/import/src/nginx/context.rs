@@ -1,0 +1,80 @@
+//! The state of a conversion: its findings, its output, its caches and its budget.
+
+use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
+
+use proxy_config::Location;
+use serde_json::Value;
+
+use super::directives::finding;
+use super::input::Loader;
+use super::locations::Entry;
+use super::pattern::Regex;
+use super::syntax::Directive;
+use crate::finding::{Finding, Impact};
+use crate::options::Options;
+use crate::output::Output;
+
+/// Bounds the work, because each independent `if` doubles the routes. A unit is about one
+/// comparison, or one byte that is produced.
+const WORK_MAX: usize = 60_000_000;
+
+pub(super) struct Context<'a> {
+    pub(super) loader: &'a Loader<'a>,
+    pub(super) options: &'a Options,
+    pub(super) output: Output,
+    pub(super) findings: HashSet<Finding>,
+    /// The clusters, by their upstream and settings.
+    pub(super) cluster_names: HashMap<String, String>,
+    pub(super) clusters: Vec<(&'a Directive, Value)>,
+    /// The locations of each block, in the order in which they are tried.
+    pub(super) locations: HashMap<*const Directive, Rc<[Entry<'a>]>>,
+    /// The `internal` locations, and whether the config itself leads to them.
+    pub(super) internal: HashMap<&'a Location, (&'a Directive, bool)>,
+    /// The first server that uses each limit zone, with its burst.
+    pub(super) zones: HashMap<&'a str, (&'a Location, u64)>,
+    regexes: HashMap<(String, bool), Result<Rc<Regex>, String>>,
+    work: usize,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(loader: &'a Loader<'a>, options: &'a Options) -> Self {
+        Self {
+            loader,
+            options,
+            output: Output::default(),
+            findings: HashSet::new(),
+            cluster_names: HashMap::new(),
+            clusters: Vec::new(),
+            locations: HashMap::new(),
+            internal: HashMap::new(),
+            zones: HashMap::new(),
+            regexes: HashMap::new(),
+            work: 0,
+        }
+    }
+
+    pub(super) fn report(&mut self, at: &Directive, impact: Impact, consequence: &str) {
+        self.findings.insert(finding(at, impact, consequence));
+    }
+
+    pub(super) fn add(&mut self, origin: &Directive, resource: Value) {
+        self.output
+            .add_at(origin.at.clone(), origin.name.clone(), resource);
+    }
+
+    pub(super) fn spend(&mut self, work: usize) -> Result<(), String> {
+        self.work += work;
+        match self.work > WORK_MAX {
+            true => Err("the locations and conditions have too many combinations".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn regex(&mut self, source: &str, ignores_case: bool) -> Result<Rc<Regex>, String> {
+        let entry = self.regexes.entry((source.to_owned(), ignores_case));
+        entry
+            .or_insert_with(|| Regex::search(source, ignores_case).map(Rc::new))
+            .clone()
+    }
+}

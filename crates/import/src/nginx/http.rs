@@ -1,0 +1,279 @@
+//! The `http` block: a listener for each socket, and a virtual host for each server on it.
+
+use std::collections::{HashMap, HashSet};
+
+use proxy_config::Authority;
+use serde_json::{Value, json};
+
+use super::condition::{Paths, Region, Search};
+use super::context::Context;
+use super::listen::{Socket, sockets};
+use super::pattern::escape;
+use super::request::{Request, Site};
+use super::syntax::Directive;
+use crate::finding::Impact::{Behavior, Routing};
+use crate::value::{unique, without_defaults};
+
+/// The most combinations of locations and conditions in one server.
+const RUNS_MAX: usize = 5000;
+/// So many conditions on one route show early that there will be more combinations.
+const CONDITIONS_MAX: usize = 24;
+
+pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(), String> {
+    let (mut hosts, mut positions) = (Vec::new(), HashMap::new());
+    for socket in sockets(http, cx) {
+        let listener = listener(&socket, cx);
+        let mut taken = HashSet::new();
+        for &server in &socket.servers {
+            let domains = domains(server, &socket, &mut taken, cx);
+            if domains.is_empty() {
+                continue;
+            }
+            let routes = routes(
+                &Site {
+                    socket: &socket,
+                    listener: &listener,
+                    server,
+                    domains: &domains,
+                },
+                cx,
+            )?;
+            let host = host(&domains, routes);
+            let position = *positions.entry(host.to_string()).or_insert(hosts.len());
+            if position == hosts.len() {
+                hosts.push((server, host, Vec::new()));
+            }
+            hosts[position].2.push(listener["name"].clone());
+        }
+        cx.add(socket.default, listener);
+    }
+    for (server, mut host, listeners) in hosts {
+        let wanted = host["domains"][0]
+            .as_str()
+            .filter(|it| *it != "*")
+            .unwrap_or("default");
+        host["name"] = json!(cx.output.name("VirtualHost", "default", wanted));
+        host["listeners"] = json!(listeners);
+        cx.add(server, host);
+    }
+    for (location, _) in std::mem::take(&mut cx.internal)
+        .into_values()
+        .filter(|it| !it.1)
+    {
+        cx.report(
+            location,
+            Routing,
+            "only X-Accel-Redirect leads to this internal location, and Skein does not follow it",
+        );
+    }
+    Ok(())
+}
+
+fn has(block: &Directive, is_wanted: &dyn Fn(&Directive) -> bool) -> bool {
+    is_wanted(block) || block.children().iter().any(|it| has(it, is_wanted))
+}
+
+fn listener<'a>(socket: &Socket<'a>, cx: &mut Context<'a>) -> Value {
+    let (mut listener, scope) = (socket.listener("http", cx), socket.scope(socket.default));
+    let is_quic = (socket.has("quic") || socket.has("http3")) && scope.text("http3") != Some("off");
+    listener["http3"] = json!(is_quic.then_some(true));
+    listener["idle_timeout"] = json!(scope.duration("keepalive_timeout").filter(|it| it != "0s"));
+    listener["head_timeout"] = json!(scope.duration("client_header_timeout"));
+    listener["lenient_urls"] = json!(true);
+    // nginx passes on what a client claims, unless the config replaces it.
+    let replaces = |it: &Directive| {
+        it.name.ends_with("_set_header")
+            && it.arg(0).eq_ignore_ascii_case("x-forwarded-for")
+            && !it.arg(1).contains("x_forwarded_for")
+    };
+    let removes = socket.parent.all("proxy_set_header").any(replaces)
+        || socket.servers.iter().any(|it| has(it, &replaces));
+    listener["untrusted_forwarded_headers"] = json!(if removes { "remove" } else { "keep" });
+    listener
+}
+
+/// The first server with a name gets it. Expressions are tried in the default server's host.
+fn domains(
+    server: &Directive,
+    socket: &Socket<'_>,
+    taken: &mut HashSet<String>,
+    cx: &mut Context<'_>,
+) -> Vec<String> {
+    let mut domains = Vec::new();
+    for directive in server.all("server_name") {
+        for name in directive
+            .args
+            .iter()
+            .filter(|it| !matches!(it.as_str(), "" | "_") && !it.starts_with('~'))
+        {
+            let name = name.to_ascii_lowercase();
+            let names = match name.strip_prefix('.') {
+                Some(bare) => vec![bare.to_owned(), format!("*{name}")],
+                None => vec![name],
+            };
+            for name in names {
+                if name == "*"
+                    || name.parse::<Authority>().is_err()
+                    || (name.contains(':') && !name.ends_with(']'))
+                {
+                    let impact = if name.starts_with('$') {
+                        Routing
+                    } else {
+                        Behavior
+                    };
+                    cx.report(
+                        directive,
+                        impact,
+                        &format!("{name} is not a host name, and is left out"),
+                    );
+                } else if taken.insert(name.clone()) {
+                    domains.push(name);
+                }
+            }
+        }
+    }
+    domains.extend(std::ptr::eq(server, socket.default).then(|| "*".to_owned()));
+    domains
+}
+
+fn routes<'a>(site: &Site<'_, 'a>, cx: &mut Context<'a>) -> Result<Vec<Value>, String> {
+    let (mut search, mut routes) = (Search::new(), Vec::<(Region, Value)>::new());
+    for _ in 0..RUNS_MAX {
+        let route = without_defaults(Request::run(site, &mut search, cx));
+        cx.spend(1000 + 4 * route.to_string().len())?;
+        if search.region.others.len() > CONDITIONS_MAX {
+            break;
+        }
+        // A test that made no difference needs no route.
+        while routes
+            .pop_if(|last| last.1 == route && search.region.covers(&last.0))
+            .is_some()
+        {}
+        routes.push((search.region.clone(), route));
+        if !search.advance() {
+            return Ok(with_matches(routes));
+        }
+    }
+    Err(format!(
+        "the server at {} has more than {RUNS_MAX} combinations of locations and conditions",
+        site.server.at
+    ))
+}
+
+fn with_matches(routes: Vec<(Region, Value)>) -> Vec<Value> {
+    let (mut all, mut taken) = (Vec::new(), HashSet::new());
+    for (region, mut route) in routes {
+        let conditions = region.to_match(|path| taken.contains(&json!({"path": path})));
+        if let Paths::Prefix(prefix) = &region.paths
+            && conditions.get("path_regex").is_none()
+        {
+            for field in ["rewrite", "redirect"] {
+                if let Some(change) = route.get_mut(field) {
+                    simplify(change, prefix);
+                }
+            }
+        }
+        if taken.insert(conditions.clone())
+            && let Value::Object(mut fields) = route
+        {
+            fields.shift_insert(0, "match".to_owned(), conditions);
+            all.push(without_defaults(fields.into()));
+        }
+    }
+    all
+}
+
+/// Uses `path_prefix` in place of an expression that does the same.
+fn simplify(change: &mut Value, prefix: &str) {
+    let regex = &change["path_regex"];
+    let to = regex["substitution"]
+        .as_str()
+        .and_then(|it| it.strip_suffix(r"\1"));
+    if let Some(to) = to.filter(|it| it.ends_with('/') && !it.contains('\\'))
+        && regex["pattern"] == format!("^{}(.*)$", escape(prefix))
+    {
+        change["path_prefix"] = json!(to);
+        change["path_regex"] = Value::Null;
+    }
+}
+
+/// Takes the host's filters out of the routes. Routes with the same limit must share its counters.
+fn shared_filters(routes: &mut [Value]) -> Vec<Value> {
+    let own = |route: &Value| route["filters"].as_array().cloned().unwrap_or_default();
+    let mut shared = unique(
+        routes
+            .iter()
+            .flat_map(own)
+            .filter(|it| it.get("rate_limit").is_some()),
+    );
+    let uses = |filter: &Value| {
+        routes
+            .iter()
+            .filter(|it| {
+                it["filters"]
+                    .as_array()
+                    .is_some_and(|it| it.contains(filter))
+            })
+            .count()
+    };
+    shared.retain(|it| uses(it) > 1);
+    shared.extend(
+        routes
+            .iter()
+            .take(1)
+            .flat_map(own)
+            .filter(|it| it.get("compress").is_some() && uses(it) == routes.len()),
+    );
+    for route in routes {
+        let filters = own(route);
+        route["skip_filters"] = shared
+            .iter()
+            .filter(|it| !filters.contains(it))
+            .map(|it| it["name"].clone())
+            .collect();
+        route["filters"] = filters
+            .into_iter()
+            .filter(|it| !shared.contains(it))
+            .collect();
+    }
+    shared
+}
+
+/// Moves what the routes share to the host.
+fn host(domains: &[String], mut routes: Vec<Value>) -> Value {
+    let shared = shared_filters(&mut routes);
+    let mut lift = |pointer: &str| {
+        let first = routes.first()?.pointer(pointer)?.clone();
+        routes
+            .iter()
+            .all(|it| it.pointer(pointer) == Some(&first))
+            .then_some(())?;
+        routes
+            .iter_mut()
+            .filter_map(|it| it.pointer_mut(pointer))
+            .for_each(|it| *it = Value::Null);
+        Some(first)
+    };
+    let (response, pages) = (lift("/headers/response"), lift("/error_pages"));
+    let buffers = unique(
+        routes
+            .iter()
+            .filter(|it| it["to"].is_string())
+            .map(|it| it["buffering"].clone()),
+    );
+    let buffering = buffers.first().filter(|_| buffers.len() == 1);
+    for route in &mut routes {
+        if buffering.is_some() {
+            route["buffering"] = Value::Null;
+        }
+        route["headers"] = without_defaults(route["headers"].take());
+        *route = without_defaults(route.take());
+    }
+    json!({
+        "kind": "VirtualHost", "name": null, "listeners": null, "domains": domains,
+        "escaped_slashes": "keep", "buffering": buffering,
+        "filters": (!shared.is_empty()).then_some(shared),
+        "headers": response.map(|it| json!({"response": it})),
+        "error_pages": pages, "routes": routes,
+    })
+}

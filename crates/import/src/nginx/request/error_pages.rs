@@ -1,0 +1,163 @@
+//! `error_page`, whose target is converted like any request and then turned into a page.
+
+use serde_json::{Value, json};
+
+use super::Request;
+use crate::finding::Impact::{Behavior, Routing};
+use crate::nginx::syntax::Directive;
+
+fn statuses(page: &Directive) -> impl Iterator<Item = u64> {
+    page.args.iter().filter_map(|it| it.parse().ok())
+}
+
+/// The `200` of `=200`; empty for `=`.
+fn new_status(page: &Directive) -> Option<&str> {
+    page.args.iter().find_map(|it| it.strip_prefix('='))
+}
+
+impl<'a> Request<'_, 'a> {
+    fn page_for(&self, status: u64) -> Option<&'a Directive> {
+        let mut pages = self.state.scope.all("error_page").into_iter();
+        pages.find(|it| !self.state.is_error_page && statuses(it).any(|it| it == status))
+    }
+
+    fn follow(&mut self, page: &'a Directive) -> Result<Value, String> {
+        self.at = page;
+        self.detour(|request| {
+            request.state.is_error_page = true;
+            let target = request.value(page.args.last().map_or("", String::as_str))?;
+            match target.start() {
+                start if start.is_empty() || start.starts_with(['/', '@']) => {
+                    request.go_to(&target)
+                }
+                _ => request.redirect(
+                    new_status(page)
+                        .and_then(|it| it.parse().ok())
+                        .unwrap_or(302),
+                    &target,
+                ),
+            }
+        })
+    }
+
+    /// The route that takes over from an error, status included.
+    pub(super) fn replacement(&mut self, status: u64) -> Result<Option<Value>, String> {
+        let page = self
+            .page_for(status)
+            .filter(|it| matches!(new_status(it), Some("" | "200" | "301" | "302")));
+        page.map(|it| self.follow(it)).transpose()
+    }
+
+    /// The `sign_in` of forward auth, from a page for 401 that redirects to `URL?rd=$request_uri`.
+    pub(super) fn sign_in(&mut self) -> Option<Value> {
+        self.state.scope.unless_off("auth_request")?;
+        let route = self.follow(self.page_for(401)?).ok()?;
+        let (url, query) = route
+            .pointer("/headers/response/set/location")?
+            .as_str()?
+            .split_once('?')?;
+        let (parameter, value) = query.split_once('=')?;
+        (value.ends_with("%REQ(:path)%") && !query.contains('&') && !url.contains('%'))
+            .then(|| json!({"url": url, "return_parameter": parameter}))
+    }
+
+    /// Adds the pages to `route`, or returns the route that replaces it.
+    pub(super) fn error_pages(&mut self, route: &mut Value) -> Result<Option<Value>, String> {
+        let fixed = route
+            .get("respond")
+            .filter(|it| it["body"].is_null())
+            .and_then(|it| it["status"].as_u64());
+        if let Some(status) = fixed
+            && let Some(replacement) = self.replacement(status)?
+        {
+            return Ok(Some(replacement));
+        }
+        let (forwards, serves) = (route.get("to").is_some(), route.get("files").is_some());
+        let (intercepts, mut entries) =
+            (self.state.scope.is_on("proxy_intercept_errors"), Vec::new());
+        for page in self.state.scope.all("error_page") {
+            self.cx.spend(page.args.len().pow(2))?;
+            let mut listed = Vec::from_iter(
+                statuses(page)
+                    .filter(|it| self.page_for(*it).is_some_and(|it| std::ptr::eq(it, page))),
+            );
+            listed.retain(|status| *status != 401 || self.sign_in().is_none());
+            if listed.contains(&497) {
+                self.cx.report(
+                    page,
+                    Behavior,
+                    "a plaintext request to a TLS port gets no response",
+                );
+            }
+            listed.retain(|it| *it != 497);
+            if listed.is_empty() {
+                continue;
+            }
+            // Skein responds with 503 to a failed connect, and nginx with 502.
+            let adds_503 = listed.contains(&502) && self.page_for(503).is_none();
+            let is_fallback = matches!(new_status(page), Some("" | "200" | "301" | "302"));
+            let can_occur = listed.iter().any(|status| match status {
+                _ if fixed == Some(*status) || (forwards && intercepts) => true,
+                404 => serves && !is_fallback,
+                405 => serves,
+                400..=403 | 413 | 429 | 500.. => forwards || serves,
+                _ => false,
+            });
+            match self.page_body(page, &listed) {
+                Ok(mut entry) => {
+                    listed.extend(adds_503.then_some(503));
+                    (entry["statuses"], entry["upstream"]) =
+                        (json!(listed), json!(intercepts.then_some(true)));
+                    entries.push(entry);
+                }
+                Err(true) if can_occur => self.cx.report(
+                    page,
+                    Routing,
+                    "an error page cannot change the status, so the client gets the error",
+                ),
+                Err(false) if can_occur => self.cx.report(
+                    page,
+                    Behavior,
+                    "the page is neither a file nor a fixed text, so the error keeps its own body",
+                ),
+                Err(_) => {}
+            }
+        }
+        route["error_pages"] = entries.into();
+        Ok(None)
+    }
+
+    /// The error is whether nginx would change the status.
+    fn page_body(&mut self, page: &'a Directive, listed: &[u64]) -> Result<Value, bool> {
+        let target = self.follow(page).map_err(|_| new_status(page).is_some())?;
+        let own = target["respond"]["status"].as_u64();
+        let status = new_status(page).map(|it| it.parse().ok().or(own).unwrap_or(200));
+        let is_redirect = target["redirect"].is_object() || matches!(own, Some(300..400));
+        if is_redirect
+            || listed
+                .iter()
+                .any(|it| *it < 400 || status.is_some_and(|new| new / 100 != it / 100))
+        {
+            return Err(true);
+        } else if status.is_some_and(|new| listed != [new]) {
+            self.cx.report(
+                page,
+                Behavior,
+                "the page is sent with the status of the original error",
+            );
+        }
+        match (
+            target["rewrite"]["path"].as_str(),
+            target["respond"]["body"].as_str(),
+        ) {
+            (Some(path), _) if target["files"].is_object() => {
+                Ok(json!({"file": {"root": target["files"]["root"], "path": path}}))
+            }
+            (_, Some(body)) if serde_json::from_str::<Value>(body).is_ok() => {
+                Ok(json!({"json": body.replace('%', "%%")}))
+            }
+            (_, Some(body)) => Ok(json!({"html": body.replace('%', "%%")})),
+            _ => Err(false),
+        }
+    }
+}

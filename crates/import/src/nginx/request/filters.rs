@@ -1,0 +1,265 @@
+//! Rate and connection limits, access rules, authentication and compression.
+
+use serde_json::{Map, Value, json};
+
+use super::Request;
+use crate::finding::Impact::Behavior;
+use crate::nginx::access;
+use crate::nginx::condition::Test;
+use crate::nginx::syntax::{ACCESS, Directive, SCRIPT, parse_size};
+use crate::nginx::template::{AUTH_HEADER, Part, Template};
+use crate::value::{size, unique, without_defaults};
+
+/// What forward auth sends by itself.
+const CHECK_HEADERS: &str = "host connection content-length x-real-ip x-original-uri x-original-url x-original-method \
+                             x-forwarded-for x-forwarded-host x-forwarded-proto x-forwarded-method x-forwarded-uri";
+/// Carries `$remote_user`.
+const USER_HEADER: &str = "x-remote-user";
+
+impl<'a> Request<'_, 'a> {
+    /// The filters that may reject the request, in nginx's order.
+    pub(super) fn guards(&mut self) -> Result<Vec<Value>, String> {
+        let (scope, mut filters) = (self.state.scope.clone(), Vec::new());
+        for limit in [scope.all("limit_req"), scope.all("limit_conn")].concat() {
+            filters.extend(self.limit(limit)?);
+        }
+        let (basic, external) = (
+            scope.unless_off("auth_basic"),
+            scope.unless_off("auth_request"),
+        );
+        self.at = scope.get(ACCESS).unwrap_or(self.at);
+        if scope.text("satisfy") != Some("any") || basic.or(external).is_none() {
+            filters.extend(access::filter(&scope)?);
+        } else if self.is_allowed()? {
+            return Ok(filters);
+        } else if let Some(both) = basic.and(external) {
+            self.at = both;
+            return Err("`satisfy any` cannot choose between this and `auth_basic`".to_owned());
+        }
+        filters.extend(basic.map(|it| self.basic_auth(it)).transpose()?.flatten());
+        filters.extend(external.map(|it| self.auth_request(it)).transpose()?);
+        Ok(filters)
+    }
+
+    fn is_allowed(&mut self) -> Result<bool, String> {
+        for rule in self.state.scope.all(ACCESS) {
+            if rule.arg(0) == "all" || self.test(&Test::Client(access::network(rule.arg(0))?))? {
+                return Ok(rule.name == "allow");
+            }
+        }
+        Ok(false)
+    }
+
+    /// `None` if the key is empty, which exempts a request.
+    fn limit(&mut self, limit: &'a Directive) -> Result<Option<Value>, String> {
+        self.at = limit;
+        let (scope, setting) = (self.state.scope.clone(), |suffix| {
+            format!("{}_{suffix}", limit.name)
+        });
+        let name = limit.parameter("zone").unwrap_or_else(|| limit.arg(0));
+        let zone = scope
+            .all(&setting("zone"))
+            .into_iter()
+            .find(|it| it.parameter("zone").and_then(|it| it.split(':').next()) == Some(name));
+        let zone = zone.ok_or_else(|| format!("the zone {name} is not in the input"))?;
+        let (key, mut by) = (self.value(zone.arg(0))?, Vec::new());
+        if key.parts().is_empty()
+            || (key.as_variable().is_some_and(|it| it.starts_with("http_"))
+                && self.is_equal(&key, "")?)
+        {
+            return Ok(None);
+        }
+        for part in key.parts().iter().filter(|it| !matches!(it, Part::Text(_))) {
+            by.push(match &*part.describe() {
+                "$binary_remote_addr" | "$remote_addr" => json!("client_ip"),
+                other => json!({"header": other.strip_prefix("$http_").ok_or_else(|| format!("Skein cannot limit by {other}"))?.replace('_', "-")}),
+            });
+        }
+        let number = |text: &str| {
+            text.parse::<u32>()
+                .map(u64::from)
+                .map_err(|_| format!("{text:?} is not a number"))
+        };
+        let (amount, mut spec) = match zone.parameter("rate").and_then(|it| it.split_once("r/")) {
+            Some((rate, unit)) => {
+                let burst = number(limit.parameter("burst").unwrap_or("0"))?;
+                if burst > 0 && !limit.has("nodelay") {
+                    self.report(Behavior, "a burst passes at once, as with `nodelay`");
+                }
+                (
+                    burst,
+                    json!({"requests": number(rate)?, "per": format!("1{unit}"), "burst": burst + 1}),
+                )
+            }
+            None => (
+                number(limit.arg(1))?,
+                json!({"concurrent": number(limit.arg(1))?}),
+            ),
+        };
+        (spec["by"], spec["dry_run"]) = (json!(by), json!(scope.is_on(&setting("dry_run"))));
+        if scope.text(&setting("status")) != Some("429") {
+            self.report(Behavior, "a request over the limit gets a 429");
+        }
+        let user = (&self.server().at, amount);
+        if *self.cx.zones.entry(name).or_insert(user) != user {
+            self.report(
+                Behavior,
+                "the zone is counted separately for each server and each burst",
+            );
+        }
+        Ok(Some(
+            json!({"name": format!("{name}-{amount}"), "rate_limit": without_defaults(spec)}),
+        ))
+    }
+
+    fn basic_auth(&mut self, auth: &'a Directive) -> Result<Option<Value>, String> {
+        self.at = auth;
+        let realm = self.text(auth.arg(0))?;
+        if realm == "off" {
+            return Ok(None);
+        }
+        self.at = self
+            .state
+            .scope
+            .get("auth_basic_user_file")
+            .ok_or("there is no `auth_basic_user_file`")?;
+        let path = self.text(self.at.arg(0))?;
+        let (_, text) = self
+            .cx
+            .loader
+            .find(&path, false)?
+            .pop()
+            .ok_or_else(|| format!("{path} was not found; run the import where it is"))?;
+        self.cx.spend(text.len())?;
+        let mut users = Map::new();
+        for line in text
+            .lines()
+            .map(str::trim)
+            .filter(|it| !it.is_empty() && !it.starts_with('#'))
+        {
+            let mut fields = line.split(':');
+            let entry = fields
+                .next()
+                .zip(fields.next())
+                .filter(|it| it.1.starts_with('$') || it.1.starts_with("{SHA}"));
+            let (name, hash) = entry.ok_or_else(|| {
+                format!("{path} has a line without a supported hash; use `htpasswd -B`")
+            })?;
+            users.entry(name).or_insert_with(|| json!(hash));
+        }
+        let names_user = self
+            .state
+            .scope
+            .all("proxy_set_header")
+            .iter()
+            .any(|it| it.arg(1).contains("$remote_user"));
+        if names_user {
+            self.state.variables.insert(
+                "remote_user".to_owned(),
+                Template::variable(&format!("{AUTH_HEADER}{USER_HEADER}")),
+            );
+        }
+        Ok(Some(
+            json!({"basic_auth": {"realm": realm, "users": users, "forward": true, "user_header": names_user.then_some(USER_HEADER)}}),
+        ))
+    }
+
+    fn auth_request(&mut self, auth: &'a Directive) -> Result<Value, String> {
+        self.at = auth;
+        let (mut spec, mut headers) = (self.detour(|it| it.check_request(auth))?, Vec::new());
+        for set in self.state.scope.all("auth_request_set") {
+            if let Some(header) = set.arg(1).strip_prefix("$upstream_http_") {
+                let (name, header) = (
+                    set.arg(0).trim_start_matches('$').to_ascii_lowercase(),
+                    header.to_ascii_lowercase().replace('_', "-"),
+                );
+                self.state
+                    .variables
+                    .insert(name, Template::variable(&format!("{AUTH_HEADER}{header}")));
+                headers.extend(Some(header).filter(|it| it != "set-cookie"));
+            }
+        }
+        self.report(Behavior, "the service receives the client's host, and the client receives the service's own denial");
+        spec["upstream_headers"] = json!(unique(headers));
+        spec["sign_in"] = json!(self.sign_in());
+        Ok(json!({"ext_authz": without_defaults(spec)}))
+    }
+
+    fn check_request(&mut self, auth: &Directive) -> Result<Value, String> {
+        (self.state.uri, self.state.query, self.state.is_internal) =
+            (auth.arg(0).into(), Template::default(), true);
+        self.locate()?;
+        let location = self.location().filter(|it| {
+            !self.state.scope.is_closed() && it.all(SCRIPT).all(|it| it.name == "set")
+        });
+        let (location, pass) = location
+            .zip(self.own("proxy_pass"))
+            .ok_or("its location must only forward, with `proxy_pass`")?;
+        self.script(location)?;
+        let ((upstream, target), mut headers) = (self.upstream(pass)?, Map::new());
+        for header in self.state.scope.all("proxy_set_header") {
+            let name = header.arg(0).to_ascii_lowercase();
+            let is_copy = header.arg(1) == format!("$http_{}", name.replace('-', "_"));
+            if !is_copy
+                && !header.arg(1).is_empty()
+                && !CHECK_HEADERS.split(' ').any(|it| it == name)
+            {
+                headers.insert(name, json!(self.text(header.arg(1))?));
+            }
+        }
+        if self
+            .state
+            .scope
+            .text("proxy_method")
+            .is_some_and(|it| it != "GET")
+        {
+            return Err("the check is always a GET".to_owned());
+        }
+        let path = target
+            .as_text()
+            .ok_or("the URL of the check depends on the request")?;
+        let cluster = upstream.cluster(&self.state.scope, self.cx)?;
+        Ok(
+            json!({"protocol": "forward_auth", "cluster": cluster, "path": path, "status_on_error": 500, "service_headers": headers}),
+        )
+    }
+
+    pub(super) fn compression(&self) -> Option<Value> {
+        let scope = &self.state.scope;
+        let (mut encodings, mut types) = (Vec::new(), vec!["text/html"]);
+        for (module, encoding) in [("brotli", "br"), ("gzip", "gzip")]
+            .into_iter()
+            .filter(|it| scope.is_on(it.0))
+        {
+            encodings.push(encoding);
+            let listed = scope
+                .all(&format!("{module}_types"))
+                .into_iter()
+                .flat_map(|it| &it.args);
+            types.extend(
+                listed
+                    .map(|it| if it == "*" { "*/*" } else { it.as_str() })
+                    .filter(|it| it.contains('/') && !it.contains(',')),
+            );
+        }
+        // Skein serves scripts with this type.
+        types.extend(
+            types
+                .contains(&"application/javascript")
+                .then_some("text/javascript"),
+        );
+        types.sort_unstable();
+        types.dedup();
+        let level = scope
+            .text("gzip_comp_level")
+            .and_then(|it| it.parse::<u8>().ok())
+            .filter(|_| scope.is_on("gzip"));
+        (!encodings.is_empty()).then(|| {
+            json!({"compress": {
+                "encodings": encodings, "content_types": types,
+                "min_size": size(scope.text("gzip_min_length").and_then(parse_size).unwrap_or(20)),
+                "levels": level.map(|it| json!({"gzip": it})),
+            }})
+        })
+    }
+}

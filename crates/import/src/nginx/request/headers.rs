@@ -1,0 +1,225 @@
+//! `proxy_set_header`, `add_header`, `expires` and their relatives.
+
+use serde_json::{Value, json};
+
+use super::{Request, UNTRUSTED_PROTO};
+use crate::finding::Impact::{Behavior, Routing, Telemetry};
+use crate::nginx::syntax::{Directive, parse_time, pieces};
+use crate::nginx::template::Template;
+use crate::nginx::upstream::Upstream;
+
+/// Skein sets these itself, for each hop.
+const FRAMING: &str = "connection content-length date expect keep-alive proxy-connection te transfer-encoding upgrade";
+/// The variables that only describe how nginx handled a request.
+const DIAGNOSTIC: &str = "upstream_cache_status request_time upstream_response_time upstream_connect_time \
+                          upstream_header_time msec nginx_version remote_port server_addr http3";
+
+impl<'a> Request<'_, 'a> {
+    pub(super) fn request_headers(
+        &mut self,
+        upstream: &Upstream<'a>,
+        route: &mut Value,
+    ) -> Result<(), String> {
+        route["rewrite"]["host"] = json!(upstream.host());
+        for directive in self.state.scope.all(&upstream.setting("set_header")) {
+            self.at = directive;
+            let (name, text) = (directive.arg(0).to_ascii_lowercase(), directive.arg(1));
+            match &*name {
+                "host" => self.host(text, route)?,
+                "upgrade" if !text.is_empty() => route["upgrades"] = json!(["websocket"]),
+                "x-forwarded-proto" => self.check_scheme(text),
+                "x-forwarded-for"
+                    if !text.ends_with("x_forwarded_for") && !text.ends_with("_addr") =>
+                {
+                    self.report(
+                        Routing,
+                        "Skein sets this header itself, to the client's address",
+                    );
+                }
+                "x-forwarded-for" | "x-request-id" => {}
+                _ if is_framing(&name) => {}
+                _ => match self.header_value(text) {
+                    Some(value) if value == format!("%REQ({name})%") => {}
+                    Some(value) => route["headers"]["request"]["set"][name] = json!(value),
+                    None => remove(&mut route["headers"]["request"], &name),
+                },
+            }
+        }
+        for directive in self.state.scope.all(&upstream.setting("hide_header")) {
+            if !is_framing(directive.arg(0))
+                && !directive.arg(0).eq_ignore_ascii_case("x-request-id")
+            {
+                remove(&mut route["headers"]["response"], directive.arg(0));
+            }
+        }
+        Ok(())
+    }
+
+    fn host(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
+        let value = self.value(&text.replace("$host:$server_port", "$http_host"))?;
+        route["rewrite"]["host"] = json!(value.as_text());
+        match value.as_variable() {
+            Some("http_host") => {}
+            Some("host") => route["rewrite"]["strip_port"] = json!(true),
+            Some(name) if name.starts_with("http_") => {
+                route["rewrite"]["host_from_header"] =
+                    json!(name["http_".len()..].replace('_', "-"))
+            }
+            _ if value.as_text().is_some() => {}
+            _ if text
+                .strip_prefix("$host:")
+                .is_some_and(|it| it.parse::<u16>().is_ok()) =>
+            {
+                self.report(
+                    Behavior,
+                    "the upstream receives the port that the client sent",
+                )
+            }
+            _ => self.report(
+                Routing,
+                "the upstream receives the host as the client sent it",
+            ),
+        }
+        Ok(())
+    }
+
+    fn check_scheme(&mut self, text: &str) {
+        let is_own = self.value(text) == Ok(self.site.socket.scheme().into());
+        if !is_own && self.site.listener["trusted_proxies"].is_null() {
+            self.report(Routing, UNTRUSTED_PROTO);
+        }
+    }
+
+    /// `None` if the header is not sent.
+    fn header_value(&mut self, text: &str) -> Option<String> {
+        let value = self.value(&text.replace("$host:$server_port", "$http_host"));
+        if value == Ok(Template::variable("host")) && !matches!(self.site.socket.port, 80 | 443) {
+            self.report(Behavior, "$host includes any port that the client sent");
+        }
+        value
+            .and_then(|it| it.to_header())
+            .inspect_err(|error| {
+                let is_diagnostic = pieces(text)
+                    .any(|piece| DIAGNOSTIC.split(' ').any(|it| Some(it) == piece.variable));
+                self.report(
+                    if is_diagnostic { Telemetry } else { Routing },
+                    &format!("{error}, so the header is left out"),
+                );
+            })
+            .ok()
+            .filter(|it| !it.is_empty())
+    }
+
+    pub(super) fn response_headers(&mut self, route: &mut Value) {
+        let is_error = route["respond"]["status"].as_u64() >= Some(400);
+        for directive in self.state.scope.all("add_header") {
+            self.at = directive;
+            let (name, is_always) = (
+                directive.arg(0).trim_end_matches(':').to_ascii_lowercase(),
+                directive.arg(2) == "always",
+            );
+            let is_automatic = is_framing(&name)
+                || name == "x-request-id"
+                || (name == "alt-svc" && self.site.listener["http3"] == true);
+            if is_automatic || (is_error && !is_always) {
+                continue;
+            } else if matches!(&*name, "host" | "x-forwarded-for" | "x-forwarded-proto") {
+                self.report(
+                    Behavior,
+                    "this is a request header, and is not added to responses",
+                );
+                continue;
+            }
+            // Forward auth passes on its cookies by itself.
+            let Some(value) = self
+                .header_value(directive.arg(1))
+                .filter(|it| it != "%REQ(set-cookie)%")
+            else {
+                continue;
+            };
+            let edits = &mut route["headers"][if is_always {
+                "response"
+            } else {
+                "response_on_success"
+            }];
+            let slot = &mut edits[if name == "content-type" { "set" } else { "add" }][&name];
+            match slot.as_str() {
+                Some(_) if name == "set-cookie" => {
+                    self.report(Routing, "a route can add only one cookie")
+                }
+                Some(first) if first != value && name != "content-type" => {
+                    *slot = json!(format!("{first}, {value}"))
+                }
+                _ => *slot = json!(value),
+            }
+        }
+        if let Some(expires) = self.state.scope.get("expires").filter(|_| !is_error)
+            && let Some(mut value) = self.cache_control(expires)
+        {
+            if let Some(always) = route
+                .pointer("/headers/response/add/cache-control")
+                .and_then(Value::as_str)
+            {
+                value = format!("{value}, {always}");
+            }
+            route["headers"]["response_on_success"]["set"]["cache-control"] = json!(value);
+        }
+        for block in self.state.scope.0.clone() {
+            block
+                .all("more_clear_headers")
+                .chain(block.all("more_set_headers"))
+                .for_each(|it| self.more_headers(it, route));
+        }
+    }
+
+    fn cache_control(&mut self, expires: &'a Directive) -> Option<String> {
+        self.at = expires;
+        let seconds = match &*self
+            .text(expires.arg(0))
+            .unwrap_or_else(|_| "unknown".to_owned())
+        {
+            "off" | "" => return None,
+            "max" => parse_time("10y"),
+            time if time == "epoch" || time.starts_with('-') => return Some("no-cache".to_owned()),
+            time => parse_time(time.trim_start_matches('+')),
+        };
+        if seconds.is_none() {
+            self.report(
+                Behavior,
+                "the time depends on the response or the clock, so no Cache-Control is added",
+            );
+        }
+        seconds.map(|it| format!("max-age={}", it.as_secs()))
+    }
+
+    /// The directives of the headers-more module.
+    fn more_headers(&mut self, directive: &'a Directive, route: &mut Value) {
+        self.at = directive;
+        for line in &directive.args {
+            let (name, text) = line.split_once(':').unwrap_or((line, ""));
+            if name.starts_with('-') || name.contains('*') {
+                return self.report(Routing, "options and wildcards are not converted");
+            }
+            match self.header_value(text) {
+                Some(value) => {
+                    route["headers"]["response"]["set"][name.trim().to_ascii_lowercase()] =
+                        json!(value)
+                }
+                None => remove(&mut route["headers"]["response"], name),
+            }
+        }
+    }
+}
+
+fn is_framing(name: &str) -> bool {
+    FRAMING.split(' ').any(|it| it.eq_ignore_ascii_case(name))
+}
+
+fn remove(edits: &mut Value, name: &str) {
+    let name = json!(name.to_ascii_lowercase());
+    match &mut edits["remove"] {
+        Value::Array(names) if names.contains(&name) => {}
+        Value::Array(names) => names.push(name),
+        none => *none = json!([name]),
+    }
+}

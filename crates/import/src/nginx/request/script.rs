@@ -1,0 +1,219 @@
+//! The rewrite module: `set`, `if`, `rewrite`, `return` and `break`.
+
+use proxy_config::{HostPort, PathText};
+use serde_json::{Value, json};
+
+use super::{Flow, Request, respond};
+use crate::finding::Impact::Behavior;
+use crate::nginx::syntax::{Directive, SCRIPT};
+use crate::nginx::template::Template;
+use crate::value::without_defaults;
+
+/// The content types that nginx gives a `return` by the extension of the path.
+const TYPES: [(&str, &str); 6] = [
+    (".txt", "text/plain"),
+    (".html", "text/html"),
+    (".json", "application/json"),
+    (".xml", "text/xml"),
+    (".js", "application/javascript"),
+    (".css", "text/css"),
+];
+
+impl<'a> Request<'_, 'a> {
+    pub(super) fn script(&mut self, block: &'a Directive) -> Result<Flow, String> {
+        for directive in block.all(SCRIPT) {
+            let previous = std::mem::replace(&mut self.at, directive);
+            let flow = match &*directive.name {
+                "if" if self.holds(directive)? => self.enter_if(directive)?,
+                "rewrite" if self.is_match(&self.state.uri.clone(), directive.arg(0), false)? => {
+                    self.rewrite(directive)?
+                }
+                "return" => Flow::Reply(self.reply(directive)?),
+                "break" => Flow::Break,
+                name => {
+                    if name == "set" {
+                        self.set(directive)?;
+                    }
+                    self.at = previous;
+                    continue;
+                }
+            };
+            if !matches!(flow, Flow::Next) {
+                return Ok(flow);
+            }
+        }
+        Ok(Flow::Next)
+    }
+
+    fn set(&mut self, directive: &Directive) -> Result<(), String> {
+        let name = directive
+            .arg(0)
+            .trim_start_matches('$')
+            .to_ascii_lowercase();
+        let value = self.value(directive.arg(1))?;
+        if name == "args" {
+            self.state.query = Template::from("?").then(&value);
+        }
+        self.state.variables.insert(name, value);
+        Ok(())
+    }
+
+    /// The settings of only the last `if` that holds apply.
+    pub(super) fn enter_if(&mut self, block: &'a Directive) -> Result<Flow, String> {
+        if block.is_closed {
+            return Ok(Flow::Reply(respond(503)));
+        }
+        self.state.scope.0.pop_if(|it| it.name == "if");
+        self.state.scope.0.push(block);
+        self.script(block)
+    }
+
+    fn holds(&mut self, block: &'a Directive) -> Result<bool, String> {
+        let mut words = Vec::from_iter(block.args.iter().map(String::as_str));
+        let invalid = "the condition is not in parentheses";
+        let last = words
+            .pop()
+            .and_then(|it| it.strip_suffix(')'))
+            .ok_or(invalid)?;
+        words.extend(Some(last).filter(|it| !it.is_empty()));
+        let first = words
+            .first()
+            .and_then(|it| it.strip_prefix('('))
+            .ok_or(invalid)?;
+        words[0] = first;
+        match words[usize::from(first.is_empty())..] {
+            [name] => {
+                let value = self.value(name)?;
+                Ok(!self.is_equal(&value, "")? && !self.is_equal(&value, "0")?)
+            }
+            ["!-f" | "!-e", "$request_filename"] if self.state.if_missing.is_none() => {
+                self.state.if_missing = Some(block).filter(|_| self.state.uri.as_text().is_none());
+                Ok(false)
+            }
+            [name, operator @ ("=" | "!="), text] => {
+                let (value, text) = (self.value(name)?, self.text(text)?);
+                Ok(self.is_equal(&value, &text)? == (operator == "="))
+            }
+            [name, operator @ ("~" | "~*" | "!~" | "!~*"), source] => {
+                let value = self.value(name)?;
+                Ok(self.is_match(&value, source, operator.ends_with('*'))?
+                    != operator.starts_with('!'))
+            }
+            _ => Err("a route cannot test this condition".to_owned()),
+        }
+    }
+
+    fn rewrite(&mut self, directive: &Directive) -> Result<Flow, String> {
+        let (text, flag) = (directive.arg(1), directive.arg(2));
+        let (path, mut query) = self
+            .value(text.strip_suffix('?').unwrap_or(text))?
+            .split_before('?');
+        if !text.ends_with('?') && !query.is_own_query() {
+            query = match query.parts() {
+                [] => self.state.query.clone(),
+                _ => query.then(&"&".into()).then(&Template::variable("args")),
+            };
+        }
+        if matches!(flag, "permanent" | "redirect")
+            || ["http://", "https://"]
+                .iter()
+                .any(|it| path.start().starts_with(it))
+        {
+            let status = if flag == "permanent" { 301 } else { 302 };
+            return self.redirect(status, &path.then(&query)).map(Flow::Reply);
+        }
+        (self.state.uri, self.state.query) = (path, query);
+        (self.state.is_rewritten, self.state.is_internal) = (true, true);
+        Ok(match flag {
+            "last" => Flow::Last,
+            "break" => Flow::Break,
+            _ => Flow::Next,
+        })
+    }
+
+    fn reply(&mut self, directive: &Directive) -> Result<Value, String> {
+        let (status, text) = match directive.arg(0).parse() {
+            Ok(status) => (status, directive.arg(1)),
+            Err(_) => (302, directive.arg(0)),
+        };
+        if matches!(status, 301..=303 | 307 | 308) && !text.is_empty() {
+            let url = self.value(text)?;
+            return self.redirect(status, &url);
+        } else if status == 444 {
+            self.report(Behavior, "the client gets an empty response with the status 444, instead of a closed connection");
+        }
+        let (mut route, body) = (respond(status), self.text(text)?);
+        if !body.is_empty() && !matches!(status, 204 | 205 | 304) {
+            let path = self
+                .state
+                .uri
+                .as_text()
+                .unwrap_or_else(|| self.search.region.paths.start());
+            let by_extension = TYPES.iter().find(|it| path.ends_with(it.0)).map(|it| it.1);
+            let content_type = by_extension.or_else(|| self.state.scope.text("default_type"));
+            route["respond"]["body"] = json!(body);
+            route["respond"]["headers"] = json!(content_type.map(|it| json!({"content-type": it})));
+        }
+        Ok(route)
+    }
+
+    pub(super) fn redirect(&self, status: u16, url: &Template) -> Result<Value, String> {
+        let mut route = respond(status);
+        if let Some(mut redirect) = self.derived_url(url) {
+            redirect["code"] = json!((status != 301).then_some(status));
+            return Ok(json!({"redirect": without_defaults(redirect)}));
+        } else if let Some(text) = url.as_text() {
+            route["respond"]["headers"] = json!({"location": text});
+        } else {
+            route["headers"] = json!({"response": {"set": {"location": url.to_header()?}}});
+        }
+        Ok(route)
+    }
+
+    /// The fields of a `redirect`, if one can express the URL.
+    fn derived_url(&self, url: &Template) -> Option<Value> {
+        let (url, query) = url.split_before('?');
+        let absolute = ["http", "https"]
+            .into_iter()
+            .find_map(|it| Some((it, url.strip_prefix(&format!("{it}://"))?)));
+        let (authority, path) = match &absolute {
+            Some((_, rest)) => rest.split_before('/'),
+            None => (Template::variable("http_host"), url),
+        };
+        let is_path = path
+            .as_text()
+            .is_none_or(|it| it.is_empty() || it.parse::<PathText>().is_ok());
+        if !is_path
+            || !(query.parts().is_empty() || query.is_own_query())
+            || path.start().starts_with("//")
+            || path.start().contains('#')
+        {
+            return None;
+        }
+        let mut fields = path.to_path_change().ok()?;
+        fields["scheme"] = json!(absolute.map(|it| it.0));
+        fields["strip_query"] = json!(query.parts().is_empty());
+        let (name, end) = authority.split_end();
+        match (name.as_variable(), end, self.site.domains) {
+            (Some("http_host"), "", _) => {}
+            (Some("host"), "", _) => fields["strip_port"] = json!(true),
+            (Some("host"), port, _) => {
+                fields["port"] = json!(port.strip_prefix(':')?.parse::<u16>().ok()?)
+            }
+            (.., [only])
+                if authority == Template::from("www.").then(&Template::variable("host"))
+                    && !only.contains('*') =>
+            {
+                fields["host"] = json!(format!("www.{only}"))
+            }
+            _ => {
+                fields["host"] = json!(
+                    authority
+                        .as_text()
+                        .filter(|it| it.parse::<HostPort>().is_ok())?
+                )
+            }
+        }
+        Some(fields)
+    }
+}
