@@ -8,11 +8,9 @@ use proxy_config::{ConfigSet, Kind};
 use serde::{Deserialize, Serialize};
 use tls::TicketKey;
 
+pub(crate) use crate::base::state::records::TICKET_KEYS as KEY;
 use crate::trust::records::Record;
 use crate::trust::secrets::data_keys::DataKeys;
-
-/// The record's key.
-pub(crate) const KEY: &str = "tls/ticket-keys";
 
 /// Two hours less than a key may encrypt, so sharing outlasts a store outage of that length.
 const ROTATION_INTERVAL: u64 = TicketKey::ISSUES_FOR - 2 * 3600;

@@ -16,6 +16,9 @@ use store_mvcc::{
     TxnOp,
 };
 
+/// The record of the TLS ticket keys. A leader that cannot decrypt it replaces it.
+pub(crate) const TICKET_KEYS: &str = "tls/ticket-keys";
+
 /// Records by key.
 pub(crate) type RecordSet = BTreeMap<String, Record>;
 

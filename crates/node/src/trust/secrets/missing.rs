@@ -31,6 +31,8 @@ impl Undecryptable {
             secret.any_sealed_part(is_missing).then(|| id.to_string())
         });
         let records = records::list(image, "").into_iter();
+        // A restored mesh generates new ticket keys, so a backup is complete without them.
+        let records = records.filter(|(key, _)| key != records::TICKET_KEYS);
         let records = records.filter_map(|(key, record)| {
             is_missing(&records::sealing_name(&key), &record.secret?).then_some(key)
         });
