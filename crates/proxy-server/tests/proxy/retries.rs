@@ -78,7 +78,7 @@ async fn a_refusing_endpoint_is_not_preferred_for_being_idle() {
     for _ in 0..20 {
         clients.push(proxy.connect().await);
     }
-    let requests = clients.into_iter().map(async |mut client| {
+    let requests = clients.into_iter().map(|mut client| async move {
         for _ in 0..5 {
             client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
             assert_eq!(client.response().await.text(), "alive");
