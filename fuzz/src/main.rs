@@ -18,6 +18,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     proxy_dns::fuzz::TARGETS,
     proxy_filters::fuzz::TARGETS,
     proxy_http2::fuzz::TARGETS,
+    proxy_http3::fuzz::TARGETS,
     proxy_server::fuzz::TARGETS,
     proxy_trace::fuzz::TARGETS,
     proxy_wasm::fuzz::TARGETS,

@@ -39,6 +39,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("mesh-gossip", 3, "mesh"),
     ("mesh-identity", 3, "mesh"),
     ("proxy-client", 3, "proxy"),
+    ("proxy-http3", 3, "proxy"),
     ("proxy-acme", 4, "proxy"),
     ("proxy-filters", 4, "proxy"),
     ("proxy-trace", 4, "proxy"),
@@ -88,6 +89,9 @@ const ENGINES: &[(&str, &str)] = &[
     ("tokio-rustls", "tls"),
     ("rustls-webpki", "tls"),
     ("instant-acme", "proxy-acme"),
+    ("quinn", "proxy-http3"),
+    ("quinn-proto", "proxy-http3"),
+    ("h3", "proxy-http3"),
     ("wasmi", "proxy-wasm"),
     ("opentelemetry-proto", "proxy-trace"),
 ];

@@ -24,7 +24,7 @@ pub struct Config {
 impl Config {
     /// Fields beyond this decoded size are dropped, which fails their stream. HTTP/2 counts 32
     /// bytes for each field, so a head with many cookies counts three times its HTTP/1.1 size.
-    pub(crate) fn list_bytes_max(&self) -> usize {
+    pub fn list_bytes_max(&self) -> usize {
         self.head_bytes_max.saturating_mul(3).saturating_add(8192)
     }
 

@@ -1,10 +1,11 @@
-//! Header compression (RFC 7541).
+//! Header compression (RFC 7541), and its variant for HTTP/3.
 
 mod decoder;
 mod encoder;
 mod field;
 mod huffman;
 mod integer;
+pub(crate) mod qpack;
 mod table;
 
 pub(crate) use decoder::Decoder;

@@ -6,6 +6,8 @@
 //!
 //! Every buffer is bounded, by flow control or by a limit next to it. Timeouts are the caller's
 //! job. Server push is refused and priorities are ignored.
+//!
+//! HTTP/3 has the same rules for fields, so [`Section`] and [`FieldWriter`] also support QPACK.
 
 mod client;
 mod config;
@@ -32,6 +34,8 @@ pub use frame::PREFACE;
 pub use growth::WindowBudget;
 pub use hpack::FieldWriter;
 pub use message::{Flaw, Request, RequestLine, Response};
+pub use section::Section;
+pub use state::wakeup::Wakeup;
 pub use stream::Stream;
 pub use token_bucket::TokenBucket;
 

@@ -6,14 +6,14 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-use crate::config::BlockLimits;
+use crate::config::{BlockLimits, Config};
 use crate::error::{ConnectionError, StreamError};
-use crate::hpack::{Decoder, Defect, Field, Name};
+use crate::hpack::{Decoder, Defect, Field, Name, qpack};
 use crate::message::{Flaw, Request, Response};
 
 /// A decoded header block.
 #[derive(Debug, Default)]
-pub(crate) struct Section {
+pub struct Section {
     method: Option<Method>,
     has_scheme: bool,
     authority: Option<HeaderValue>,
@@ -23,7 +23,7 @@ pub(crate) struct Section {
     fields: HeaderMap,
     content_length: Option<u64>,
     /// The size of all fields, including dropped ones (RFC 9113, 6.5.2).
-    pub(crate) size: usize,
+    pub size: usize,
     is_truncated: bool,
     has_quoted_name: bool,
     has_padded_value: bool,
@@ -31,6 +31,20 @@ pub(crate) struct Section {
 }
 
 impl Section {
+    /// Decodes an HTTP/3 field section, up to the size limit. `None` if it is not valid QPACK.
+    pub fn from_qpack(encoded: &[u8], config: &Config) -> Option<Self> {
+        let mut section = Self::default();
+        qpack::decode(encoded, |field| {
+            section.size += field.size;
+            match section.size > config.list_bytes_max() {
+                true => section.is_truncated = true,
+                false => section.add(field),
+            }
+            !section.is_truncated
+        })?;
+        Some(section)
+    }
+
     /// Decodes the whole block even if its stream must fail, because it changes the table.
     pub(crate) fn decode(
         &mut self,
@@ -111,7 +125,7 @@ impl Section {
     }
 
     /// `None` if it is malformed.
-    pub(crate) fn into_request(self) -> Option<Request> {
+    pub fn into_request(self) -> Option<Request> {
         if self.malformed.is_some() || self.status.is_some() {
             return None;
         }
@@ -163,7 +177,8 @@ impl Section {
         }
     }
 
-    pub(crate) fn into_trailers(self, bytes_max: usize) -> Result<HeaderMap, StreamError> {
+    /// Fails if they are malformed, or larger than `bytes_max`.
+    pub fn into_trailers(self, bytes_max: usize) -> Result<HeaderMap, StreamError> {
         if self.is_truncated || self.size > bytes_max {
             return Err(StreamError::Violation("the trailers are too large"));
         }

@@ -10,7 +10,7 @@ mod outbound;
 mod receive;
 mod send;
 mod streams;
-mod wakeup;
+pub(crate) mod wakeup;
 mod windows;
 
 use std::cell::RefCell;

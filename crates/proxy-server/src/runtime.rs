@@ -6,6 +6,7 @@
 pub(crate) mod change_checks;
 mod command;
 mod dual_stack;
+mod http3;
 pub(crate) mod listener_plan;
 mod listeners;
 pub(crate) mod liveness;

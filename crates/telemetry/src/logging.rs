@@ -64,7 +64,7 @@ impl FromStr for LogFormat {
 
 /// The filter used when `SKEIN_LOG` is unset. Dependencies log only errors, because they report
 /// every election at `info`.
-const DEFAULT_FILTER: &str = "info,openraft=error,chitchat=error,sled=error";
+const DEFAULT_FILTER: &str = "info,openraft=error,chitchat=error,sled=error,quinn=error";
 
 /// Sends the process's log to stderr in `format`, filtered by the variable `SKEIN_LOG`.
 pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {

@@ -114,3 +114,32 @@ fn tcp_and_udp_listeners_can_share_a_port() {
             .starts_with("[100::")
     );
 }
+
+#[test]
+fn http3_needs_tls_and_its_udp_port() {
+    let listener = |rest| format!("{{kind: Listener, name: t, bind: ':53', {rest}}}");
+    for (rest, expected) in [
+        ("protocol: http, http3: true", "add `tls`"),
+        (
+            "protocol: tcp, to: a, http3: true",
+            "only to http listeners",
+        ),
+        (
+            "protocol: http, http3_advertised_port: 1",
+            "add `http3: true`",
+        ),
+        (
+            "protocol: http, tls: internal, http3: true, proxy_protocol: required",
+            "PROXY header",
+        ),
+    ] {
+        let errors = texts(&parse_documents("in", &listener(rest)).unwrap_err());
+        assert!(errors.concat().contains(expected), "{errors:#?}");
+    }
+    let change = listener("protocol: http, tls: internal, http3: true");
+    let errors = texts(&validate_config(&with(&set(BASE), &change)).unwrap_err());
+    assert!(
+        errors.concat().contains("UDP port 53 is taken"),
+        "{errors:#?}"
+    );
+}

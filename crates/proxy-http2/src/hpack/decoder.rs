@@ -15,15 +15,19 @@ use crate::error::{ConnectionError, Reason};
 const SCRATCH_BYTES_MAX: usize = 1024;
 
 static STATIC_FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-    let field = |(name, value): &(&str, &'static str)| {
-        Field {
-            // Workers would contend for the reference count of an allocated value.
-            value: HeaderValue::from_static(value),
-            ..Field::new(Name::parse(name.as_bytes()), value.as_bytes())
-        }
-    };
-    STATIC.iter().map(field).collect()
+    let entries = STATIC.iter();
+    entries
+        .map(|(name, value)| static_field(name, value))
+        .collect()
 });
+
+pub(super) fn static_field(name: &str, value: &'static str) -> Field {
+    Field {
+        // Workers would contend for the reference count of an allocated value.
+        value: HeaderValue::from_static(value),
+        ..Field::new(Name::parse(name.as_bytes()), value.as_bytes())
+    }
+}
 
 /// The receiving side of a connection's compression state.
 #[derive(Debug)]
@@ -99,10 +103,10 @@ impl Decoder {
 
     fn literal(&mut self, input: &mut &[u8], index_bits: u32) -> Result<Field, ConnectionError> {
         let name = match integer::decode(input, index_bits).ok_or_else(invalid)? {
-            0 => Name::parse(string(input, &mut self.scratch).ok_or_else(invalid)?),
+            0 => Name::parse(string(input, 7, &mut self.scratch).ok_or_else(invalid)?),
             index => self.get(index)?.name.clone(),
         };
-        let value = string(input, &mut self.scratch).ok_or_else(invalid)?;
+        let value = string(input, 7, &mut self.scratch).ok_or_else(invalid)?;
         Ok(Field::new(name, value))
     }
 
@@ -115,10 +119,14 @@ impl Decoder {
     }
 }
 
-/// Removes a string from `input` (RFC 7541, 5.2).
-fn string<'a, 'b: 'a>(input: &mut &'b [u8], scratch: &'a mut Vec<u8>) -> Option<&'a [u8]> {
-    let is_huffman = *input.first()? >= 0x80;
-    let length = integer::decode(input, 7)?;
+/// Removes a string from `input` (RFC 7541, 5.2). Its length starts in the lowest `bits`.
+pub(super) fn string<'a, 'b: 'a>(
+    input: &mut &'b [u8],
+    bits: u32,
+    scratch: &'a mut Vec<u8>,
+) -> Option<&'a [u8]> {
+    let is_huffman = input.first()? & (1 << bits) != 0;
+    let length = integer::decode(input, bits)?;
     let bytes = input.split_off(..length)?;
     if !is_huffman {
         return Some(bytes);

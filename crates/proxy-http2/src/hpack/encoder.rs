@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::field::is_connection_specific;
 use super::table::{FIRST_DYNAMIC, STATIC, TABLE_BYTES, field_size};
-use super::{huffman, integer};
+use super::{huffman, integer, qpack};
 
 /// Values from this length are Huffman-coded. nginx applies its limit of 8 KiB to the coded length,
 /// and closes the connection if it is exceeded.
@@ -78,7 +78,10 @@ impl Encoder {
             }
             integer::encode(out, 0x20, 5, self.capacity);
         }
-        FieldWriter { encoder: self, out }
+        FieldWriter {
+            encoder: Some(self),
+            out,
+        }
     }
 
     fn encode(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
@@ -138,11 +141,18 @@ impl Encoder {
 /// Adds fields to a header block.
 #[derive(Debug)]
 pub struct FieldWriter<'a> {
-    encoder: &'a mut Encoder,
+    /// `None` for QPACK.
+    encoder: Option<&'a mut Encoder>,
     out: &'a mut Vec<u8>,
 }
 
-impl FieldWriter<'_> {
+impl<'a> FieldWriter<'a> {
+    /// Starts an HTTP/3 field section at the end of `out`.
+    pub fn qpack(out: &'a mut Vec<u8>) -> Self {
+        out.extend_from_slice(&qpack::PREFIX);
+        Self { encoder: None, out }
+    }
+
     /// Adds a field. The name must be in lower case, and the field allowed in HTTP/2.
     pub fn add(&mut self, name: &str, value: &[u8]) {
         debug_assert!(
@@ -151,9 +161,10 @@ impl FieldWriter<'_> {
         );
         // Some peers end the connection for padding (RFC 9113, 8.2.1), which a filter may add.
         let value = value.trim_ascii();
-        match is_secret(name, value) {
-            true => self.add_secret(name.as_bytes(), value),
-            false => self.encoder.encode(self.out, name.as_bytes(), value),
+        match &mut self.encoder {
+            _ if is_secret(name, value) => self.add_secret(name.as_bytes(), value),
+            Some(encoder) => encoder.encode(self.out, name.as_bytes(), value),
+            None => qpack::encode(self.out, name.as_bytes(), value, false),
         }
     }
 
@@ -193,6 +204,9 @@ impl FieldWriter<'_> {
     }
 
     fn add_secret(&mut self, name: &[u8], value: &[u8]) {
+        if self.encoder.is_none() {
+            return qpack::encode(self.out, name, value, true);
+        }
         let name_index = match find_static(name, value) {
             Found::Field(index) | Found::Name(index) => index,
             Found::Nothing => 0,

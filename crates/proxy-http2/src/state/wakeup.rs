@@ -4,13 +4,14 @@ use std::task::{Context, Poll, Waker};
 
 /// A waker that is kept after it is woken, because the same task usually waits again.
 #[derive(Debug, Default)]
-pub(crate) struct Wakeup {
+pub struct Wakeup {
     waker: Option<Waker>,
     is_waiting: bool,
 }
 
 impl Wakeup {
-    pub(crate) fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
+    /// Registers the task, and returns `Pending`.
+    pub fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
         if !self
             .waker
             .as_ref()
@@ -22,7 +23,8 @@ impl Wakeup {
         Poll::Pending
     }
 
-    pub(crate) fn wake(&mut self) {
+    /// Wakes the task, if it is waiting.
+    pub fn wake(&mut self) {
         if std::mem::take(&mut self.is_waiting)
             && let Some(waker) = &self.waker
         {

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use http::HeaderValue;
 use proxy_config::compiled::{Listener, ResourceName};
 use tls::ServerContext;
 use tokio::sync::watch;
@@ -25,6 +26,8 @@ pub(crate) struct ActiveListener {
     pub(crate) counters: Arc<[ListenerCounters]>,
     /// Present if the listener terminates TLS and its certificates are loaded.
     pub(crate) acceptor: Option<Arc<ServerContext>>,
+    /// Present if the listener serves HTTP/3 and its UDP socket is bound.
+    pub(crate) alt_svc: Option<HeaderValue>,
 }
 
 /// Whose connections a listener accepts.

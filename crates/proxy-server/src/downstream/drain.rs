@@ -9,11 +9,12 @@ use std::time::Duration;
 use proxy_config::compiled::{Listener, Protocol, Split};
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinSet};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::context::{Worker, WorkerListener};
 use crate::net::bind::ListenSocket;
 use crate::net::timer::earlier;
+use crate::stats::flags::ResponseFlag;
 
 /// How long connections get after the drain deadline to respond, log and close by themselves.
 pub(crate) const DRAIN_GRACE: Duration = Duration::from_millis(100);
@@ -78,6 +79,27 @@ pub(crate) async fn track_drain_deadline(
             }
         });
         checked = Some(config);
+    }
+}
+
+/// Waits for the connections of a draining listener, and closes those left at its deadline.
+pub(crate) async fn drain_connections(listener: &WorkerListener, mut connections: JoinSet<()>) {
+    if listener.wait_drained(join_all(&mut connections)).await {
+        return;
+    }
+    // Let the remaining connections send a local reply and write their access log lines.
+    if timeout(DRAIN_GRACE, join_all(&mut connections))
+        .await
+        .is_err()
+    {
+        tracing::info!(
+            listener = &*listener.active().label,
+            connections = connections.len(),
+            "drain timeout expired; closing the remaining connections"
+        );
+        let counters = &listener.active().counters[listener.worker];
+        counters.flags[ResponseFlag::DrainTimeout.index()].add(connections.len() as u64);
+        connections.shutdown().await;
     }
 }
 

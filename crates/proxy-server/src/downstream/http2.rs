@@ -8,7 +8,7 @@
 pub(crate) mod fuzz;
 mod local_reply;
 mod stream;
-mod stream_set;
+pub(super) mod stream_set;
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -18,6 +18,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use http::Version;
 use proxy_config::compiled::{ClientTimeouts, Http2Options, Protocol};
 use proxy_http2::{Config, Connection, Incoming, Reason, Request, TokenBucket};
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ use crate::http::request::connection::ConnectionInfo;
 use crate::net::io::Stream;
 use crate::net::timer::{Elapsed, Timer, earlier};
 use crate::protocol::http2::keepalive::ping_timeout;
-use crate::protocol::http2::{Transport, settings};
+use crate::protocol::http2::{AnyStream, Transport, settings};
 use crate::stats::rejection::RejectReason;
 
 /// How many new streams are started before the others run.
@@ -42,10 +43,11 @@ const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
 /// `lingering_time`).
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
-/// The connection state that all streams share.
+/// The connection state that all streams share, also in HTTP/3.
 #[derive(Debug)]
 pub(super) struct Http2Connection {
-    info: ConnectionInfo,
+    pub(super) info: ConnectionInfo,
+    version: Version,
     /// The listener's settings when the connection was accepted.
     options: Http2Options,
     /// The caller, on the service port.
@@ -79,6 +81,7 @@ impl Http2Connection {
         };
         Self {
             info,
+            version: Version::HTTP_2,
             options,
             service_peer: None,
             accepted,
@@ -101,6 +104,14 @@ impl Http2Connection {
         }
     }
 
+    /// An HTTP/3 connection whose handshake has just completed.
+    pub(super) fn over_quic(info: ConnectionInfo) -> Self {
+        Self {
+            version: Version::HTTP_3,
+            ..Self::new(info, Instant::now())
+        }
+    }
+
     fn config(&self) -> Config {
         let routing = self.info.worker.routing();
         let head_bytes_max = self.info.listener.head_size(&routing.config.defaults).bytes;
@@ -112,17 +123,17 @@ impl Http2Connection {
 
     /// Streams that the client has reset may still be winding down. Above this total it opens and
     /// resets them faster than they finish, and the connection is closed.
-    fn stream_tasks_max(&self) -> usize {
+    pub(super) fn stream_tasks_max(&self) -> usize {
         2 * (self.options.max_concurrent_streams as usize + ACCEPT_BATCH)
     }
 
     /// Whether the client should send its next requests on another connection.
-    fn is_retiring(&self) -> bool {
+    pub(super) fn is_retiring(&self) -> bool {
         self.info.listener.is_draining()
             || self.service_peer.as_deref().is_some_and(Peer::is_retired)
     }
 
-    fn timeouts(&self) -> ClientTimeouts {
+    pub(super) fn timeouts(&self) -> ClientTimeouts {
         let routing = self.info.worker.routing();
         self.info.listener.timeouts(&routing.config.defaults)
     }
@@ -132,7 +143,7 @@ impl Http2Connection {
     }
 
     /// When the idle timeout expires; `None` while there are streams.
-    fn idle_deadline(&self) -> Option<Instant> {
+    pub(super) fn idle_deadline(&self) -> Option<Instant> {
         let since = self.state.idle_since.get()?;
         let timeouts = self.timeouts();
         let has_unsent = self.state.has_unsent.get();
@@ -164,12 +175,23 @@ impl Http2Connection {
     }
 
     /// Counts the violation that is closing the connection, once.
-    fn note_protocol_error(&self, connection: &Connection) {
-        if let Some(error) = connection.error()
+    pub(super) fn note_protocol_error(&self, error: Option<&str>) {
+        if let Some(error) = error
             && !self.state.has_protocol_error.replace(true)
         {
-            tracing::debug!(%error, peer = %self.peer(), "downstream HTTP/2 connection failed");
-            self.info.count_rejection(RejectReason::Http2);
+            tracing::debug!(%error, peer = %self.peer(), version = ?self.version, "downstream connection failed");
+            self.info.count_rejection(match self.version {
+                Version::HTTP_3 => RejectReason::Http3,
+                _ => RejectReason::Http2,
+            });
+        }
+    }
+
+    /// Starts the idle timeout after the last stream.
+    pub(super) fn track_activity(&self, has_streams: bool, has_unsent: bool) {
+        self.state.has_unsent.set(has_unsent);
+        if !has_streams && self.state.idle_since.get().is_none() {
+            self.state.idle_since.set(Some(Instant::now()));
         }
     }
 
@@ -188,7 +210,7 @@ impl Http2Connection {
 
 /// How a stream ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StreamOutcome {
+pub(super) enum StreamOutcome {
     /// It was served, or it failed through no action of the client.
     Completed,
     /// The client reset it; `wasted` as [`RAPID_RESET_WINDOW`] defines it.
@@ -199,19 +221,32 @@ enum StreamOutcome {
 
 /// Statistics of a connection's finished streams.
 #[derive(Debug, Default)]
-struct StreamStats {
+pub(super) struct StreamStats {
     streams: u64,
     /// Streams that the client reset before they could be served.
     wasted: u64,
     /// Limits the rate of wasted streams.
     resets: TokenBucket,
     /// The client exceeded that rate: a rapid reset attack (CVE-2023-44487).
-    is_abuse: bool,
-    wants_shutdown: bool,
+    pub(super) is_abuse: bool,
+    pub(super) wants_shutdown: bool,
 }
 
 impl StreamStats {
-    fn record(&mut self, outcome: StreamOutcome) {
+    pub(super) fn new(client: &Http2Connection) -> Self {
+        Self {
+            // A client may cancel all its streams at once.
+            resets: TokenBucket::with_burst(client.options.max_concurrent_streams * 5 / 4),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn log_abuse(&self, client: &Http2Connection) {
+        tracing::info!(peer = %client.peer(), streams = self.streams, resets = self.wasted,
+                "closing a downstream connection: too many rapid stream resets");
+    }
+
+    pub(super) fn record(&mut self, outcome: StreamOutcome) {
         self.streams += 1;
         match outcome {
             StreamOutcome::Completed | StreamOutcome::Reset { wasted: false } => {
@@ -248,23 +283,13 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
         transport.activity.clone(),
     );
     let mut streams = StreamSet::new();
-    let mut stats = StreamStats {
-        // A client may cancel all its streams at once.
-        resets: TokenBucket::with_burst(client.options.max_concurrent_streams * 5 / 4),
-        ..StreamStats::default()
-    };
+    let mut stats = StreamStats::new(&client);
     let mut parked = None;
     let driving = poll_fn(|cx| {
-        let start = |request, stream| {
-            // The future takes several KiB, so construct it directly on the heap.
-            let memory = Box::new_uninit();
-            Box::into_pin(Box::write(
-                memory,
-                stream::serve(client.clone(), request, stream),
-            ))
-        };
+        let start =
+            |request, stream| start_stream(client.clone(), request, AnyStream::Http2(stream));
         match poll_connection(cx, &client, &mut transport, &mut streams, start, &mut stats) {
-            Poll::Pending => poll_eviction(cx, &client, &mut parked),
+            Poll::Pending => poll_eviction(cx, &client, &mut parked).map(|()| CloseReason::Evicted),
             closed => closed,
         }
     });
@@ -278,8 +303,29 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
     let deadline = || earlier(client.idle_deadline(), client.head_deadline());
     let reason = timer.until(deadline, closing).await;
     let lingers = close(reason, &mut transport, &client, &stats, timer).await;
-    // The remaining streams now fail, and log that.
     let socket = transport.into_socket();
+    finish_streams(&mut streams, timer).await;
+    if lingers {
+        let (reader, writer) = socket.split();
+        linger(reader, writer, LINGER_MAX, &client.info.listener, timer).await;
+    }
+}
+
+/// The future that serves a stream.
+pub(super) fn start_stream(
+    client: Rc<Http2Connection>,
+    request: Request,
+    stream: AnyStream,
+) -> Pin<Box<impl Future<Output = StreamOutcome>>> {
+    client.state.has_served.set(true);
+    client.state.idle_since.set(None);
+    // The future takes several KiB, so construct it directly on the heap.
+    let memory = Box::new_uninit();
+    Box::into_pin(Box::write(memory, stream::serve(client, request, stream)))
+}
+
+/// Lets the streams of a closed connection fail, and log that.
+pub(super) async fn finish_streams<S: Future>(streams: &mut StreamSet<S>, timer: &mut Timer) {
     let deadline = Instant::now() + LINGER;
     let remaining = poll_fn(|cx| {
         streams.poll(cx, |_| ());
@@ -290,10 +336,6 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
         }
     });
     let _ = timer.until(|| Some(deadline), remaining).await;
-    if lingers {
-        let (reader, writer) = socket.split();
-        linger(reader, writer, LINGER_MAX, &client.info.listener, timer).await;
-    }
 }
 
 /// Reads the client's frames, runs the streams that can make progress, and writes their frames.
@@ -310,8 +352,8 @@ where
 {
     streams.cancel_wakeup();
     transport.read(cx);
-    let (connection, state) = (&transport.connection, &client.state);
-    client.note_protocol_error(connection);
+    let connection = &transport.connection;
+    client.note_protocol_error(connection.error().map(|error| error.cause));
     let mut has_more = true;
     while has_more {
         has_more = accept(client, connection, streams, &start);
@@ -330,12 +372,9 @@ where
     // The head timeout must not run while reading is paused.
     let block = connection.unfinished_block();
     client.track_partial_block(block.filter(|_| connection.wants_input()));
-    state
-        .has_unsent
-        .set(connection.has_streams() || transport.is_write_blocked());
+    let has_unsent = connection.has_streams() || transport.is_write_blocked();
+    client.track_activity(!streams.is_empty(), has_unsent);
     if streams.is_empty() {
-        let since = state.idle_since.get().unwrap_or_else(Instant::now);
-        state.idle_since.set(Some(since));
         connection.shrink();
     }
     Poll::Pending
@@ -351,11 +390,7 @@ fn accept<S: Future>(
 ) -> bool {
     for _ in 0..ACCEPT_BATCH {
         match connection.accept() {
-            Some(Incoming::Request(request, stream)) => {
-                client.state.has_served.set(true);
-                client.state.idle_since.set(None);
-                streams.push(start(request, stream));
-            }
+            Some(Incoming::Request(request, stream)) => streams.push(start(request, stream)),
             Some(Incoming::Malformed) => {
                 tracing::debug!(peer = %client.peer(), "rejected an HTTP/2 request head");
                 client.info.count_rejection(RejectReason::MalformedHead);
@@ -367,11 +402,11 @@ fn accept<S: Future>(
 }
 
 /// Parks the connection while it is idle. Ready when it is evicted.
-fn poll_eviction<'a>(
+pub(super) fn poll_eviction<'a>(
     cx: &Context<'_>,
     client: &'a Http2Connection,
     parked: &mut Option<(Instant, Parked<'a>)>,
-) -> Poll<CloseReason> {
+) -> Poll<()> {
     let state = &client.state;
     let can_park =
         state.has_served.get() && !state.has_unsent.get() && !client.info.listener.is_draining();
@@ -385,7 +420,7 @@ fn poll_eviction<'a>(
     }
     let (_, parked) = parked
         .get_or_insert_with(|| (since, client.info.worker.park(&client.info.listener, since)));
-    parked.poll_evicted(cx).map(|()| CloseReason::Evicted)
+    parked.poll_evicted(cx)
 }
 
 /// Sends GOAWAY unless the connection is already closed. Returns whether to linger, because the
@@ -407,8 +442,7 @@ async fn close(
             return false;
         }
         Ok(CloseReason::Abuse) => {
-            tracing::info!(peer = %client.peer(), streams = stats.streams, resets = stats.wasted,
-                "closing a downstream connection: too many rapid stream resets");
+            stats.log_abuse(client);
             Reason::ENHANCE_YOUR_CALM
         }
         Err(_) if is_head_late => {

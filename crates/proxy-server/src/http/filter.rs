@@ -5,6 +5,7 @@
 //! implements and which sees the request through [`view`]. `docs/internals/writing-filters.md` explains the
 //! phases and how to add a filter.
 
+mod alt_svc;
 pub(crate) mod body;
 mod body_limit;
 pub(crate) mod body_prefix;

@@ -38,6 +38,7 @@ pub(crate) enum ListenSocket {
     Tcp(TcpListener),
     /// The counter holds the number of sessions on all workers' sockets at this address.
     Udp(UdpSocket, Arc<AtomicUsize>),
+    Quic(UdpSocket, proxy_http3::Shard),
 }
 
 /// How an address is bound.
@@ -120,6 +121,12 @@ pub enum BindError {
         "{0} is in use; stop the process that listens there (`ss -ltnp`) or bind another address"
     )]
     InUse(SocketAddr),
+    /// Another socket has the UDP port of a listener with `http3`. Its TCP port is served.
+    #[error(
+        "UDP {0} is in use, so HTTP/3 is not served there; stop the process that has it \
+         (`ss -lunp`) or remove `http3`"
+    )]
+    Http3InUse(SocketAddr),
     /// No interface has the address.
     #[error("{0} is not an address of this machine; bind one that is, or `:port` for all")]
     NotAvailable(SocketAddr),
@@ -313,7 +320,9 @@ mod tests {
     fn local(socket: &ListenSocket) -> SocketAddr {
         match socket {
             ListenSocket::Tcp(socket) => socket.local_addr().unwrap(),
-            ListenSocket::Udp(socket, _) => socket.local_addr().unwrap(),
+            ListenSocket::Udp(socket, _) | ListenSocket::Quic(socket, _) => {
+                socket.local_addr().unwrap()
+            }
         }
     }
 

@@ -24,7 +24,7 @@ pub(crate) const DEADLINE_EXCEEDED: u16 = 4;
 
 /// Whether a request is a gRPC call. gRPC needs trailers, so only HTTP/2 counts.
 pub(crate) fn is_call(head: &RequestHead) -> bool {
-    head.version == Version::HTTP_2 && is_grpc(&head.headers)
+    head.version >= Version::HTTP_2 && is_grpc(&head.headers)
 }
 
 /// Matches `application/grpc` with an optional message encoding, but not gRPC-Web.

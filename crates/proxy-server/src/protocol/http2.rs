@@ -1,6 +1,8 @@
 //! HTTP/2 for downstream and upstream connections: connects the `proxy-http2` crate, which
 //! implements the protocol, to sockets and to the version-independent I/O traits.
+//! The readers and writers also serve clients' HTTP/3 streams.
 
+mod any_stream;
 mod body_reader;
 mod body_writer;
 pub(crate) mod head;
@@ -13,6 +15,7 @@ pub(crate) mod settings;
 mod transport;
 pub(crate) mod tunnel;
 
+pub(crate) use any_stream::AnyStream;
 pub(crate) use body_reader::Http2BodyReader;
 pub(crate) use body_writer::Http2BodyWriter;
 pub(crate) use opener::{ResponseLimits, StreamOpener};

@@ -2,6 +2,8 @@
 //!
 //! One socket for both would show IPv4 clients as `::ffff:a.b.c.d`, and could replace the IPv4
 //! socket of a running listener only by closing it.
+//!
+//! With `http3`, both get a further twin for their UDP port.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -11,11 +13,23 @@ use proxy_config::compiled::{CompiledConfig, Edition, Listener, ResourceName};
 
 use crate::net::bind::has_family;
 
-/// The listeners to bind, by their name or their [`twin_name`].
+const HTTP3_SUFFIX: &str = " (HTTP/3)";
+
+/// The listeners to bind, by their name or one of their [`twin_names`].
 pub(super) type Wanted = BTreeMap<ResourceName, Arc<Listener>>;
 
 /// The listeners of `config`, and their twins.
 pub(super) fn with_twins(config: &CompiledConfig) -> Wanted {
+    let mut wanted = with_both_families(config);
+    let http3 = wanted.iter().filter(|(_, listener)| listener.has_http3());
+    let twins: Vec<_> = http3
+        .map(|(name, it)| (http3_name(name), it.clone()))
+        .collect();
+    wanted.extend(twins);
+    wanted
+}
+
+fn with_both_families(config: &CompiledConfig) -> Wanted {
     let mut wanted = config.listeners.clone();
     if config.edition() < Edition::V0_3 {
         return wanted;
@@ -36,8 +50,28 @@ pub(super) fn with_twins(config: &CompiledConfig) -> Wanted {
     wanted
 }
 
+/// The names of all twins that a listener may have.
+pub(super) fn twin_names(name: &ResourceName) -> [ResourceName; 3] {
+    [
+        twin_name(name),
+        http3_name(name),
+        http3_name(&twin_name(name)),
+    ]
+}
+
+pub(super) fn http3_name(name: &ResourceName) -> ResourceName {
+    ResourceName {
+        namespace: name.namespace.clone(),
+        name: format!("{}{HTTP3_SUFFIX}", name.name).into(),
+    }
+}
+
+pub(super) fn is_http3_twin(name: &ResourceName) -> bool {
+    name.name.ends_with(HTTP3_SUFFIX)
+}
+
 /// No resource has such a name, and it sorts after `name`.
-pub(super) fn twin_name(name: &ResourceName) -> ResourceName {
+fn twin_name(name: &ResourceName) -> ResourceName {
     ResourceName {
         namespace: name.namespace.clone(),
         name: format!("{} (other IP family)", name.name).into(),

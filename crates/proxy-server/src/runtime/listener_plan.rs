@@ -15,7 +15,7 @@ use crate::context::ListenerRole;
 use crate::net::bind::{
     BindAddress, BindError, ListenSocket, SharedPorts, Transport, is_shareable,
 };
-use crate::runtime::dual_stack::{Wanted, twin_name, with_twins};
+use crate::runtime::dual_stack::{Wanted, is_http3_twin, twin_names, with_twins};
 
 /// The result of applying one listener of a config.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl ListenerPlan {
                 continue;
             }
             let address = listener.bind;
-            let configured = bind_address(listener);
+            let configured = bind_address(name, listener);
             let old = || unclaimed(name, before, wanted);
             let duplicate = plan
                 .active
@@ -121,22 +121,39 @@ impl ListenerPlan {
             let kept = before.iter().find(|old| {
                 old.configured == configured && (address.port() != 0 || old.name == *name)
             });
-            if let Some(kept) = kept {
-                plan.keep(name, listener, kept.bound);
-                continue;
+            match kept {
+                Some(kept) if kept.config.is_udp() == listener.is_udp() => {
+                    plan.keep(name, listener, kept.bound)
+                }
+                // HTTP/3 and UDP proxying cannot take over each other's sockets.
+                Some(_) => {
+                    let next = plan.bound_at(name, listener, configured);
+                    plan.blocked.push(Blocked { next, old: None });
+                }
+                None => plan.open(name, listener, before, old(), workers),
             }
-            plan.open(name, listener, before, old(), workers);
         }
         plan.keep_twins_of_failed(before, wanted);
         plan
     }
 
-    /// A listener that stays at its previous address keeps the twin that it had there.
+    /// A listener that stays at its previous address keeps the twins that it had there.
     fn keep_twins_of_failed(&mut self, before: &[BoundListener], wanted: &Wanted) {
-        let twins = self.failed.iter().filter_map(|(name, ..)| {
-            let kept = self.active.iter().find(|active| active.name == *name)?;
-            let twin = unclaimed(&twin_name(name), before, wanted)?;
-            (twin.bound.transport == kept.bound.transport).then(|| BoundListener {
+        let names = self
+            .failed
+            .iter()
+            .flat_map(|(name, ..)| twin_names(name).map(|twin| (name, twin)));
+        let twins = names.filter_map(|(name, twin)| {
+            let kept = self
+                .active
+                .iter()
+                .find(|it| it.name == *name && it.config.name == *name)?;
+            let twin = unclaimed(&twin, before, wanted)?;
+            let is_needed = match is_http3_twin(&twin.name) {
+                true => kept.config.has_http3(),
+                false => twin.bound.transport == kept.bound.transport,
+            };
+            is_needed.then(|| BoundListener {
                 config: kept.config.clone(),
                 acceptor: kept.acceptor.clone(),
                 ..twin
@@ -161,7 +178,7 @@ impl ListenerPlan {
         old: Option<BoundListener>,
         workers: usize,
     ) {
-        let next = self.bound_at(name, listener, bind_address(listener));
+        let next = self.bound_at(name, listener, bind_address(name, listener));
         let configured = next.configured;
         // The fallback has the old address and the new config.
         let old = old.map(|old| match old.bound.transport == configured.transport {
@@ -211,7 +228,7 @@ impl ListenerPlan {
     ) -> BoundListener {
         BoundListener {
             name: name.clone(),
-            configured: bind_address(listener),
+            configured: bind_address(name, listener),
             bound,
             config: listener.clone(),
             role: ListenerRole::Edge,
@@ -276,12 +293,19 @@ impl ListenerPlan {
 
     pub(super) fn outcomes(&self) -> Vec<ListenerOutcome> {
         let outcome = |(name, bind): &(ResourceName, SocketAddr)| {
+            let twin_error = |twin| match self.error_of(&twin)? {
+                BindError::InUse(address) if is_http3_twin(&twin) => {
+                    Some(BindError::Http3InUse(*address))
+                }
+                error => Some(error.clone()),
+            };
             let failed = self
                 .error_of(name)
-                .or_else(|| self.error_of(&twin_name(name)));
+                .cloned()
+                .or_else(|| twin_names(name).into_iter().find_map(twin_error));
             let active = self.active.iter().find(|active| active.name == *name);
             let result = match (failed, active) {
-                (Some(error), _) => Err(error.clone()),
+                (Some(error), _) => Err(error),
                 (None, Some(active)) => Ok(active.bound.address),
                 (None, None) => Err(BindError::InUse(*bind)),
             };
@@ -303,13 +327,13 @@ fn unclaimed(
 ) -> Option<BoundListener> {
     let old = before.iter().find(|old| old.name == *name)?;
     let mut others = wanted.iter().filter(|(other, _)| *other != name);
-    let is_claimed = others.any(|(_, it)| bind_address(it).overlaps(old.bound));
+    let is_claimed = others.any(|(other, it)| bind_address(other, it).overlaps(old.bound));
     (!is_claimed).then(|| old.clone())
 }
 
 /// The listener's configured address.
-fn bind_address(listener: &Listener) -> BindAddress {
-    let transport = match listener.is_udp() {
+fn bind_address(name: &ResourceName, listener: &Listener) -> BindAddress {
+    let transport = match listener.is_udp() || is_http3_twin(name) {
         true => Transport::Udp,
         false => Transport::Tcp,
     };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_filters::WorkerContext;
+use proxy_http3::Endpoint;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
@@ -14,7 +15,7 @@ use tokio::task::{JoinHandle, spawn_local, yield_now};
 use self::stopping::Stopping;
 use crate::context::{Routing, Snapshot, Worker, WorkerListener};
 use crate::downstream::drain::CloseCommand;
-use crate::downstream::{accept, udp};
+use crate::downstream::{accept, http3, udp};
 use crate::http::forward::call::ClusterCalls;
 use crate::net::bind::{BindAddress, ListenSocket, Transport};
 use crate::runtime::command::Apply;
@@ -41,8 +42,16 @@ struct DrainingListener {
 struct OpenListener {
     address: BindAddress,
     listener: Rc<WorkerListener>,
+    /// The socket of an HTTP/3 listener, which it shares with its successor.
+    endpoint: Option<Rc<Endpoint>>,
     close: oneshot::Sender<CloseCommand>,
     task: JoinHandle<()>,
+}
+
+/// What a retired listener leaves to its successor.
+enum Kept {
+    Socket(ListenSocket),
+    Endpoint(Rc<Endpoint>),
 }
 
 /// Whether the new listener at this address would reject some of the connected clients.
@@ -125,8 +134,8 @@ impl Listeners {
         let drain_timeout = self.snapshot.config.defaults.drain_timeout;
         for open in leaving {
             let address = open.address;
-            if let Some(socket) = self.retire(open, drain_timeout, true).await {
-                self.open(address, socket);
+            if let Some(kept) = self.retire(open, drain_timeout, true).await {
+                self.reopen(address, kept);
             }
         }
     }
@@ -170,6 +179,10 @@ impl Listeners {
         let (close, closing) = oneshot::channel();
         let (worker, task_listener) = (self.worker.clone(), listener.clone());
         let task = match socket {
+            ListenSocket::Quic(socket, shard) => match Endpoint::start(socket, shard) {
+                Ok(endpoint) => return self.open_http3(address, Rc::new(endpoint)),
+                Err(error) => Err(error),
+            },
             ListenSocket::Tcp(socket) => TcpListener::from_std(socket)
                 .map(|socket| spawn_local(accept::run(worker, task_listener, socket, closing))),
             ListenSocket::Udp(socket, session_count) => UdpSocket::from_std(socket).map(|socket| {
@@ -188,6 +201,7 @@ impl Listeners {
                 self.open.push(OpenListener {
                     address,
                     listener,
+                    endpoint: None,
                     close,
                     task,
                 });
@@ -201,6 +215,35 @@ impl Listeners {
                 listener.start_drain(self.snapshot.config.defaults.drain_timeout);
             }
         }
+    }
+
+    fn reopen(&mut self, address: BindAddress, kept: Kept) {
+        match kept {
+            Kept::Socket(socket) => self.open(address, socket),
+            Kept::Endpoint(endpoint) => self.open_http3(address, endpoint),
+        }
+    }
+
+    fn open_http3(&mut self, address: BindAddress, endpoint: Rc<Endpoint>) {
+        let Some(active) = self.snapshot.listeners.get(&address) else {
+            return;
+        };
+        let listener = Rc::new(WorkerListener::new(self.worker.index, active.clone()));
+        let (close, closing) = oneshot::channel();
+        let serving = http3::run(
+            self.worker.clone(),
+            listener.clone(),
+            endpoint.clone(),
+            closing,
+        );
+        self.worker.add_listener(listener.clone());
+        self.open.push(OpenListener {
+            address,
+            listener,
+            endpoint: Some(endpoint),
+            close,
+            task: spawn_local(serving),
+        });
     }
 
     /// Aborts the draining UDP listeners that block these addresses.
@@ -237,7 +280,7 @@ impl Listeners {
         open: OpenListener,
         drain_timeout: Duration,
         keep_socket: bool,
-    ) -> Option<ListenSocket> {
+    ) -> Option<Kept> {
         self.worker.remove_listener(&open.listener);
         let (closed, reply) = oneshot::channel();
         let command = CloseCommand {
@@ -255,6 +298,9 @@ impl Listeners {
             listener: open.listener,
             task: open.task,
         });
-        kept_socket
+        match open.endpoint {
+            Some(endpoint) => keep_socket.then_some(Kept::Endpoint(endpoint)),
+            None => kept_socket.map(Kept::Socket),
+        }
     }
 }

@@ -91,6 +91,7 @@ pub(crate) struct ListenerCounters {
     /// ClientHello inspections on a passthrough listener, by [`InspectionResult::index`].
     pub(crate) inspections: [Counter; InspectionResult::ALL.len()],
     pub(crate) udp: UdpCounters,
+    pub(crate) http3: Http3Counters,
     /// Successful TLS handshakes.
     pub(crate) handshakes: Counter,
     /// The successful handshakes that resumed a session.
@@ -102,6 +103,15 @@ pub(crate) struct ListenerCounters {
     /// By [`RejectReason::index`].
     pub(crate) rejected: [Counter; RejectReason::ALL.len()],
     pub(crate) time: Histogram,
+}
+
+/// One worker's HTTP/3 counters for one listener.
+#[derive(Debug, Default)]
+pub(crate) struct Http3Counters {
+    pub(crate) connections: Counter,
+    pub(crate) requests: Counter,
+    /// Retry packets, which ask a client to prove its address.
+    pub(crate) retries: Counter,
 }
 
 /// One worker's datagram counters for one listener. Sessions are counted as connections.

@@ -23,11 +23,13 @@ pub(crate) enum RejectReason {
     Timeout,
     /// The client caused an HTTP/2 connection error.
     Http2,
+    /// The client caused an HTTP/3 connection error.
+    Http3,
 }
 
 impl RejectReason {
     /// All values, in the order of [`Self::index`].
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::MalformedHead,
         Self::MalformedBody,
         Self::BodyTooLarge,
@@ -38,6 +40,7 @@ impl RejectReason {
         Self::Connect,
         Self::Timeout,
         Self::Http2,
+        Self::Http3,
     ];
 
     /// The position in [`Self::ALL`].
@@ -58,6 +61,7 @@ impl RejectReason {
             Self::Connect => "connect",
             Self::Timeout => "timeout",
             Self::Http2 => "http2",
+            Self::Http3 => "http3",
         }
     }
 }

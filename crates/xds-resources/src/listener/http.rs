@@ -72,6 +72,10 @@ pub(super) fn chains(
         let at = Place::new(Kind::Listener, &listener.name).field("sni_domains");
         cx.differs(at, "Envoy serves every host on every connection");
     }
+    if http.http3.is_some() {
+        let at = Place::new(Kind::Listener, &listener.name).field("http3");
+        cx.differs(at, "Envoy serves only HTTP/1.1 and HTTP/2");
+    }
     if !http.error_pages.entries().is_empty() {
         let at = Place::new(Kind::Listener, &listener.name).field("error_pages");
         cx.differs(at, "Envoy sends the original bodies");

@@ -348,7 +348,11 @@ fn other_settings(manager: Field<'_>) {
         "connections drain for the `drain_timeout` of Defaults (30s)",
     );
     manager.drop_all(&[
-        ("http3_protocol_options", Behavior, "HTTP/3 is not served"),
+        (
+            "http3_protocol_options",
+            Behavior,
+            "HTTP/3 needs `http3: true` on the Listener",
+        ),
         (
             "proxy_status_config",
             Telemetry,

@@ -16,7 +16,7 @@ pub(super) fn convert<'a>(listener: Field<'a>, cx: &mut Context<'a, '_>) -> Resu
         return Err(lost(
             quic,
             Routing,
-            "HTTP/3 is not served; stop sending alt-svc, so that clients use TCP",
+            "a QUIC listener is not converted; add `http3: true` to the TLS Listener on its port",
         ));
     }
     listener.drop_all(&[(

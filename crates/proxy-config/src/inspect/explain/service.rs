@@ -115,6 +115,7 @@ impl Explanation {
             error_pages: Default::default(),
             filters: [].into(),
             http2: Default::default(),
+            http3: None,
             clients: ClientSettings::for_service_calls(config.edition()),
         };
         self.walk(config, &http, request, live)

@@ -51,6 +51,15 @@ pub struct HttpListener {
     pub clients: ClientSettings,
     /// Settings for HTTP/2 connections.
     pub http2: Http2Options,
+    /// Set if the listener also serves HTTP/3.
+    pub http3: Option<Http3Options>,
+}
+
+/// The HTTP/3 settings of a listener.
+#[derive(Debug, Clone, Copy)]
+pub struct Http3Options {
+    /// The port for `Alt-Svc`, instead of the bound one.
+    pub advertised_port: Option<u16>,
 }
 
 /// The settings of a TCP listener.

@@ -40,7 +40,7 @@ const KEYWORDS: [(&str, &[&str], &str); 12] = [
     (
         "tls_passthrough",
         &["http3", "h3", "quic"],
-        "HTTP/3 is not supported, so write `http`",
+        "write `http`, and add `tls` and `http3: true`",
     ),
     (
         "h2",
@@ -55,7 +55,7 @@ const KEYWORDS: [(&str, &[&str], &str); 12] = [
     (
         "h2",
         &["http3", "h3", "quic"],
-        "HTTP/3 is not supported, so write h1, h2 or auto",
+        "HTTP/3 is not supported for upstreams, so write h1, h2 or auto",
     ),
     (
         "least_request",

@@ -80,6 +80,7 @@ fn http_request(attributes: Attributes<'_>, pack_as_bytes: bool) -> HttpRequest 
     let protocol = match request.version() {
         Version::HTTP_10 => "HTTP/1.0",
         Version::HTTP_2 => "HTTP/2",
+        Version::HTTP_3 => "HTTP/3",
         _ => "HTTP/1.1",
     };
     let mut message = HttpRequest {

@@ -1,13 +1,13 @@
-//! One stream of a downstream HTTP/2 connection: passes its request to the pipeline, and ends the
-//! stream with a local reply or a reset if no response was relayed.
+//! One stream of a downstream HTTP/2 or HTTP/3 connection: passes its request to the pipeline, and
+//! ends the stream with a local reply or a reset if no response was relayed.
 
 use std::future::poll_fn;
 use std::rc::Rc;
 
-use http::Method;
 use http::header::EXPECT;
+use http::{Method, Version};
 use proxy_config::compiled::Protocol;
-use proxy_http2::{Reason, Request, Stream};
+use proxy_http2::{Reason, Request};
 use tokio::time::Instant;
 
 use super::local_reply::send_local_reply;
@@ -26,7 +26,7 @@ use crate::http::request::record::RequestRecord;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::protocol::grpc;
 use crate::protocol::http2::head::request_head;
-use crate::protocol::http2::{Http2BodyReader, Http2ResponseWriter};
+use crate::protocol::http2::{AnyStream, Http2BodyReader, Http2ResponseWriter};
 use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::flags::ResponseFlag;
@@ -36,7 +36,7 @@ use crate::stats::rejection::RejectReason;
 pub(super) async fn serve(
     connection: Rc<Http2Connection>,
     request: Request,
-    stream: Stream,
+    stream: AnyStream,
 ) -> StreamOutcome {
     let now = Instant::now();
     if !accepts_streams(&connection, now) {
@@ -73,7 +73,7 @@ fn accepts_streams(connection: &Http2Connection, now: Instant) -> bool {
 async fn serve_request(
     connection: &Http2Connection,
     request: Request,
-    stream: Stream,
+    stream: AnyStream,
     started: Instant,
     timer: &mut Timer,
     unread: &mut Option<Http2BodyReader>,
@@ -158,13 +158,14 @@ fn read_head(
 ) -> (RequestHead, Result<Framing, HeadError>) {
     let max = connection.info.listener.head_size(&routing.config.defaults);
     let (mut head, framing) = request_head(request, end_stream, max);
+    head.version = connection.version;
     if connection.service_peer.is_none() {
         identify_client(&mut head, &connection.info, routing);
     }
     (head, framing)
 }
 
-fn body_reader(method: &Method, stream: Stream) -> Http2BodyReader {
+fn body_reader(method: &Method, stream: AnyStream) -> Http2BodyReader {
     match *method {
         Method::CONNECT => Http2BodyReader::paused(stream),
         _ => Http2BodyReader::new(stream),
@@ -210,7 +211,10 @@ fn record_outcome(
     let is_ended_by_client = record.flag == Some(ResponseFlag::DownstreamTermination);
     if is_ended_by_client && (is_violated || connection.state.has_protocol_error.get()) {
         record.flag = Some(ResponseFlag::DownstreamProtocolError);
-        record.details = "the client violated the HTTP/2 protocol".into();
+        record.details = match connection.version {
+            Version::HTTP_3 => "the client violated the HTTP/3 protocol".into(),
+            _ => "the client violated the HTTP/2 protocol".into(),
+        };
     } else if is_ended_by_client && writer.is_reset() {
         record.flag = Some(ResponseFlag::DownstreamReset);
     }

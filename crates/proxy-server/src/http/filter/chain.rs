@@ -10,6 +10,7 @@ use proxy_config::compiled::Cluster;
 use proxy_filters::Response;
 use tokio::time::Instant;
 
+use super::alt_svc::AltSvc;
 use super::body::BodyFilters;
 use super::body_limit::BodyLimit;
 use super::body_prefix::{PrefixError, read_ahead};
@@ -84,6 +85,9 @@ impl<'a> FilterChain<'a> {
         let has_header_edits = header_edits.is_some();
         if let Some(filter) = header_edits {
             filters.push(Box::new(filter));
+        }
+        if context.listener.http3.is_some() && context.connection.is_tls {
+            filters.push(Box::new(AltSvc));
         }
         if let Some(filter) = ResponseRewriter::for_request(context) {
             filters.push(Box::new(filter));

@@ -149,7 +149,7 @@ async fn prepare_response<W: ResponseWriter>(
         *exchange.client.response = ResponseHead::default();
     }
     handshake.translate_response(exchange.client.response, context.received);
-    let status = match is_connect || request.head.version == Version::HTTP_2 {
+    let status = match is_connect || request.head.version >= Version::HTTP_2 {
         true => StatusCode::OK,
         false => StatusCode::SWITCHING_PROTOCOLS,
     };

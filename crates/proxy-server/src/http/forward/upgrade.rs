@@ -42,7 +42,7 @@ pub(crate) fn negotiate<'a>(
         return Ok(Some(Upgrade::Protocol(name)));
     }
     // An HTTP/1.1 upgrade can be ignored. In HTTP/2, any 2xx response would accept it.
-    let is_http2 = head.version == Version::HTTP_2;
+    let is_http2 = head.version >= Version::HTTP_2;
     let is_websocket = protocols(&head.headers).any(|name| name.eq_ignore_ascii_case(WEBSOCKET));
     let forwards = route.action.split().is_some();
     let responds_2xx =
@@ -86,7 +86,7 @@ pub(super) struct UpgradeHandshake<'a> {
 impl<'a> UpgradeHandshake<'a> {
     pub(super) fn new(upgrade: Upgrade<'a>, client_version: Version, rng: &mut impl Rng) -> Self {
         let needs_key =
-            client_version == Version::HTTP_2 && upgrade == Upgrade::Protocol(WEBSOCKET);
+            client_version >= Version::HTTP_2 && upgrade == Upgrade::Protocol(WEBSOCKET);
         Self {
             upgrade,
             client_version,
@@ -134,7 +134,7 @@ impl<'a> UpgradeHandshake<'a> {
         }
         if response.status != StatusCode::SWITCHING_PROTOCOLS {
             // An HTTP/2 client would take a 2xx for acceptance.
-            let is_misleading = is_success && self.client_version == Version::HTTP_2;
+            let is_misleading = is_success && self.client_version >= Version::HTTP_2;
             return is_misleading.then_some(ExchangeEnd::UpgradeDeclined);
         }
         let Upgrade::Protocol(name) = self.upgrade else {
@@ -163,7 +163,7 @@ impl<'a> UpgradeHandshake<'a> {
         if self.upgrade != Upgrade::Protocol(WEBSOCKET) {
             return;
         }
-        if request.version == Version::HTTP_2 {
+        if request.version >= Version::HTTP_2 {
             response.headers.remove(header::SEC_WEBSOCKET_ACCEPT);
         } else if response.version == Version::HTTP_2
             && let Some(key) = request.headers.get(header::SEC_WEBSOCKET_KEY)

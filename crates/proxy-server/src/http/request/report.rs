@@ -111,7 +111,7 @@ pub(crate) fn end_signal(record: &RequestRecord<'_>, class: OutcomeClass) -> Opt
 pub(crate) fn classify(record: &RequestRecord<'_>, head: &RequestHead) -> (OutcomeClass, bool) {
     // HTTP/2 accepts an upgrade with 200 (RFC 8441, 5).
     let is_extended_connect = || {
-        head.version == Version::HTTP_2
+        head.version >= Version::HTTP_2
             && record.status == 200
             && head.headers.contains_key(header::UPGRADE)
     };

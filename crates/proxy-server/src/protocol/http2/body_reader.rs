@@ -5,8 +5,9 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
-use proxy_http2::{Stream, StreamError};
+use proxy_http2::StreamError;
 
+use super::any_stream::AnyStream;
 use crate::net::timer::Progress;
 use crate::protocol::io::{BodySource, RequestBody};
 use crate::protocol::message::{BodyError, Step};
@@ -14,14 +15,14 @@ use crate::protocol::message::{BodyError, Step};
 /// Reads a body from a stream.
 #[derive(Debug)]
 pub(crate) struct Http2BodyReader {
-    stream: Stream,
+    stream: AnyStream,
     /// Received, and not yet consumed.
     data: Bytes,
     is_done: bool,
 }
 
 impl Http2BodyReader {
-    pub(crate) fn new(stream: Stream) -> Self {
+    pub(crate) fn new(stream: AnyStream) -> Self {
         Self {
             is_done: stream.is_end_stream(),
             stream,
@@ -31,7 +32,7 @@ impl Http2BodyReader {
 
     /// A reader that reports an empty body. For CONNECT, it leaves the stream's data unread until
     /// the tunnel is established.
-    pub(crate) fn paused(stream: Stream) -> Self {
+    pub(crate) fn paused(stream: AnyStream) -> Self {
         Self {
             is_done: true,
             ..Self::new(stream)

@@ -6,15 +6,16 @@ use std::mem;
 use std::task::{Context, Poll};
 
 use http::HeaderMap;
-use proxy_http2::{Reason, Stream, StreamError};
+use proxy_http2::{Reason, StreamError};
 
+use super::any_stream::AnyStream;
 use crate::protocol::io::{BodySink, BodySource};
 use crate::protocol::trailers::{MessageKind, without_forbidden};
 
 /// Writes a body to a stream. Dropping it before the end resets the stream.
 #[derive(Debug)]
 pub(crate) struct Http2BodyWriter<'a> {
-    stream: Stream,
+    stream: AnyStream,
     ended: bool,
     /// The stream stays open after the body, because an upgrade may follow.
     keeps_open: bool,
@@ -27,7 +28,7 @@ pub(crate) struct Http2BodyWriter<'a> {
 impl<'a> Http2BodyWriter<'a> {
     /// `ended` means that the head has already ended the stream.
     pub(super) fn new(
-        stream: Stream,
+        stream: AnyStream,
         ended: bool,
         body_bytes: &'a mut u64,
         kind: MessageKind,

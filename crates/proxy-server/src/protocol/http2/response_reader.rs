@@ -31,8 +31,12 @@ impl Http2ResponseReader {
         body_bytes: &'a mut u64,
     ) -> Result<(Self, Http2BodyWriter<'a>), ResponseError> {
         let stream = opener.client.send_request(line, end_stream, write)?;
-        let body =
-            Http2BodyWriter::new(stream.clone(), end_stream, body_bytes, MessageKind::Request);
+        let body = Http2BodyWriter::new(
+            stream.clone().into(),
+            end_stream,
+            body_bytes,
+            MessageKind::Request,
+        );
         let limits = opener.limits;
         Ok((Self { stream, limits }, body))
     }
@@ -89,13 +93,13 @@ impl ResponseReader for Http2ResponseReader {
 
     fn body(&mut self, framing: Framing) -> Http2BodyReader {
         match framing {
-            Framing::Empty => Http2BodyReader::paused(self.stream.clone()),
-            _ => Http2BodyReader::new(self.stream.clone()),
+            Framing::Empty => Http2BodyReader::paused(self.stream.clone().into()),
+            _ => Http2BodyReader::new(self.stream.clone().into()),
         }
     }
 
     fn tunnel(&mut self) -> Http2BodyReader {
-        Http2BodyReader::new(self.stream.clone())
+        Http2BodyReader::new(self.stream.clone().into())
     }
 }
 

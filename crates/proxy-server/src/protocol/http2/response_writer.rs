@@ -4,8 +4,9 @@ use std::io;
 use std::task::{Context, Poll};
 
 use http::{Method, StatusCode};
-use proxy_http2::{FieldWriter, Reason, Stream, StreamError};
+use proxy_http2::{FieldWriter, Reason, StreamError};
 
+use super::any_stream::AnyStream;
 use super::body_writer::{Http2BodyWriter, closed};
 use crate::protocol::io::ResponseWriter;
 use crate::protocol::message::{Framing, RequestHead, ResponseHead, Upgrade};
@@ -21,14 +22,14 @@ const FIELD_OVERHEAD: usize = 32;
 /// Writes a response to a client's stream.
 #[derive(Debug)]
 pub(crate) struct Http2ResponseWriter {
-    stream: Stream,
+    stream: AnyStream,
     pub(crate) body_bytes: u64,
     /// The size of all interim responses so far, including dropped ones.
     interim_bytes: usize,
 }
 
 impl Http2ResponseWriter {
-    pub(crate) fn new(stream: Stream) -> Self {
+    pub(crate) fn new(stream: AnyStream) -> Self {
         Self {
             stream,
             body_bytes: 0,

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Listeners, OpenListener};
+use super::{Kept, Listeners, OpenListener};
 use crate::context::ListenerRole;
-use crate::net::bind::{BindAddress, ListenSocket, Transport};
+use crate::net::bind::BindAddress;
 use crate::runtime::command::{Admission, DrainProgress, DrainStep};
 
 /// The state of a worker that is shutting down.
@@ -17,7 +17,7 @@ pub(super) struct Stopping {
     /// When the connections that were accepted during the shutdown are cut.
     limit: Instant,
     /// The sockets that are not accepted from. Their clients wait in the kernel's queue.
-    paused: Vec<(BindAddress, ListenSocket)>,
+    paused: Vec<(BindAddress, Kept)>,
 }
 
 impl Listeners {
@@ -67,7 +67,7 @@ impl Listeners {
         let paused = (self.stopping.as_mut()).map(|it| std::mem::take(&mut it.paused));
         for (address, socket) in paused.unwrap_or_default() {
             if is_chosen(self, address) {
-                self.open(address, socket);
+                self.reopen(address, socket);
             } else if let Some(stopping) = &mut self.stopping {
                 stopping.paused.push((address, socket));
             }
@@ -89,7 +89,7 @@ impl Listeners {
         // sessions need their socket while they drain.
         let closes = |open: &&OpenListener| {
             matches!(open.listener.active().role, ListenerRole::Edge)
-                && (open.address.transport == Transport::Udp || !socket_store::is_enabled())
+                && (open.listener.active().config.is_udp() || !socket_store::is_enabled())
         };
         let closing: Vec<_> = self
             .open
@@ -146,7 +146,7 @@ impl Listeners {
     /// Drains the connections of the chosen listeners, which go on accepting new ones.
     async fn renew(&mut self, is_chosen: impl Fn(&ListenerRole) -> bool, timeout: Duration) {
         for (address, socket) in self.pause(|_, role| is_chosen(role), timeout).await {
-            self.open(address, socket);
+            self.reopen(address, socket);
         }
     }
 
@@ -155,7 +155,7 @@ impl Listeners {
         &mut self,
         is_chosen: impl Fn(&Self, &ListenerRole) -> bool,
         timeout: Duration,
-    ) -> Vec<(BindAddress, ListenSocket)> {
+    ) -> Vec<(BindAddress, Kept)> {
         let mut sockets = Vec::new();
         for open in std::mem::take(&mut self.open) {
             let address = open.address;
