@@ -24,6 +24,7 @@ PLACES = (*SERVERS, AGENT)
 
 COMMANDS = {
     "visitors": ("python3", LOAD / "visitors.py"),
+    "staff": ("python3", LOAD / "staff.py"),
     "orders": ("node", LOAD / "orders.js"),
     "worker": ("skein", "run", "worker", "--", "python3", LOAD / "worker.py"),
 }
@@ -33,6 +34,8 @@ KINDS = [
     ("partner", "visitors", PLACES, 1),
     ("customer", "visitors", PLACES, 1),
     ("port-80", "visitors", PLACES, 0.5),
+    ("signed-in", "staff", PLACES, 1),
+    ("report", "staff", ("m1", AGENT), 1),
     ("etcd3", "orders", SERVERS, 0.5),
     ("by-proxy", "worker", PLACES, 1),
     ("by-dns", "worker", PLACES, 0.5),

@@ -6,6 +6,7 @@ import secrets
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
+from string import Template
 
 from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
@@ -15,6 +16,7 @@ from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
 from harness.sandbox import Sandbox
+from portal import Portal
 
 HERE = Path(__file__).parent
 SITE = HERE.resolve() / "apps/site"
@@ -48,6 +50,7 @@ class Deployment:
         box.resolve_services()
         self.laptop, self.bridge = box, Bridge(box)
         self.clients = Clients()
+        self.portal = Portal(box, self.bridge.gateway)
         self.password = secrets.token_hex(12)
         self.token = secrets.token_hex(12)
         self.release = 1
@@ -75,9 +78,11 @@ class Deployment:
         laptop.write("ca.pem", self.operate("ca", "export"))
         laptop.write("token", f"{self.token}\n")
         self.operate("secret", "create", "api", "--from-file=token")
-        shutil.copytree(HERE / "config/mesh", laptop.home / "config")
-        edge = laptop.home / "config/edge.yaml"
-        edge.write_text(edge.read_text().replace("$SITE", str(SITE)))
+        for name, file in self.portal.secret_files.items():
+            self.operate("secret", "create", name, f"--from-file=key={file}")
+        values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway}
+        for file in shutil.copytree(HERE / "config/mesh", laptop.home / "config").iterdir():
+            file.write_text(Template(file.read_text()).substitute(values))
         self.apply("--wait")
         for place in PLACES:
             self.start_instances(place)
@@ -90,7 +95,8 @@ class Deployment:
         self.wait_for_instances()
         for place in PLACES:
             self.start_worker(place)
-        for program in ("visitors", "orders"):
+        self.portal.sign_in(first, self.nodes[AGENT])
+        for program in ("visitors", "staff", "orders"):
             self.clients.start(program, laptop, PLACES)
 
     def operate(self, *arguments: object) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import access
 import keys
+import portal
 import proposals
 import settings
 from clients import AGENT, PLACES, SERVERS, TIMEOUT_SECONDS
@@ -40,6 +41,7 @@ def run(steps: dict[str, Step], deployment: Deployment, judge: Judge) -> None:
     for name, step in steps.items():
         with judge.step(name):
             step(deployment, judge)
+        _check_portal(deployment)
 
 
 def set_up(deployment: Deployment, judge: Judge) -> None:
@@ -119,9 +121,12 @@ def rotate_ca(deployment: Deployment, _judge: Judge) -> None:
 
 
 def roll_out(deployment: Deployment, _judge: Judge) -> None:
+    started = time.time()
     proposals.check_impact(deployment)
     _release(deployment, "--rollout")
     proposals.check_team(deployment)
+    portal.check_access_log(deployment.nodes.values())
+    _wait_for_refresh(deployment, since=started)
 
 
 def change_settings(deployment: Deployment, _judge: Judge) -> None:
@@ -151,14 +156,18 @@ def restore(deployment: Deployment, judge: Judge) -> None:
     node, key = deployment.nodes[first], laptop.home / "recovery.key"
     node.host.skein("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
     judge.give_up_orders(since=backup_started)
+    restored = time.time()
     deployment.boot(first, "init")
     judge.end_outage(first)
     for place in others:
         deployment.join(place)
         judge.end_outage(place)
     _wait_for_release(deployment)
+    # This needs the ACME account and the TSIG key from the snapshot.
+    deployment.operate("cert", "renew", "*.example.com")
     _release(deployment, "--wait")
     _check_access(deployment, judge)
+    _wait_for_refresh(deployment, since=restored)
 
 
 def _fetch_scheduled_snapshot(deployment: Deployment) -> Path:
@@ -200,6 +209,19 @@ def _check_access(deployment: Deployment, judge: Judge) -> None:
         judge.report("patroni", error)
     access.check_monitor(deployment)
     access.check_audit_log(deployment)
+
+
+def _check_portal(deployment: Deployment) -> None:
+    deployment.portal.check_resumption(deployment.nodes[AGENT], deployment.mesh.servers)
+    until("every node serves HTTP/3", lambda: all(it.get("protocol") == "h3" for it in _sessions(deployment)))
+
+
+def _wait_for_refresh(deployment: Deployment, since: float) -> None:
+    eventually("the session is refreshed", lambda: all(it.get("refreshed", 0) > since for it in _sessions(deployment)))
+
+
+def _sessions(deployment: Deployment) -> list[dict]:
+    return [it.outcomes[-1].result or {} for it in deployment.clients.all() if it.kind == "signed-in"]
 
 
 def _release(deployment: Deployment, how: str) -> None:

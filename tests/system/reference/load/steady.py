@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 from harness.checks import check
 from harness.traffic import Traffic
@@ -13,6 +14,10 @@ from harness.traffic import Traffic
 TIMEOUT_SECONDS = float(os.environ["TIMEOUT_SECONDS"])
 
 Send = Callable[[], object]
+
+
+def address_of(place: str) -> str:
+    return json.loads(Path("addresses.json").read_text())[place]
 
 
 def fetch(

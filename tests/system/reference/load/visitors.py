@@ -6,10 +6,9 @@ import http.client
 import json
 import ssl
 from contextlib import closing, suppress
-from pathlib import Path
 
 from harness.checks import check
-from steady import TIMEOUT_SECONDS, Send, fetch, require, run
+from steady import TIMEOUT_SECONDS, Send, address_of, fetch, require, run
 
 DOMAIN = "shop.internal"
 ORIGIN = "https://app.internal"
@@ -24,7 +23,7 @@ class Connection(http.client.HTTPConnection):
         self.place = place
 
     def connect(self) -> None:
-        self.host = json.loads(Path("addresses.json").read_text())[self.place]
+        self.host = address_of(self.place)
         super().connect()
         if self.port == 443:
             self.sock = TLS.wrap_socket(self.sock, server_hostname=DOMAIN)
@@ -53,12 +52,14 @@ def partner(place: str) -> Send:
     def exchange() -> None:
         common = {"host": DOMAIN, "origin": ORIGIN}
         try:
-            fetch(connection, "/v1/items", 401, {**common, "x-api-key": "wrong"})
+            _, error = fetch(connection, "/v1/items", 401, {**common, "x-api-key": "wrong"})
             headers, body = fetch(connection, "/v1/items", 200, {**common, "x-api-key": "reference-partner-key"})
         except Exception:
             connection.close()
             raise
         require(json.loads(body) == {"caller": "edge", "client": "partner"}, f"api saw {body!r}")
+        require(error == b'{"status": 401}', f"the error page is {error!r}")
+        require(headers["ratelimit-limit"] == "1000", f"RateLimit-Limit is {headers['ratelimit-limit']}")
         require(headers["access-control-allow-origin"] == ORIGIN, "there is no CORS header")
         require(headers["x-has-token"] == "true", "the header and api's settings differ in the Secret's value")
 
@@ -106,7 +107,8 @@ def port_80(place: str) -> Send:
             headers, _ = fetch(connection, "/cart", 301, {"host": DOMAIN})
         require(headers["location"] == f"https://{DOMAIN}/cart", f"redirected to {headers['location']}")
         with closing(Connection(place, 80)) as connection:
-            fetch(connection, "/admin", 403, {"host": DOMAIN})
+            _, error = fetch(connection, "/admin", 403, {"host": DOMAIN})
+        require(b"<title>Forbidden</title>" in error, f"the error page is {error!r}")
 
     return send
 

@@ -5,6 +5,7 @@ protocol: http
 tls: internal
 # A CDN. The clients connect directly.
 trusted_proxies: [192.0.2.0/24]
+error_pages: [{ statuses: [401], json: '{"status": %RESPONSE_CODE%}' }]
 ---
 kind: Listener
 name: http
@@ -17,6 +18,7 @@ listeners: [http]
 domains: [shop.internal]
 filters:
   - authorize: { deny: [{ path_prefix: /admin }] }
+error_pages: [{ statuses: [403], file: { root: $SITE, path: /403.html } }]
 routes: [{ redirect: { scheme: https } }]
 ---
 kind: VirtualHost
@@ -28,7 +30,7 @@ headers:
   response: { set: { x-release: release-1 } }
 filters:
   - cors: { origins: ["https://app.internal"] }
-  - rate_limit: { requests: 1000, per: 1s, by: client_ip, scope: mesh }
+  - rate_limit: { requests: 1000, per: 1s, by: client_ip, scope: mesh, headers: true }
 routes:
   - name: account
     match: { path_prefix: /v1/account }

@@ -1,5 +1,6 @@
 kind: Defaults
 authorization: { default: deny }
+access_log: [{ name: portal, mode: opt_in, format: "%PROTOCOL% %REQ(:PATH)%" }]
 ---
 kind: Authorization
 name: web

@@ -17,6 +17,7 @@ kind: Service
 name: cache
 protocol: tcp
 ports: [6379]
+probe: { steps: [{ send: "PING\r\n", expect: +PONG }], timeout: 5s }
 ---
 kind: Service
 name: worker
