@@ -62,7 +62,9 @@ pub(crate) struct PublishedEndpointSet {
 impl PublishedEndpointSet {
     pub(crate) fn publish(&self, endpoint_set: Arc<EndpointSet>) {
         // A panic while the lock was held leaves the previous value intact.
-        *self.newest.lock().unwrap_or_else(PoisonError::into_inner) = Some(endpoint_set);
+        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        *newest = Some(endpoint_set);
+        // Under the lock, so that a set that is reported is also the one that workers use.
         self.version.fetch_add(1, Ordering::Release);
     }
 
