@@ -52,9 +52,10 @@ impl Receivers {
             window: stream.flow_control().clone(),
         };
         let has_received = Arc::clone(&self.has_received);
+        let mut receiver = Receiver { inbox, stream };
         let receiving = poll_fn(move |context| {
             has_received.store(true, Ordering::Relaxed);
-            inbox.lock().poll_receive(&mut stream, context)
+            receiver.poll(context)
         });
         self.running.push(receiving.boxed());
         Body::new(TrackedRequestBody::new(body))
@@ -101,17 +102,40 @@ impl Inbox {
             reader.wake();
         }
     }
+}
 
-    fn poll_receive(&mut self, stream: &mut RecvStream, context: &mut Context<'_>) -> Poll<()> {
-        while self.outcome.is_none() {
-            let Poll::Ready(received) = stream.poll_data(context) else {
+/// The writing side of the buffer.
+struct Receiver {
+    inbox: SharedInbox,
+    stream: RecvStream,
+}
+
+impl Receiver {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let mut inbox = self.inbox.lock();
+        while inbox.outcome.is_none() {
+            let Poll::Ready(received) = self.stream.poll_data(context) else {
                 // A future in `FuturesUnordered` always gets the same waker.
-                self.receiver.get_or_insert_with(|| context.waker().clone());
+                inbox
+                    .receiver
+                    .get_or_insert_with(|| context.waker().clone());
                 return Poll::Pending;
             };
-            self.push(received);
+            inbox.push(received);
         }
         Poll::Ready(())
+    }
+}
+
+impl Drop for Receiver {
+    /// A call may have passed its body to another task, which outlives the connection.
+    fn drop(&mut self) {
+        let mut inbox = self.inbox.lock();
+        let closed = || Err(Status::unavailable("the connection was closed"));
+        inbox.outcome.get_or_insert_with(closed);
+        if let Some(reader) = inbox.reader.take() {
+            reader.wake();
+        }
     }
 }
 

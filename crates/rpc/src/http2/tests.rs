@@ -36,12 +36,15 @@ struct Methods {
     started: Arc<AtomicUsize>,
     /// How often the bodies of `/ticks` and `/endless` were polled.
     polls: Arc<AtomicUsize>,
+    /// How many request bodies of `/detached`, which another task reads, ended with an error.
+    interrupted: Arc<AtomicUsize>,
 }
 
 impl Handler for Methods {
     fn handle(&self, call: Call) -> Answering {
         self.started.fetch_add(1, Ordering::Relaxed);
         let (mut signal, polls) = (self.signal.subscribe(), Arc::clone(&self.polls));
+        let interrupted = Arc::clone(&self.interrupted);
         let frame = || Ok::<_, Status>(Frame::data(Bytes::from_static(&[0; 2000])));
         let counted = move |mut frames: stream::BoxStream<'static, _>| {
             Body::new(StreamBody::new(stream::poll_fn(move |context| {
@@ -62,6 +65,13 @@ impl Handler for Methods {
                         changed.ok().map(|()| (frame(), signal))
                     });
                     counted(ticks.boxed())
+                }
+                "/detached" => {
+                    tokio::spawn(async move {
+                        assert!(call.into_body().collect().await.is_err());
+                        interrupted.fetch_add(1, Ordering::Relaxed);
+                    });
+                    counted(stream::pending().boxed())
                 }
                 "/endless" => counted(stream::repeat_with(frame).boxed()),
                 "/metadata" => Body::new(call.headers()["large"].len().to_string()),
@@ -378,4 +388,15 @@ async fn a_message_for_many_streams_takes_one_wake_up_each_and_few_writes() {
     assert_eq!(polls, 2 * STREAMS * ROUNDS);
     let writes = served.writes.load(Ordering::Relaxed);
     assert!(writes <= 5 * ROUNDS, "{writes}");
+}
+
+#[tokio::test]
+async fn a_task_that_reads_a_request_learns_that_the_connection_was_lost() {
+    let (served, stream) = served(10);
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let (response, _body) = client.send_request(request("/detached"), false).unwrap();
+    let _response = response.await.unwrap();
+    connection.abort();
+    until(|| served.methods.interrupted.load(Ordering::Relaxed) == 1).await;
 }
