@@ -165,7 +165,7 @@ fn routes_and_exemptions_see_the_sampled_client() {
     check(&shape, BASE, "to: app", cases);
 
     let old = BASE.replace("to: app", "match: {client_ips: [192.0.2.7]}, to: app");
-    let cases = "':80', trusted_hops: 1 => Unknown 100 the route depends on the client's address";
+    let cases = "':80', trusted_hops: 1 => Unknown 100 404, depending on the client's address";
     check(&shape, &old, "':80'", cases);
 }
 
