@@ -166,6 +166,9 @@ fn apply_tiers(mesh: &SecureMesh, agent: &Node) -> PathBuf {
         std::fs::copy(&pair.key, client.join("key.pem")).unwrap();
     }
     mesh.apply(&documents.join("\n---\n"));
+    until("the agent has the ticket keys", || {
+        agent.metric("skein_tls_ticket_key_shared") == 1.0
+    });
     client
 }
 
@@ -211,6 +214,7 @@ async fn an_agents_credentials_and_disk_yield_only_its_own_config() {
     for absent in [
         "vault",
         "hunter2",
+        "ticket-keys",
         mesh_key,
         shop_key.lines().nth(2).unwrap(),
     ] {
@@ -238,7 +242,7 @@ async fn an_agents_credentials_and_disk_yield_only_its_own_config() {
     );
     let first = streams[0].message().await.unwrap().unwrap();
     let mut keys: BTreeSet<String> = first.entries.into_iter().map(|entry| entry.key).collect();
-    assert!(keys.remove("/skein/first-edition"));
+    assert!(keys.remove("/skein/first-edition") && keys.remove("/skein/internal/tls/ticket-keys"));
     let expected = ["Listener/shop", "Secret/shop", "VirtualHost/all"];
     assert_eq!(
         keys,
