@@ -235,3 +235,30 @@ async fn plans_select_the_limit_and_headers_report_the_closest() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_escaped_slash_does_not_evade_a_plan() {
+    let yaml = "
+{ kind: Listener, name: edge, bind: 'EDGE', protocol: http, proxy_protocol: optional }
+---
+kind: VirtualHost
+name: all
+domains: ['*']
+escaped_slashes: keep
+filters:
+  - rate_limit:
+      requests: 100
+      per: 1h
+      plans: [{ name: login, match: { path_prefix: /api/login }, requests: 1 }]
+routes: [{ respond: { status: 200 } }]";
+    let proxy = TestProxy::start(yaml).await;
+    for (path, status) in [
+        ("/api/login", 200),
+        ("/api/login", 429),
+        ("/api%2Flogin", 400),
+        ("/api/a%2Fb", 200),
+    ] {
+        let mut client = send_from(&proxy, "10.0.0.1", path, "").await;
+        assert_eq!(client.response().await.status, status, "{path}");
+    }
+}

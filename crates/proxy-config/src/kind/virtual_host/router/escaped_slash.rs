@@ -59,6 +59,10 @@ impl VirtualHost {
                     let mut rules = policy.deny.iter().chain(policy.allow.iter().flatten());
                     rules.any(|named| distinguishes(&named.rule, request.path, path))
                 }
+                FilterKind::RateLimit(limit) if !limit.dry_run => {
+                    let mut rules = limit.plans.iter().flat_map(|plan| &plan.rule);
+                    rules.any(|rule| distinguishes(rule, request.path, path))
+                }
                 // Their rules are unknown.
                 FilterKind::ExtAuthz(_) | FilterKind::Wasm(_) => true,
                 _ => false,
