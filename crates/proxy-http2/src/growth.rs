@@ -35,7 +35,7 @@ impl WindowBudget {
     }
 
     /// The most that a window with this loan may have: a quarter of what the others leave.
-    pub(crate) fn share(&self, loan: usize) -> usize {
+    pub fn share(&self, loan: usize) -> usize {
         (self.total - self.used() + loan) / 4
     }
 
@@ -48,7 +48,7 @@ impl WindowBudget {
     }
 
     /// Changes a loan. It may grow only up to its [share](Self::share).
-    pub(crate) fn set_loan(&self, loan: &mut usize, bytes: usize) {
+    pub fn set_loan(&self, loan: &mut usize, bytes: usize) {
         self.used.update(|used| used - *loan + bytes);
         *loan = bytes;
     }

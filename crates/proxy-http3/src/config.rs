@@ -31,18 +31,21 @@ impl Config {
             Some((interval, timeout)) => interval + timeout,
             None => self.idle_timeout.max(3 * PING_INTERVAL),
         };
-        // quinn cannot grow the window of a stream, so it starts larger than in HTTP/2.
-        let stream_window = limits.stream_window_max.min(limits.connection_window / 4);
         let mut transport = TransportConfig::default();
         transport
             .max_concurrent_bidi_streams(limits.streams_max.min(INITIAL_STREAMS).into())
             .max_concurrent_uni_streams(UNIDIRECTIONAL_STREAMS_MAX.into())
             .max_idle_timeout(idle_timeout.try_into().ok())
             .keep_alive_interval(self.keepalive.map(|(interval, _)| interval))
-            .stream_receive_window(stream_window.into())
+            .stream_receive_window(stream_window(&limits).into())
             .receive_window(limits.connection_window.into())
             .datagram_receive_buffer_size(None)
             .allow_spin(false);
         transport
     }
+}
+
+/// quinn cannot grow the window of a stream, so it starts larger than in HTTP/2.
+pub(crate) fn stream_window(limits: &proxy_http2::Config) -> u32 {
+    limits.stream_window_max.min(limits.connection_window / 4)
 }

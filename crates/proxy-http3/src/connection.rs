@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use proxy_http2::{Reason, Request, StreamError, Wakeup};
+use proxy_http2::{Reason, Request, StreamError, Wakeup, WindowBudget};
 use quinn_proto::{ConnectionError, ConnectionHandle, EndpointEvent, ServerConfig, Transmit};
 use tls::{QuicContext, TlsError};
 
@@ -163,6 +163,11 @@ impl Connection {
             Some(established) => Ok(*established),
             None => Err(handshake_error(&self.tls_failure, state.lost.as_ref())),
         })
+    }
+
+    /// Lets the receive window grow for stalled uploads. Call it at most once.
+    pub fn grow_window(&self, budget: WindowBudget) {
+        self.state.borrow_mut().loan.budget = budget;
     }
 
     /// The next new stream.

@@ -5,6 +5,7 @@ use h3::error::Code;
 use http::{HeaderMap, Method};
 use proxy_http2::{Config, Flaw, Request, Section, StreamError};
 
+use crate::config::stream_window;
 use crate::error::Violation;
 use crate::frame::{FrameReader, Item};
 
@@ -60,6 +61,15 @@ impl Inbound {
     pub(crate) fn buffered(&self) -> usize {
         let is_head_waiting = self.request.is_some() && !self.has_request();
         self.frames.buffered() + if is_head_waiting { self.head_bytes } else { 0 }
+    }
+
+    /// The most that QUIC may hold for this stream because its reader is behind.
+    pub(crate) fn unread_max(&self, config: &Config) -> u64 {
+        if self.data.is_none() || self.has_fin {
+            return 0;
+        }
+        let window = u64::from(stream_window(config));
+        self.remaining.unwrap_or(window).min(window)
     }
 
     /// Parses the input, and returns whether it needs more.

@@ -20,6 +20,7 @@ mod socket;
 mod state;
 mod steering;
 mod stream;
+mod window;
 
 pub use config::{ALPN, Config};
 pub use connection::{Connection, Incoming};

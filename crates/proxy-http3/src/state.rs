@@ -15,6 +15,7 @@ use crate::control::{ControlStreams, write_settings};
 use crate::error::{Violation, to_quic};
 use crate::inbound::Inbound;
 use crate::outbound::Outbound;
+use crate::window::WindowLoan;
 
 /// Packets are joined up to this size, so that an upload does not cost a write for each.
 const READ_BYTES: usize = 16 << 10;
@@ -44,6 +45,9 @@ pub(crate) struct State {
     pub(crate) next_request_id: u64,
     /// The size of all incomplete heads and trailers, which flow control no longer covers.
     buffered: usize,
+    /// An upload may have stalled since the last flush.
+    has_unread: bool,
+    pub(crate) loan: WindowLoan,
     /// The streams to flush, with their tickets.
     writable: Vec<(u64, usize)>,
     next_ticket: u64,
@@ -67,6 +71,8 @@ impl State {
             acceptable: VecDeque::new(),
             next_request_id: 0,
             buffered: 0,
+            has_unread: false,
+            loan: WindowLoan::default(),
             writable: Vec::new(),
             next_ticket: 0,
             control_id: None,
@@ -175,6 +181,7 @@ impl State {
             }
         };
         self.buffered += inbound.buffered();
+        self.has_unread |= inbound.unread_max(&self.config) > 0;
         if inbound.has_request() && self.opening.remove(id).is_some() {
             self.acceptable.push_back(key);
         }
@@ -295,6 +302,9 @@ impl State {
 
     /// Passes output to QUIC, oldest first, and returns at least one byte for each stream.
     pub(crate) fn flush(&mut self) -> usize {
+        if mem::take(&mut self.has_unread) {
+            self.grow_window();
+        }
         if self.control_id.is_none() {
             self.control_id = self.quic.streams().open(Dir::Uni);
         }
@@ -318,6 +328,17 @@ impl State {
         }
         self.writable = writable;
         count
+    }
+
+    /// quinn does not report how much is unread, so this uses an upper bound.
+    fn grow_window(&mut self) {
+        let streams = self.streams.iter().filter(|(_, it)| it.error.is_none());
+        let unread = streams.map(|(_, it)| it.inbound.unread_max(&self.config));
+        let unread = unread.sum::<u64>().min(self.quic.stats().udp_rx.bytes);
+        let initial = self.config.connection_window as usize;
+        if let Some(window) = self.loan.grow(initial, unread as usize) {
+            self.quic.set_receive_window(window.into());
+        }
     }
 
     /// Whether the client has yet to acknowledge the end of a response.

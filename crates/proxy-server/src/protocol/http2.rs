@@ -21,4 +21,4 @@ pub(crate) use body_writer::Http2BodyWriter;
 pub(crate) use opener::{ResponseLimits, StreamOpener};
 pub(crate) use response_reader::Http2ResponseReader;
 pub(crate) use response_writer::Http2ResponseWriter;
-pub(crate) use transport::Transport;
+pub(crate) use transport::{Transport, WINDOW_BUDGET};

@@ -17,7 +17,7 @@ use crate::downstream::http2::{self, Http2Connection, StreamOutcome, StreamStats
 use crate::downstream::linger::{DRAIN_IDLE_TIMEOUT, LINGER};
 use crate::http::request::connection::ConnectionInfo;
 use crate::net::timer::{Timer, earlier};
-use crate::protocol::http2::AnyStream;
+use crate::protocol::http2::{AnyStream, WINDOW_BUDGET};
 use crate::stats::counters::GaugeGuard;
 use crate::stats::rejection::RejectReason;
 
@@ -93,6 +93,7 @@ impl Driver {
     }
 
     async fn serve(&mut self, client: Rc<Http2Connection>) {
+        self.quic.grow_window(WINDOW_BUDGET.with(Clone::clone));
         let all_counters = client.info.listener.active().counters.clone();
         let counters = &all_counters[client.info.worker.index];
         counters.connections.increment();

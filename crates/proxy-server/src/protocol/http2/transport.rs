@@ -21,7 +21,7 @@ const WINDOW_BUDGET_BYTES: usize = 128 << 20;
 thread_local! {
     /// A connection copies what it keeps, so one buffer serves all those of a worker.
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
-    static WINDOW_BUDGET: WindowBudget = WindowBudget::new(WINDOW_BUDGET_BYTES);
+    pub(crate) static WINDOW_BUDGET: WindowBudget = WindowBudget::new(WINDOW_BUDGET_BYTES);
 }
 
 /// A connection and its socket. Its task calls [`Self::read`], then [`Self::poll_write`].

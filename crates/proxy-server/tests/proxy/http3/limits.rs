@@ -6,6 +6,7 @@ use tokio::net::UdpSocket;
 
 use super::Site;
 use super::client::{endpoint, in_time};
+use crate::harness::Backend;
 use crate::http2::request_to;
 
 /// `POST https://a/` in QPACK.
@@ -151,4 +152,35 @@ async fn only_validated_addresses_count_against_limits() {
         .await
         .unwrap_err();
     site.assert_refuses().await;
+}
+
+#[tokio::test]
+async fn stalled_uploads_do_not_block_their_connection() {
+    let busy = Backend::raw(|socket, _| async {
+        let (mut connection, mut unread) =
+            (h2::server::handshake(socket).await.unwrap(), Vec::new());
+        while let Some(Ok(request)) = connection.accept().await {
+            unread.push(request);
+        }
+    })
+    .await;
+    let mut site = Site::start("http2: {initial_stream_window_size: 64KiB}").await;
+    site.yaml += &format!(
+        "---\n{{kind: Cluster, name: busy, http: h2, endpoints: ['{}']}}",
+        busy.address
+    );
+    site.change("to: echo", "to: busy").await.unwrap();
+    let (client, mut uploads) = (site.connect().await, Vec::new());
+    // Each fits its stream's window. Together they are three times the connection's.
+    for _ in 0..12 {
+        let mut upload = client.start(request_to("POST", "/echo")).await.unwrap();
+        in_time(upload.send_data(vec![0; 250_000].into()))
+            .await
+            .unwrap();
+        uploads.push(upload);
+    }
+    assert_eq!(client.get("/local").await.status, 200);
+    site.proxy
+        .wait_for_metric("http_downstream_rq_active", "", 12.0)
+        .await;
 }
