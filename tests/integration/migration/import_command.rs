@@ -66,11 +66,14 @@ fn bad_input_gives_an_error_and_no_config() {
 #[test]
 fn nginx_includes_and_variables_are_resolved() {
     let directory = tempfile::tempdir().unwrap();
-    let write = |name, text| std::fs::write(directory.path().join(name), text).unwrap();
-    write("nginx.conf", "http { include /etc/nginx/*.site; }");
+    let write = |name, text: &[u8]| std::fs::write(directory.path().join(name), text).unwrap();
+    write(
+        "nginx.conf",
+        b"# caf\xe9\nhttp { include /etc/nginx/*.site; }",
+    );
     write(
         "a.site",
-        "server { location / { proxy_pass http://${APP}; } }",
+        b"# \xd6\xd0\nserver { location / { proxy_pass http://${APP}; } }",
     );
     let path = directory.path().to_str().unwrap();
     let unset = skein(&["import", "nginx", path]).exits(3);

@@ -284,6 +284,18 @@ impl Source<'_> {
         let block = block.map(|it| self.block(&it)).transpose()?;
         let mut directive = Directive::new(&words.next().unwrap_or_default(), block, at);
         directive.args = words.collect();
+        if directive
+            .args
+            .iter()
+            .chain([&directive.name])
+            .any(|it| it.contains(char::REPLACEMENT_CHARACTER))
+        {
+            return Err(invalid(
+                &directive.at,
+                "the directive is not valid UTF-8",
+                "convert the file with `iconv`",
+            ));
+        }
         Ok(directive)
     }
 }

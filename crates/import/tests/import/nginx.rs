@@ -171,6 +171,7 @@ fn invalid_and_oversized_inputs_are_refused() {
     let padding = "#".repeat(1 << 20);
     for (text, error) in [
         ("", "no `server`"),
+        ("server { root /caf\u{fffd}; }", "UTF-8"),
         (&"a;".repeat(200_001), "200000 directives"),
         ("server { listen 80 }", "expected ';'"),
         ("server { root /a\n deny all; }", "number of arguments"),

@@ -1,14 +1,15 @@
 //! `skein import nginx`: its flags, and its access to the files that a config includes.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
 
 use import::{Conversion, Environment, FileSystem};
+use proxy_config::{INPUT_BYTES_MAX, decode_text};
 
 use super::config::{ImportConfig, check_secret, invalid_input};
 use crate::client::runner::run_local;
-use crate::cmd::config::documents::Inputs;
 use crate::error::CommandError;
 
 #[derive(Debug, clap::Args)]
@@ -35,7 +36,13 @@ impl ImportNginx {
             .iter()
             .map(|it| config_files(it))
             .collect::<Result<Vec<_>, _>>();
-        let texts = Inputs::new(files.map_err(CommandError::failed)?.concat()).read_texts()?;
+        let mut texts = Vec::new();
+        for path in files.map_err(CommandError::failed)?.concat() {
+            texts.push((
+                path.display().to_string(),
+                read_text(&path).map_err(CommandError::failed)?,
+            ));
+        }
         let inputs = Vec::from_iter(texts.iter().map(|(name, text)| (&**name, &**text)));
         let environment = Environment {
             variables: &self.env,
@@ -91,6 +98,26 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
     ))
 }
 
+/// Comments may have any encoding. The importer rejects replaced bytes elsewhere.
+fn read_text(path: &Path) -> Result<String, String> {
+    let (mut bytes, limit) = (Vec::new(), INPUT_BYTES_MAX as u64 + 1);
+    let result = match path == Path::new("-") {
+        true => io::stdin().lock().take(limit).read_to_end(&mut bytes),
+        false => fs::File::open(path).and_then(|it| it.take(limit).read_to_end(&mut bytes)),
+    };
+    result.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    if bytes.len() > INPUT_BYTES_MAX {
+        return Err(format!(
+            "{} is larger than {} MiB",
+            path.display(),
+            INPUT_BYTES_MAX >> 20
+        ));
+    }
+    Ok(decode_text("", &bytes)
+        .unwrap_or_else(|_| String::from_utf8_lossy(&bytes))
+        .into_owned())
+}
+
 struct Disk;
 
 impl FileSystem for Disk {
@@ -99,9 +126,7 @@ impl FileSystem for Disk {
         if !unless_missing(path, fs::metadata(path))?.is_some_and(|it| it.is_file()) {
             return Ok(None);
         }
-        let texts = Inputs::new(vec![Path::new(".").join(path)]).read_texts();
-        let mut texts = texts.map_err(|error| format!("{}: {}", path.display(), error.message))?;
-        Ok(texts.pop().map(|it| it.1))
+        read_text(&Path::new(".").join(path)).map(Some)
     }
 
     fn list(&self, directory: &Path) -> Result<Vec<String>, String> {
