@@ -78,7 +78,7 @@ fn nginx_includes_and_variables_are_resolved() {
     let path = directory.path().to_str().unwrap();
     let unset = skein(&["import", "nginx", path]).exits(3);
     assert!(
-        unset.stderr.contains("a.site:1: routing: proxy_pass"),
+        unset.stderr.contains("a.site:2: routing: proxy_pass"),
         "{}",
         unset.stderr
     );
