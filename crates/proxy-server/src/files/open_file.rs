@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -18,7 +19,13 @@ use super::pool::{self, Queue};
 /// The most that a response holds in memory.
 pub(crate) const CHUNK_BYTES: u64 = 64 * 1024;
 /// The most that one job sends, so that others get its thread.
-const SEND_BYTES_MAX: u64 = 8 << 20;
+const SEND_BYTES_MAX: u64 = 16 << 20;
+/// A job waits for a socket that took this much at once, for at most [`FAST_CLIENT_WAIT`].
+const FAST_CLIENT_BYTES_MIN: usize = 512 * 1024;
+const FAST_CLIENT_WAIT: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 20_000_000,
+};
 /// Two writes within this time may get the same timestamp, on the coarsest file systems.
 const TIMESTAMP_RESOLUTION_SECS: u64 = 2;
 
@@ -120,20 +127,50 @@ impl OpenFile {
             .await
     }
 
-    /// Sends as much of `range` as the socket takes, without copying it. After `None`, ordinary
-    /// reads and writes must take over, which show whether the file or the socket has failed.
-    pub(crate) async fn send(self: &Arc<Self>, socket: OwnedFd, range: Range<u64>) -> Option<u64> {
+    /// Sends as much of `range` as the socket takes, without copying it, and returns that count. The
+    /// last byte is returned rather than sent, because reading it checks the version.
+    ///
+    /// After `None`, ordinary reads and writes must take over, which show whether the file or the
+    /// socket has failed.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        socket: OwnedFd,
+        range: Range<u64>,
+    ) -> Option<(u64, Bytes)> {
         let this = self.clone();
         let sending = self.queue.run(move || {
-            this.version.verify(this.file())?;
-            let (mut offset, count) = (range.start, (range.end - range.start).min(SEND_BYTES_MAX));
-            match rustix::fs::sendfile(socket, this.file(), Some(&mut offset), count as usize) {
-                Ok(0) => Err(FileError::Changed),
-                Err(Errno::AGAIN) => Ok(0),
-                sent => Ok(sent? as u64),
+            let last = range.end - 1;
+            let end = last.min(range.start + SEND_BYTES_MAX);
+            let mut offset = range.start;
+            let mut count = this.send_once(&socket, &mut offset, end)?;
+            // From here on, the next job reports any error, so that the count is not lost.
+            while offset < end && this.wait_for_fast_client(&socket, count) {
+                count = this.send_once(&socket, &mut offset, end).unwrap_or(0);
             }
+            let rest = (offset == last).then(|| this.version.read(this.file(), &(last..range.end)));
+            let rest = rest.and_then(Result::ok).unwrap_or_default();
+            Ok((offset - range.start, rest))
         });
         sending.await.ok()
+    }
+
+    fn send_once(&self, socket: &OwnedFd, offset: &mut u64, end: u64) -> Result<usize, FileError> {
+        self.version.verify(self.file())?;
+        let count = (end - *offset) as usize;
+        match rustix::fs::sendfile(socket, self.file(), Some(offset), count) {
+            Ok(0) => Err(FileError::Changed),
+            Err(Errno::AGAIN) => Ok(0),
+            sent => Ok(sent?),
+        }
+    }
+
+    /// Whether a socket that just took `count` bytes takes more. Waiting here costs one wake-up, and
+    /// returning to the worker costs three.
+    fn wait_for_fast_client(&self, socket: &OwnedFd, count: usize) -> bool {
+        let mut writable = [PollFd::new(socket, PollFlags::OUT)];
+        count >= FAST_CLIENT_BYTES_MIN
+            && self.queue.has_spare_threads()
+            && poll(&mut writable, Some(&FAST_CLIENT_WAIT)) == Ok(1)
     }
 }
 

@@ -52,6 +52,10 @@ impl Queue {
         running.await.map_err(|_| Errno::IO)?
     }
 
+    pub(super) fn has_spare_threads(&self) -> bool {
+        self.0.available_permits() >= THREADS_PER_ROOT_MAX / 2
+    }
+
     pub(super) fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }

@@ -53,11 +53,10 @@ impl<'a> FileBody<'a> {
         while let Some(file) = self.file
             && self.unread.end - self.unread.start >= ZERO_COPY_BYTES_MIN
             && let Some(socket) = sink.writable_socket().await?
-            && let Some(count) = file
-                .send(socket, self.unread.start..self.unread.end - 1)
-                .await
+            && let Some((count, rest)) = file.send(socket, self.unread.clone()).await
         {
-            self.unread.start += count;
+            self.unread.start += count + rest.len() as u64;
+            self.chunk = rest;
             sink.count_sent(count);
             progress.mark();
         }
