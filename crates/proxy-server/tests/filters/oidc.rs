@@ -12,6 +12,7 @@ use crate::harness::TIMEOUT;
 use crate::jwt::Issuer;
 use crate::support::{Gateway, PROTOCOLS, Protocol, Reply, Server, body, with_host};
 
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const PAGE: &str = "//other.test/a%20b?c=d";
 
 #[derive(Default)]
@@ -84,13 +85,16 @@ impl Provider {
             "filters: [{{ name: {filter_name}, oidc: {{ issuer: 'http://{}', client_id: app, \
              cookie_secret: {{ secret: login, key: cookie }}, forward_access_token: true, \
              userinfo: {}, claims_to_headers: {{ sub: x-user, email: x-email, exp: x-exp }} }} }}]\n\
-             routes: [{{ to: api }}]\n\
+             routes: [{{ files: {{ root: '{ROOT}' }}, to: api }}]\n\
              ---\n{{ kind: Secret, name: login, values: {{ cookie: {} }} }}",
             self.server.address(),
             self.userinfo,
             "k".repeat(32)
         ));
-        let options = ProxyOptions::default();
+        let options = ProxyOptions {
+            files_roots: vec![ROOT.into()],
+            ..ProxyOptions::default()
+        };
         options.node.realms.connect(&self.store);
         Gateway::start_with(options, Server::ok().await, &yaml).await
     }
@@ -294,4 +298,25 @@ async fn a_logout_everywhere_ends_the_earlier_sessions_of_one_user() {
     for cookie in [bob, later] {
         get(&second, "/", &cookie).await.assert_ok();
     }
+}
+
+#[tokio::test]
+async fn shared_caches_may_not_keep_a_file_behind_the_login() {
+    let provider = Provider::start().await;
+    let node = provider.node("oidc").await;
+    let redirect = navigate(&node).await;
+    let callback = provider.callback(&redirect, &provider.issuer, "sub", json!("ann"));
+    let first = cookies(&get(&node, &callback, &cookies(&redirect)).await);
+    // The response to a refresh has a `Cache-Control` of its own.
+    let mut session = String::new();
+    until(async || {
+        session = cookies(&get(&node, "/", &first).await);
+        !session.is_empty()
+    })
+    .await;
+    let reply = get(&node, "/Cargo.toml", &session).await;
+    assert_eq!(
+        (reply.status, reply.header("cache-control")),
+        (200, "private")
+    );
 }

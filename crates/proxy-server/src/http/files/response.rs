@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
 use proxy_config::compiled::Files;
+use proxy_config::filter::FilterKind;
 use proxy_filters::Response;
 
 use super::body::FileBody;
@@ -46,6 +47,9 @@ pub(super) async fn send<W: ResponseWriter>(
         head.headers
             .insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     }
+    if needs_login(context) {
+        head.headers.add("cache-control", b"private");
+    }
     let has_body = method == Method::GET && !range.is_empty();
     let (framing, range) = match has_body {
         true => (Framing::Length(range.end - range.start), range),
@@ -76,6 +80,12 @@ pub(super) async fn send<W: ResponseWriter>(
     let _sampled = context.sample(record.status, None);
     write(&mut body, framing, body_filters, context, client, record).await;
     Outcome::Relayed
+}
+
+/// Shared caches ignore the cookie of a login, so they would give the file to anyone.
+fn needs_login(context: &RequestContext<'_>) -> bool {
+    let mut filters = context.route.filters.chain(&context.listener.filters);
+    filters.any(|it| matches!(it.kind, FilterKind::Oidc(_) | FilterKind::ExtAuthz(_)))
 }
 
 fn describe(
