@@ -6,14 +6,17 @@ of them; the figures are medians.
 """
 
 import concurrent.futures
+import functools
 import re
 import socket
 import subprocess
 import time
+import urllib.parse
 
 from .process import (BenchError, apart, busy_seconds, cpu_seconds, family, in_real_time, pin, resident_mb,
                       stalls, undisturbed, wait_for)
 from .proxies import IDLE, Job, Lineup
+from .run import Run
 from .table import OURS, Figure, Section, medians, percentile
 
 PEERS = ["nginx", "HAProxy", "Envoy"]
@@ -210,7 +213,8 @@ def measure_connections(run):
 def _second_by_second(run, name, job, goals, direct=False):
     """What wrk, or h2load, finds through each proxy in many rounds of a second, and the figure of their CPU. What a request costs
     moves by a fifth within seconds, so a goal (a multiple, by peer) goes by the ratios within each round."""
-    rounds, load = run.rounds * SHORT_ROUNDS, _h2load if job.h2 else _wrk
+    rounds = run.rounds * SHORT_ROUNDS
+    load = _h3load if job.front == "h3" else _h2load if job.h2 else functools.partial(_wrk, connections=job.connections)
     with run.stage() as stage:
         lineup = Lineup(run, stage, name, job)
         entrants = {**({"direct": (None, lineup.upstream)} if direct else {}), **lineup.proxies}
@@ -309,8 +313,8 @@ def _rates(found):
             Figure("resident", "MB", _values(found, "resident"))]
 
 
-def _wrk(run, url, seconds):
-    command = [run.tools.need("wrk"), "-t1", "-c64", f"-d{seconds:g}s", "--latency", url]
+def _wrk(run, url, seconds, connections=64):
+    command = [run.tools.need("wrk"), "-t1", f"-c{connections}", f"-d{seconds:g}s", "--latency", url]
     out = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     faults = re.findall(r"(Non-2xx.*|Socket errors.*)", out)
     if faults:
@@ -341,6 +345,10 @@ def _h2load(run, url, seconds, arguments=()):
     if not succeeded or sum(bad) > 8 * 16:
         raise BenchError(f"h2load against {url}: {done.group(0)}")
     return {"requests": succeeded, "per_second": succeeded / seconds}
+
+
+def _h3load(run: Run, url: str, seconds: float) -> dict[str, float]:
+    return run.tools.load("http3", "--endpoint", urllib.parse.urlsplit(url).netloc, "--seconds", seconds)
 
 
 def _large(process, port, one):

@@ -77,8 +77,8 @@ class Etcd(Members):
 class Skein(Members):
     name = "Skein"
 
-    def __init__(self, *where, workers=1, **options):
-        self.workers = workers
+    def __init__(self, *where, workers=1, flags=(), **options):
+        self.workers, self.flags = workers, flags
         super().__init__(*where, **options)
 
     def prepare(self):
@@ -97,7 +97,7 @@ class Skein(Members):
                 "--client-addr", self.clients[at], "--peer-addr", self.peers[at],
                 "--gossip-addr", self.gossips[at], "--admin-addr", self.admins[at],
                 "--bootstrap-expect", self.count, *join, "--gossip-key-file", self.key,
-                "--proxy-ip", PROXY_IPS[at], "--workers", self.workers]
+                "--proxy-ip", PROXY_IPS[at], "--workers", self.workers, *self.flags]
 
     def proxies(self):
         """The address of the listener with `bind: ":<proxy_port>"` on every node."""

@@ -22,7 +22,7 @@ IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 300)
 class Job:
     """What the proxies do."""
 
-    # How clients speak: http, tls, h2c, h2 (over TLS).
+    # How clients speak: http, tls, h2c, h2 (over TLS), h3.
     front: str = "http"
     # Whether each request is logged as JSON.
     log: bool = False
@@ -40,10 +40,14 @@ class Job:
     file: str = ""
     # The upstream takes bodies, whatever is asked for.
     takes: bool = False
+    # A directory that nginx and Skein serve themselves, instead of proxying.
+    root: str = ""
+    # How many connections wrk opens.
+    connections: int = 64
 
     @property
     def tls(self):
-        return self.front in ("tls", "h2")
+        return self.front in ("tls", "h2", "h3")
 
     @property
     def h2(self):
@@ -111,7 +115,7 @@ class Lineup:
 
     def _skein(self, port):
         store = members.Skein(self.stage, self.run.tools, self.folder / "skein", count=1,
-                              workers=self.job.workers)
+                              workers=self.job.workers, flags=["--files-root", self.job.root] if self.job.root else [])
         store.leader()
         store.apply(skein(self.job, self.folder, port, self.upstream))
         return store.processes[0]
@@ -141,7 +145,7 @@ def _certificate(folder):
     key, cert = folder / "key.pem", folder / "cert.pem"
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-         "-days", "30", "-subj", "/CN=bench", "-addext", "subjectAltName=IP:127.0.0.1",
+         "-days", "30", "-subj", "/CN=bench", "-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost",
          "-keyout", str(key), "-out", str(cert)], check=True, capture_output=True)
     (folder / "both.pem").write_text(cert.read_text() + key.read_text())
     for file in (key, cert, folder / "both.pem"):
@@ -160,7 +164,9 @@ http {{
 
 
 def nginx(job, folder, port, upstream):
-    words = (" ssl" if job.tls else "") + (" http2" if job.h2 else "")
+    words = (" ssl" if job.tls else "") + (" http2" if job.h2 else "") + " backlog=4096"
+    if job.front == "h3":
+        words = " quic reuseport; quic_gso on"
     tls = f"""
     ssl_certificate {folder}/cert.pem; ssl_certificate_key {folder}/key.pem;
     ssl_protocols TLSv1.3; ssl_session_tickets off;""" if job.tls else ""
@@ -171,6 +177,7 @@ def nginx(job, folder, port, upstream):
     '"user_agent":"$http_user_agent","request_id":"$request_id"}}';
   access_log {folder}/access.log bench;""" if job.log else "access_log off;"
     passed = ("grpc_pass grpc://up;" if job.grpc else
+              f"root {job.root}; sendfile on; tcp_nopush on;" if job.root else
               'proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection "";')
     return f"""
 worker_processes 1; daemon off; pid {folder}/nginx.pid; error_log {folder}/nginx.err;
@@ -181,7 +188,7 @@ http {{
   client_max_body_size 1g; proxy_request_buffering off; proxy_buffering on; proxy_max_temp_file_size 0;
   upstream up {{ server 127.0.0.1:{upstream}; keepalive 256; keepalive_requests 100000000; }}
   server {{
-    listen 127.0.0.1:{port}{words} backlog=4096;{tls}
+    listen 127.0.0.1:{port}{words};{tls}
     location / {{
       {passed}
     }}
@@ -245,6 +252,21 @@ def envoy(job, folder, port, upstream):
             tls_certificates:
             - certificate_chain: {{ filename: {folder}/cert.pem }}
               private_key: {{ filename: {folder}/key.pem }}""" if job.tls else ""
+    listen, codec = f"{{ {address(port)} }}", ""
+    if job.front == "h3":
+        listen = f"""{{ socket_address: {{ address: 127.0.0.1, port_value: {port}, protocol: UDP }} }}
+    udp_listener_config: {{ quic_options: {{}}, downstream_socket_config: {{ prefer_gro: true }} }}"""
+        codec = "\n          codec_type: HTTP3"
+        tls = f"""
+      transport_socket:
+        name: envoy.transport_sockets.quic
+        typed_config:
+          "@type": type.googleapis.com/envoy.extensions.transport_sockets.quic.v3.QuicDownstreamTransport
+          downstream_tls_context:
+            common_tls_context:
+              tls_certificates:
+              - certificate_chain: {{ filename: {folder}/cert.pem }}
+                private_key: {{ filename: {folder}/key.pem }}"""
     log = f"""
           access_log:
           - name: envoy.access_loggers.file
@@ -265,7 +287,7 @@ def envoy(job, folder, port, upstream):
       - name: envoy.filters.network.http_connection_manager
         typed_config:
           "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
-          stat_prefix: bench{log}
+          stat_prefix: bench{codec}{log}
           route_config:
             virtual_hosts:
             - name: all
@@ -277,7 +299,7 @@ def envoy(job, folder, port, upstream):
     return f"""
 static_resources:
   listeners:
-  - address: {{ {address(port)} }}
+  - address: {listen}
     filter_chains:
     - filters:{filters}{tls}
   clusters:{clusters}
@@ -289,6 +311,8 @@ def skein(job, folder, port, upstream):
 tls:
   certificates: [{{ certificate_chain: {folder}/cert.pem, private_key: {folder}/key.pem }}]
   minimum_version: TLSv1_3""" if job.tls else ""
+    if job.front == "h3":
+        tls += "\nhttp3: true"
     clusters = "".join(
         f"---\nkind: Cluster\nname: c{at}\nendpoints: [\"127.0.0.1:{upstream}\"]\n"
         + ("http: h2\n" if job.grpc else "")
@@ -309,7 +333,8 @@ protocol: {"tcp" if job.tcp else "http"}{to}{tls}
 def skein_routes(job):
     """The virtual host; a thousand routes each, as one resource has a limit."""
     if job.routes == 1:
-        return "---\nkind: VirtualHost\nname: bench\ndomains: [\"*\"]\nroutes: [{ to: c0 }]\n"
+        action = f"files: {{ root: {job.root} }}" if job.root else "to: c0"
+        return f"---\nkind: VirtualHost\nname: bench\ndomains: [\"*\"]\nroutes: [{{ {action} }}]\n"
     routes = "".join(
         f"\n- {{ match: {{ path_prefix: /r{at} }}, to: c{at % job.clusters} }}"
         for at in range(job.routes))

@@ -68,7 +68,8 @@ async fn request(connector: &TlsConnector, endpoint: &str) -> anyhow::Result<()>
     good.then_some(()).context("the response status is not 200")
 }
 
-fn config() -> anyhow::Result<ClientConfig> {
+/// TLS 1.3 with X25519, without resumption or verification.
+pub(crate) fn config() -> anyhow::Result<ClientConfig> {
     let provider = CryptoProvider {
         kx_groups: vec![aws_lc_rs::kx_group::X25519],
         ..aws_lc_rs::default_provider()

@@ -10,6 +10,7 @@ mod failover;
 mod fan_out;
 mod fill;
 mod handshakes;
+mod http3;
 mod leader;
 mod leases;
 mod origin;
@@ -55,6 +56,8 @@ enum Command {
     Requests(requests::Arguments),
     /// TLS connections with one request each
     Handshakes(handshakes::Arguments),
+    /// HTTP/3 requests in a closed loop
+    Http3(http3::Arguments),
     /// Holds thousands of stalled connections, watchers and unread streams
     Abuse(abuse::Arguments),
     /// Changes an endpoint, and reports when each of many xDS clients receives it
@@ -75,6 +78,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Leases(arguments) => leases::run(arguments).await?,
         Command::Requests(arguments) => requests::run(&arguments)?,
         Command::Handshakes(arguments) => handshakes::run(arguments).await?,
+        Command::Http3(arguments) => http3::run(arguments).await?,
         Command::Abuse(arguments) => abuse::run(arguments).await?,
         Command::Xds(arguments) => xds::run(arguments).await?,
     };
