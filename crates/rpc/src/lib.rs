@@ -3,6 +3,7 @@
 //! This crate knows no concrete service. The code generated from the `.proto` files builds on it,
 //! and the node passes in a [`Handler`].
 
+mod accept;
 mod connection;
 mod framing;
 #[cfg(any(test, fuzzing))]

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::body::Body;
 use tonic::codegen::http;
 
+use crate::accept::AcceptQueue;
 use crate::connection::{Connection, Protocols};
 use crate::http2::{self, CloseReason};
 use crate::identity::with_identity;
@@ -35,10 +36,6 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// The pause after a failed accept (out of file descriptors, for example), so that the loop does
 /// not spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-
-/// The listen backlog, capped by `somaxconn`. The usual 128 fills within milliseconds when many
-/// clients connect at once, and a client whose SYN is dropped retries only after a second.
-const ACCEPT_QUEUE_MAX: i32 = 4096;
 
 /// `TCP_NOTSENT_LOWAT`: the socket is writable when at most this many bytes are unsent.
 const UNSENT_BYTES: u32 = 128 << 10;
@@ -88,8 +85,7 @@ pub async fn serve(
     handler: Arc<dyn Handler>,
     mut shutdown: Shutdown,
 ) {
-    // The socket is already listening, so this only raises the backlog. The port works without it.
-    let _ = SockRef::from(&listener).listen(ACCEPT_QUEUE_MAX);
+    let mut queue = AcceptQueue::new(listener);
     let connection_shutdown = shutdown.clone();
     let budget = Arc::<PortBudget>::default();
     // Dropping this aborts the remaining connections.
@@ -111,7 +107,7 @@ pub async fn serve(
             biased;
             () = shutdown.requested() => break,
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = queue.next() => accepted,
         };
         match accepted {
             Ok((stream, client)) => spawn(stream, client, &mut connections),
@@ -121,15 +117,8 @@ pub async fn serve(
             }
         }
     }
-    // Serve the connections that the kernel has already accepted.
-    if let Ok(listener) = listener.into_std() {
-        while let Ok((stream, client)) = listener.accept() {
-            let stream = stream.set_nonblocking(true).map(|()| stream);
-            let Ok(stream) = stream.and_then(TcpStream::from_std) else {
-                break;
-            };
-            spawn(stream, client, &mut connections);
-        }
+    for (stream, client) in queue.close() {
+        spawn(stream, client, &mut connections);
     }
     while connections.join_next().await.is_some() {}
 }
