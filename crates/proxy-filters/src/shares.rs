@@ -7,6 +7,7 @@ mod inbox;
 pub(crate) mod limit;
 mod outbox;
 pub(crate) mod report;
+mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,6 +19,7 @@ use tokio::sync::Notify;
 use inbox::Inbox;
 use limit::SharedLimit;
 use outbox::{DueLimit, Outbox};
+pub use summary::{Summarizer, Summary};
 
 /// Connects this node's mesh-wide rate limits to gossip.
 pub struct ShareExchange {
@@ -56,6 +58,11 @@ impl ShareExchange {
             outbox: Mutex::new(Outbox::new(rand::random())),
             inbox: Mutex::default(),
         }
+    }
+
+    /// Whether this node runs any mesh-wide limit.
+    pub fn has_limits(&self) -> bool {
+        !lock(&self.registry).limits.is_empty()
     }
 
     /// Waits until there may be usage to report.
