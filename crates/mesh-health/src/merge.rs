@@ -153,7 +153,7 @@ impl Merger {
         }
         let before = std::mem::take(&mut self.lapsed);
         for (&node, reports) in &self.peers {
-            let has_lapsed = reports.lease_expiry().is_some_and(|expiry| expiry < now);
+            let has_lapsed = reports.has_lapsed(now);
             if has_lapsed {
                 self.lapsed.insert(node);
             }

@@ -1,7 +1,7 @@
 //! The reports received from one peer, and their expiry.
 //!
-//! A peer renews one lease for all its reports, so unchanged reports are never sent again. A 0.1
-//! peer has no lease: it resends each report, and each expires on its own.
+//! A peer holds one lease for all its reports, so unchanged reports are never sent again. A 0.2 peer
+//! renews it on a timer. A 0.1 peer has none: it resends each report, and each expires on its own.
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +33,8 @@ pub struct PeerReports {
     pub clusters: ClusterMap<ReceivedReport>,
     /// When the last renewal of the lease arrived; `None`: the peer has no lease.
     pub renewed: Option<Instant>,
+    /// Whether the lease lasts without renewals, until the peer gives it up or is down.
+    pub is_held: bool,
 }
 
 impl PeerReports {
@@ -40,10 +42,14 @@ impl PeerReports {
     pub fn fresh(&self, cluster: &str, now: Instant) -> Option<&Report> {
         let received = self.clusters.get(cluster)?;
         let expiry = self.lease_expiry().unwrap_or_else(|| received.expiry());
-        (now <= expiry).then_some(&received.report)
+        (self.is_held || now <= expiry).then_some(&received.report)
     }
 
-    pub(crate) fn lease_expiry(&self) -> Option<Instant> {
+    pub(crate) fn has_lapsed(&self, now: Instant) -> bool {
+        !self.is_held && self.lease_expiry().is_some_and(|expiry| expiry < now)
+    }
+
+    fn lease_expiry(&self) -> Option<Instant> {
         self.renewed.map(|renewed| renewed + REPORT_LEASE)
     }
 }

@@ -40,6 +40,7 @@ enum Step {
     Withdraw(u64, u16),
     /// A peer renews or drops its lease.
     Lease(u64, bool),
+    Hold(u64, bool),
     /// A peer dies or comes back.
     Toggle(u64),
     Wait(u64),
@@ -53,6 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0..5u64, 0..3u16, ports(), 1..30u64).prop_map(|(n, c, v, s)| Step::Report(n, c, v, s)),
         1 => (0..5u64, 0..3u16).prop_map(|(node, cluster)| Step::Withdraw(node, cluster)),
         2 => (1..5u64, prop::bool::weighted(0.7)).prop_map(|(node, has)| Step::Lease(node, has)),
+        2 => (1..5u64, prop::bool::weighted(0.7)).prop_map(|(node, has)| Step::Hold(node, has)),
         1 => (1..5u64).prop_map(Step::Toggle),
         3 => (0..12u64).prop_map(Step::Wait),
     ]
@@ -111,7 +113,14 @@ impl World {
             }
             Step::Withdraw(0, cluster) => self.local.remove(&key(cluster)),
             Step::Withdraw(node, cluster) => self.peer(node).clusters.remove(&key(cluster)),
-            Step::Lease(node, has) => self.peer(node).renewed = has.then_some(now),
+            Step::Lease(node, has) => {
+                let peer = self.peer(node);
+                (peer.renewed, peer.is_held) = (has.then_some(now), has && peer.is_held);
+            }
+            Step::Hold(node, is_held) => {
+                let peer = self.peer(node);
+                peer.is_held = is_held && peer.renewed.is_some();
+            }
             Step::Toggle(node) => {
                 if !self.dead.remove(&NodeId(node)) {
                     self.dead.insert(NodeId(node));
@@ -133,6 +142,7 @@ impl World {
         for (&node, reports) in &peers {
             for (cluster, item) in reports.clusters.iter() {
                 let age = match reports.renewed {
+                    _ if reports.is_held => Duration::ZERO,
                     Some(renewed) if self.now - renewed <= REPORT_LEASE => Duration::ZERO,
                     Some(_) => Duration::MAX,
                     None => self.now - item.received,
