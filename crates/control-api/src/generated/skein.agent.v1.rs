@@ -66,6 +66,134 @@ pub struct Position {
     #[prost(uint64, tag = "4")]
     pub staged_version: u64,
 }
+/// What has changed on an agent. A field that is not set keeps its value for the rest of the stream.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AgentUpdate {
+    /// Set in the first update.
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    /// The agent's state, as the JSON that cell 0 gossips.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// Its verdicts on its own instances, by cluster. An empty text withdraws a report.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub reports: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Its usage of mesh-wide rate limits.
+    #[prost(string, tag = "4")]
+    pub shares: ::prost::alloc::string::String,
+    /// What it wants to receive.
+    #[prost(message, optional, tag = "5")]
+    pub interest: ::core::option::Option<Interest>,
+}
+/// One run of a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Node {
+    /// Its identity, as the JSON that it gossips.
+    #[prost(string, tag = "1")]
+    pub identity: ::prost::alloc::string::String,
+    /// Increases with every start of the node.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// Increases with every start and with every change of cell. Pings name it.
+    #[prost(uint64, tag = "3")]
+    pub incarnation: u64,
+    /// The cell that it gossips in.
+    #[prost(uint64, tag = "4")]
+    pub cell: u64,
+    /// Whether it has announced that it stops.
+    #[prost(bool, tag = "5")]
+    pub has_left: bool,
+}
+/// What an agent wants to receive besides its assignment.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Interest {
+    /// Whether this server is its source.
+    #[prost(bool, tag = "1")]
+    pub is_source: bool,
+    /// Whether it runs a mesh-wide rate limit.
+    #[prost(bool, tag = "2")]
+    pub has_limits: bool,
+}
+/// What has changed on a server. A field that is not set keeps its value.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RelayUpdate {
+    /// The agent's cell.
+    #[prost(message, optional, tag = "1")]
+    pub assignment: ::core::option::Option<Assignment>,
+    /// Which servers this one considers alive.
+    #[prost(message, optional, tag = "2")]
+    pub liveness: ::core::option::Option<ServerLiveness>,
+    /// From the source: all servers.
+    #[prost(message, repeated, tag = "3")]
+    pub servers: ::prost::alloc::vec::Vec<RelayedServer>,
+    /// From the source: the nodes with instances that callers should avoid.
+    #[prost(message, repeated, tag = "4")]
+    pub hosts: ::prost::alloc::vec::Vec<Host>,
+    /// From the source: the names of the nodes that are no longer among `hosts`.
+    #[prost(string, repeated, tag = "5")]
+    pub recovered: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether `hosts` replaces all earlier ones.
+    #[prost(bool, tag = "6")]
+    pub is_complete: bool,
+    /// From the source: the recent usage of mesh-wide rate limits, summed over all other cells.
+    #[prost(string, tag = "7")]
+    pub shares: ::prost::alloc::string::String,
+}
+/// The cell that an agent belongs to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Assignment {
+    /// Cell 0 holds the servers, and all nodes of a small mesh.
+    #[prost(uint64, tag = "1")]
+    pub cell: u64,
+    /// The gossip addresses of the other members that this server knows.
+    #[prost(string, repeated, tag = "2")]
+    pub seeds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The store revision that the assignment was read at. Among servers, the highest counts.
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+}
+/// One server's view of the others.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerLiveness {
+    /// Its own node id.
+    #[prost(fixed64, tag = "1")]
+    pub sender: u64,
+    /// The node ids of the other servers that are alive.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub alive: ::prost::alloc::vec::Vec<u64>,
+}
+/// A server, as the source sees it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayedServer {
+    /// Its identity.
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<Node>,
+    /// Its state, as the JSON that it gossips.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// Whether it responds to pings.
+    #[prost(bool, tag = "3")]
+    pub is_alive: bool,
+}
+/// A node that is down, or has unhealthy instances.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Host {
+    /// Its name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether it is down or has stopped.
+    #[prost(bool, tag = "2")]
+    pub is_down: bool,
+    /// Its reports that have an unhealthy verdict, by cluster.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub reports: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
 /// Generated server implementations.
 pub mod feed_server {
     #![allow(missing_docs)]
@@ -254,6 +382,197 @@ pub mod feed_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.agent.v1.Feed", "Subscribe"));
             self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod relay_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// Connects the gossip cells of a large mesh. An agent keeps one stream open to every server.
+    pub trait Relay: Send + Sync + 'static {
+        /// The response stream of [`Self::exchange`].
+        type ExchangeStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::RelayUpdate, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Assigns the caller its cell. While that is not cell 0, the agent reports its state, and receives
+        /// from one of the servers, its source, what it needs to know about the other cells.
+        /// Any server accepts the call, without a quorum. Servers before version 0.3 do not have it.
+        fn exchange(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::AgentUpdate>>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ExchangeStream>, tonic::Status>,
+        > + Send;
+    }
+    /// Dispatches the calls of the service to a [`Relay`].
+    #[derive(Debug)]
+    pub struct RelayServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> RelayServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for RelayServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Relay> rpc::Service for RelayServer<T> {
+        const NAME: &'static str = "skein.agent.v1.Relay";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Exchange" => {
+                    rpc::both_stream(
+                        call,
+                        limits,
+                        move |request| async move { inner.exchange(request).await },
+                    )
+                }
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod relay_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Connects the gossip cells of a large mesh. An agent keeps one stream open to every server.
+    #[derive(Debug, Clone)]
+    pub struct RelayClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl RelayClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> RelayClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RelayClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RelayClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Assigns the caller its cell. While that is not cell 0, the agent reports its state, and receives
+        /// from one of the servers, its source, what it needs to know about the other cells.
+        ///
+        /// Any server accepts the call, without a quorum. Servers before version 0.3 do not have it.
+        pub async fn exchange(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::AgentUpdate>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::RelayUpdate>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.agent.v1.Relay/Exchange",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.agent.v1.Relay", "Exchange"));
+            self.inner.streaming(req, path, codec).await
         }
     }
 }
