@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod adoption;
 mod agents;
 mod anchor;
+mod cells;
 mod fleet;
 mod gossip;
 mod joining;

@@ -1,132 +1,377 @@
 //! The failure detector. Does no I/O and reads no clock.
 //!
-//! Heartbeats travel in digests, which take many datagrams in a large mesh, so packet loss leaves
-//! long gaps between them. A timeout that outlasts those gaps would be slow. Instead, a peer whose
-//! heartbeat has stalled is pinged directly, and is down only if it does not respond either.
+//! In each round a node checks its successor on a ring of its cell, and one further member in turn.
+//! A server also checks one member of every other cell. If a peer stays silent, the node checks that
+//! whole cell, and reports its suspects to its own. Every node then pings the suspects itself,
+//! directly and through helpers, and declares one down only on its own evidence.
 //!
+//! Older versions watch no successor, so their heartbeats in chitchat's digests are followed instead.
 //! Time is counted in ticks, so a pause of this process does not count as a peer's silence.
 
-/// The detector is advanced this many times per gossip interval.
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use crate::cell::CellId;
+use crate::transport::ping::{IncarnationId, PingMessage, Protocol, SUSPECTS_MAX};
+
+/// While a check is open, the detector is advanced this many times per gossip interval.
 pub(crate) const TICKS_PER_INTERVAL: u32 = 3;
 
-/// A peer that has been silent for this many ticks is pinged at every tick.
-const SUSPECT_TICKS: u32 = 3 * TICKS_PER_INTERVAL;
+/// The gossip intervals between two rounds.
+pub(crate) const INTERVALS_PER_ROUND: u32 = 3;
 
-/// Up to this many nodes, a heartbeat reaches all of them within about one interval.
-const SMALL_MESH_NODES: usize = 16;
+/// A peer that has been silent for this many ticks of a check is a suspect.
+const SUSPECT_TICKS: u32 = 6;
 
-/// The ticks of silence after which a peer is down. In a large mesh, a dead node's last heartbeat
-/// arrives several intervals late, and the timeout is shorter to make up for that.
-pub(crate) fn timeout_ticks(nodes: usize) -> u32 {
-    let intervals = if nodes <= SMALL_MESH_NODES { 8 } else { 6 };
-    intervals * TICKS_PER_INTERVAL
-}
+/// After this many ticks it is down, if it has been pinged at least [`PINGS_MIN`] times.
+const TIMEOUT_TICKS: u32 = 21;
+const PINGS_MIN: u32 = 8;
 
-/// What is known about a peer at one tick.
+/// Helpers are asked, and suspects reported, once in this many ticks.
+const REPEAT_TICKS: u32 = 3;
+const HELPERS: usize = 3;
+
+/// The checks that send a ping in one tick, so that the pongs fit the socket's buffer. Further
+/// checks take turns.
+const PINGS_PER_TICK_MAX: usize = 256;
+
+/// The other cells that are checked in one round, which leaves most pings for the checks that fail.
+/// Further cells take turns.
+const CELLS_PER_ROUND_MAX: usize = 1024;
+
+/// A peer of an older version is a suspect after this many ticks without a heartbeat.
+const STALLED_TICKS: u32 = 3 * TICKS_PER_INTERVAL;
+
+/// It needs this many heartbeats to count as alive without a pong. Fewer may be a dead node's last
+/// ones, which are still spreading.
+const HEARTBEATS_MIN: u32 = 3;
+
+/// Messages with their destinations.
+pub(crate) type Outgoing = Vec<(SocketAddr, PingMessage)>;
+
+/// A peer to watch.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Evidence {
-    /// Its highest heartbeat, from any source.
+pub(crate) struct Target {
+    pub(crate) id: IncarnationId,
+    pub(crate) address: SocketAddr,
+    pub(crate) cell: CellId,
+    pub(crate) protocol: Protocol,
+    /// Its highest heartbeat in any digest.
     pub(crate) heartbeat: u64,
-    /// Whether it has responded to a ping since the previous tick.
-    pub(crate) pong: bool,
 }
 
-/// The detector's state for one incarnation of a peer, which starts as not alive.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Detector {
-    heartbeat: u64,
-    /// Ticks since the last new heartbeat or pong.
-    silence: u32,
-    /// New heartbeats since the last timeout.
+    local: IncarnationId,
+    cell: CellId,
+    /// The servers outside this cell, which also receive its suspects.
+    observers: Vec<SocketAddr>,
+    peers: BTreeMap<IncarnationId, Watched>,
+    cells: BTreeMap<CellId, BTreeSet<IncarnationId>>,
+    /// The live peers of older versions, with their ticks since the last heartbeat or pong.
+    older: BTreeMap<IncarnationId, u32>,
+    checks: BTreeMap<IncarnationId, Check>,
+    /// Selects members in turn. It starts at a different value on each node.
+    turn: usize,
+    changed: BTreeSet<IncarnationId>,
+}
+
+#[derive(Debug)]
+struct Watched {
+    target: Target,
+    /// `None` until its first check has ended.
+    is_alive: Option<bool>,
+    /// New heartbeats since it was last found down.
     heartbeats: u32,
-    alive: bool,
+}
+
+/// A wait for a pong.
+#[derive(Debug, Clone, Copy)]
+struct Check {
+    cause: Cause,
+    ticks: u32,
+    pings: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    /// It is the peer's turn, or the peer is new.
+    Routine,
+    /// Another member of its cell has failed or returned.
+    Sweep,
+    /// It is already a suspect. No other node needs to be informed.
+    Suspicion,
 }
 
 impl Detector {
-    /// A peer that does not respond to pings needs this many heartbeats to count as alive. Fewer
-    /// may be a dead node's last ones, which are still spreading.
-    const HEARTBEATS_MIN: u32 = 3;
-
-    pub(crate) fn is_alive(&self) -> bool {
-        self.alive
+    pub(crate) fn new(local: IncarnationId, cell: CellId) -> Self {
+        Self {
+            local,
+            cell,
+            observers: Vec::new(),
+            peers: BTreeMap::new(),
+            cells: BTreeMap::new(),
+            older: BTreeMap::new(),
+            checks: BTreeMap::new(),
+            turn: usize::from(local.node.0 as u16),
+            changed: BTreeSet::new(),
+        }
     }
 
-    /// Advances by one tick. Returns whether to ping the peer.
-    pub(crate) fn tick(&mut self, evidence: Evidence, timeout_ticks: u32) -> bool {
-        let is_new = evidence.heartbeat > self.heartbeat;
-        self.heartbeat = self.heartbeat.max(evidence.heartbeat);
-        self.heartbeats = self.heartbeats.saturating_add(u32::from(is_new));
-        self.silence = if is_new || evidence.pong {
-            0
-        } else {
-            self.silence.saturating_add(1)
+    /// Continues as another incarnation, without the members of the previous cell.
+    pub(crate) fn move_to(&mut self, local: IncarnationId, cell: CellId) {
+        self.set_members([]);
+        (self.local, self.cell) = (local, cell);
+    }
+
+    pub(crate) fn set_observers(&mut self, observers: Vec<SocketAddr>) {
+        self.observers = observers;
+    }
+
+    /// Replaces the other members of this node's cell.
+    pub(crate) fn set_members(&mut self, members: impl IntoIterator<Item = Target>) {
+        let mut gone = self.cells.get(&self.cell).cloned().unwrap_or_default();
+        for target in members {
+            gone.remove(&target.id);
+            self.watch(target);
+        }
+        gone.into_iter().for_each(|id| self.forget(id));
+    }
+
+    /// Adds a peer, or takes its latest heartbeat.
+    pub(crate) fn watch(&mut self, target: Target) {
+        let id = target.id;
+        if (self.peers.get(&id)).is_some_and(|it| it.target.cell != target.cell) {
+            self.forget(id);
+        }
+        let Some(peer) = self.peers.get_mut(&id) else {
+            let peer = Watched {
+                target,
+                is_alive: None,
+                heartbeats: 0,
+            };
+            self.peers.insert(id, peer);
+            self.cells.entry(target.cell).or_default().insert(id);
+            return self.check(id, Cause::Routine);
         };
-        if self.silence >= timeout_ticks {
-            self.alive = false;
-            self.heartbeats = 0;
-            return false;
+        if target.heartbeat <= std::mem::replace(&mut peer.target, target).heartbeat {
+            return;
         }
-        self.alive |= evidence.pong || self.heartbeats >= Self::HEARTBEATS_MIN;
-        !self.alive || self.silence >= SUSPECT_TICKS
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const TIMEOUT: u32 = 6 * TICKS_PER_INTERVAL;
-
-    fn tick(detector: &mut Detector, heartbeat: u64, pong: bool) -> bool {
-        detector.tick(Evidence { heartbeat, pong }, TIMEOUT)
-    }
-
-    #[test]
-    fn a_silent_peer_is_pinged_until_it_is_down_and_a_late_heartbeat_does_not_revive_it() {
-        let mut detector = Detector::default();
-        assert!(tick(&mut detector, 5, false), "a new peer is pinged");
-        assert!(!tick(&mut detector, 5, true));
-        for silence in 1..TIMEOUT {
-            assert_eq!(tick(&mut detector, 5, false), silence >= SUSPECT_TICKS);
-            assert!(detector.is_alive());
-        }
-        assert!(!tick(&mut detector, 5, false));
-        assert!(!detector.is_alive());
-
-        assert!(tick(&mut detector, 6, false));
-        assert!(!detector.is_alive());
-        tick(&mut detector, 6, true);
-        assert!(detector.is_alive());
-    }
-
-    #[test]
-    fn a_peer_that_is_only_reachable_through_others_is_alive() {
-        let mut detector = Detector::default();
-        for heartbeat in 1..100 {
-            tick(&mut detector, heartbeat, false);
-            assert_eq!(detector.is_alive(), heartbeat >= 3);
+        peer.heartbeats = peer.heartbeats.saturating_add(1);
+        let is_alive = peer.is_alive == Some(true);
+        if target.protocol < Protocol::Ring && (is_alive || peer.heartbeats >= HEARTBEATS_MIN) {
+            self.conclude(id, true);
+        } else if !is_alive {
+            self.check(id, Cause::Routine);
         }
     }
 
-    proptest! {
-        #[test]
-        fn one_pong_per_suspicion_keeps_a_peer_alive_without_heartbeats(
-            losses in prop::collection::vec(0..TIMEOUT - SUSPECT_TICKS, 1..20),
-        ) {
-            let mut detector = Detector::default();
-            tick(&mut detector, 1, true);
-            for lost in losses {
-                while !tick(&mut detector, 1, false) {
-                    prop_assert!(detector.is_alive());
-                }
-                for _ in 0..lost {
-                    prop_assert!(tick(&mut detector, 1, false));
-                }
-                tick(&mut detector, 1, true);
-                prop_assert!(detector.is_alive());
+    pub(crate) fn forget(&mut self, id: IncarnationId) {
+        let Some(peer) = self.peers.remove(&id) else {
+            return;
+        };
+        self.checks.remove(&id);
+        self.older.remove(&id);
+        let members = self.cells.entry(peer.target.cell).or_default();
+        members.remove(&id);
+        if members.is_empty() {
+            self.cells.remove(&peer.target.cell);
+        }
+    }
+
+    /// `None` for a peer that is unknown, or whose first check has not ended.
+    pub(crate) fn is_alive(&self, id: IncarnationId) -> Option<bool> {
+        self.peers.get(&id)?.is_alive
+    }
+
+    /// The oldest protocol among the live peers.
+    pub(crate) fn oldest_protocol(&self) -> Protocol {
+        let older = self.older.keys().filter_map(|id| self.peers.get(id));
+        let oldest = older.map(|peer| peer.target.protocol).min();
+        oldest.unwrap_or(Protocol::Ring)
+    }
+
+    /// Whether [`Detector::tick`] has anything to do.
+    pub(crate) fn needs_ticks(&self) -> bool {
+        !self.checks.is_empty() || !self.older.is_empty()
+    }
+
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// The peers whose liveness has changed since the last call.
+    pub(crate) fn take_changes(&mut self) -> BTreeSet<IncarnationId> {
+        std::mem::take(&mut self.changed)
+    }
+
+    pub(crate) fn receive_pong(&mut self, id: IncarnationId) {
+        let Some(peer) = self.peers.get(&id) else {
+            return;
+        };
+        // A partition may have ended.
+        if peer.is_alive == Some(false) {
+            self.sweep(peer.target.cell, false);
+        }
+        self.conclude(id, true);
+    }
+
+    pub(crate) fn receive_suspect(&mut self, id: IncarnationId) {
+        if self.is_alive(id) == Some(true) {
+            self.check(id, Cause::Suspicion);
+        }
+    }
+
+    /// Starts the routine checks, and pings one member of each cell that is down.
+    pub(crate) fn start_round(&mut self) -> Outgoing {
+        self.turn = self.turn.wrapping_add(1);
+        let (mut due, mut outgoing) = (Vec::new(), Outgoing::new());
+        let stride = self.cells.len().div_ceil(CELLS_PER_ROUND_MAX).max(1);
+        let (phase, turn) = (self.turn % stride, self.turn / stride);
+        for (index, &cell) in self.cells.keys().enumerate() {
+            if index % stride != phase && cell != self.cell {
+                continue;
+            }
+            let ring = Vec::from_iter(self.ring(cell).map(|peer| peer.id));
+            due.extend(in_turn(&ring, turn).next());
+            if cell == self.cell {
+                let successor = ring.partition_point(|id| *id < self.local);
+                due.extend(in_turn(&ring, successor).next());
+            }
+            let down = self.members(cell, false);
+            let down = Vec::from_iter(down.filter(|peer| peer.protocol >= Protocol::Pings));
+            let retry = in_turn(&down, turn).next();
+            outgoing.extend(retry.map(|peer| (peer.address, PingMessage::Ping(peer.id))));
+        }
+        for id in due {
+            self.check(id, Cause::Routine);
+        }
+        outgoing
+    }
+
+    /// Advances the open checks by one tick.
+    pub(crate) fn tick(&mut self) -> Outgoing {
+        self.older.values_mut().for_each(|silence| *silence += 1);
+        let stalled = self.older.iter().filter(|it| *it.1 >= STALLED_TICKS);
+        for id in Vec::from_iter(stalled.map(|(id, _)| *id)) {
+            self.check(id, Cause::Suspicion);
+        }
+        let (mut suspects, mut failing) = (Vec::new(), BTreeSet::new());
+        for (id, check) in Vec::from_iter(self.checks.iter().map(|(id, check)| (*id, *check))) {
+            let peer = &self.peers[&id];
+            if check.ticks >= TIMEOUT_TICKS && check.pings >= PINGS_MIN {
+                self.conclude(id, false);
+            } else if peer.is_alive == Some(true)
+                && check.cause != Cause::Suspicion
+                && check.pings >= SUSPECT_TICKS
+                && check.ticks.is_multiple_of(REPEAT_TICKS)
+            {
+                let cell = peer.target.cell;
+                suspects.extend((cell == self.cell).then_some(id));
+                let is_first = check.pings < SUSPECT_TICKS + REPEAT_TICKS;
+                failing.extend((is_first && check.cause == Cause::Routine).then_some(cell));
+            }
+        }
+        failing.into_iter().for_each(|cell| self.sweep(cell, true));
+        let mut outgoing = self.report(&suspects);
+        self.ping(&mut outgoing);
+        outgoing
+    }
+
+    fn ping(&mut self, outgoing: &mut Outgoing) {
+        self.checks.values_mut().for_each(|check| check.ticks += 1);
+        let mut due = Vec::from_iter(self.checks.iter().map(|(id, check)| (check.pings, *id)));
+        due.sort_unstable();
+        let mut helpers = BTreeMap::<CellId, Vec<SocketAddr>>::new();
+        for (pings, id) in due.into_iter().take(PINGS_PER_TICK_MAX) {
+            self.checks.entry(id).and_modify(|check| check.pings += 1);
+            let target = self.peers[&id].target;
+            if target.protocol >= Protocol::Pings {
+                outgoing.push((target.address, PingMessage::Ping(id)));
+            }
+            if target.protocol == Protocol::Ring && pings > 0 && pings.is_multiple_of(REPEAT_TICKS)
+            {
+                let helpers = helpers.entry(target.cell);
+                let helpers = helpers.or_insert_with(|| self.responsive(target.cell).collect());
+                let first = self.turn.wrapping_add(pings as usize);
+                let request = PingMessage::PingRequest(id, target.address);
+                let chosen = in_turn(helpers, first).take(HELPERS);
+                outgoing.extend(chosen.map(|helper| (helper, request.clone())));
             }
         }
     }
+
+    fn report(&self, suspects: &[IncarnationId]) -> Outgoing {
+        let mut outgoing = Outgoing::new();
+        for chunk in suspects.chunks(SUSPECTS_MAX) {
+            let observers = self.observers.iter().copied();
+            let all = self.responsive(self.cell).chain(observers);
+            outgoing.extend(all.map(|address| (address, PingMessage::Suspects(chunk.to_vec()))));
+        }
+        outgoing
+    }
+
+    /// Opens a check, unless one is open.
+    fn check(&mut self, id: IncarnationId, cause: Cause) {
+        let ticks = match cause {
+            Cause::Suspicion => SUSPECT_TICKS,
+            Cause::Routine | Cause::Sweep => 0,
+        };
+        let pings = 0;
+        self.checks.entry(id).or_insert(Check {
+            cause,
+            ticks,
+            pings,
+        });
+    }
+
+    /// Checks all members of `cell` that are alive, or all that are down.
+    fn sweep(&mut self, cell: CellId, is_alive: bool) {
+        for id in Vec::from_iter(self.members(cell, is_alive).map(|peer| peer.id)) {
+            self.check(id, Cause::Sweep);
+        }
+    }
+
+    fn conclude(&mut self, id: IncarnationId, is_alive: bool) {
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return;
+        };
+        self.checks.remove(&id);
+        self.older.remove(&id);
+        if !is_alive {
+            peer.heartbeats = 0;
+        } else if peer.target.protocol < Protocol::Ring {
+            self.older.insert(id, 0);
+        }
+        if peer.is_alive.replace(is_alive) != Some(is_alive) {
+            self.changed.insert(id);
+        }
+    }
+
+    fn members(&self, cell: CellId, is_alive: bool) -> impl Iterator<Item = Target> {
+        let ids = self.cells.get(&cell).into_iter().flatten();
+        let peers = ids.filter_map(|id| self.peers.get(id));
+        peers.filter_map(move |peer| (peer.is_alive == Some(is_alive)).then_some(peer.target))
+    }
+
+    fn ring(&self, cell: CellId) -> impl Iterator<Item = Target> {
+        let alive = self.members(cell, true);
+        alive.filter(|peer| peer.protocol == Protocol::Ring)
+    }
+
+    /// The members of the ring that have not missed several pings.
+    fn responsive(&self, cell: CellId) -> impl Iterator<Item = SocketAddr> {
+        let is_late = |id| (self.checks.get(&id)).is_some_and(|it| it.pings >= REPEAT_TICKS);
+        let ring = self.ring(cell);
+        ring.filter_map(move |peer| (!is_late(peer.id)).then_some(peer.address))
+    }
 }
+
+/// All of `items`, starting at `first` and wrapping around.
+fn in_turn<T: Copy>(items: &[T], first: usize) -> impl Iterator<Item = T> {
+    let (before, after) = items.split_at(first.checked_rem(items.len()).unwrap_or(0));
+    after.iter().chain(before).copied()
+}
+
+#[cfg(test)]
+mod tests;

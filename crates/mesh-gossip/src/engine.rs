@@ -2,7 +2,7 @@
 //!
 //! The `membership` module interprets its state.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -14,34 +14,36 @@ use chitchat::{
     spawn_chitchat,
 };
 use model::NodeId;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use crate::health_reports::{LEASE_KEY, Writes};
-use crate::membership::{Detection, Membership, NodeSnapshot};
-use crate::transport::ping::{IncarnationId, PING_KEY};
+use crate::membership::NodeSnapshot;
+use crate::relayed::Position;
+use crate::transport::ping::{IncarnationId, PING_KEY, RUN_KEY};
 use crate::transport::socket::{Link, SealedTransport};
 
 /// The chitchat cluster id. All meshes share it; they are distinguished by key and mesh id.
 const CLUSTER: &str = "skein";
 
+/// The gossip intervals between chitchat's own rounds. They only repair what the driver's exchanges
+/// have missed.
+const REPAIR_INTERVALS: u32 = 32;
+
 /// Chitchat considers a node dead after this many mean heartbeat intervals of silence. That decides
-/// which nodes it gossips with, and the liveness of 0.1 peers; `detector` decides for the others.
+/// only which nodes it gossips with and forgets.
 const PHI_THRESHOLD: f64 = 9.0;
 
-/// Size of the failure detector's sampling window.
-///
-/// Chitchat adds a prior of five intervals. A small window therefore keeps the mean between half an
-/// interval and one, however many nodes relay heartbeats: at 300 ms a node is suspected after 1.35
-/// to 2.7 s of silence. A larger window would cause false positives in a busy mesh.
+/// Size of its sampling window. Chitchat adds a prior of five rounds, so a small window keeps the
+/// mean above half a round after a burst of exchanges.
 const SAMPLES: usize = 5;
 
-/// Gaps between heartbeats longer than this many intervals are outages and are not sampled.
-const MAX_GAP_INTERVALS: u32 = 4;
+/// Gaps between heartbeats longer than this many rounds are outages and are not sampled.
+const MAX_GAP_ROUNDS: u32 = 4;
 
 /// How long a dead node is remembered; it is gossiped for half that time. At about 60 bytes per
 /// incarnation, a node that restarts every 5 s adds 7 KiB to the digest. Peers that are away longer
 /// are found through `known_peers`.
-const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(1200);
+pub const DEAD_NODE_GRACE_PERIOD: Duration = Duration::from_secs(1200);
 
 /// How long a deleted key is remembered. A peer that was away longer receives the full state.
 const TOMBSTONE_GRACE_PERIOD: Duration = Duration::from_secs(600);
@@ -52,7 +54,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
-    pub(crate) generation: u64,
+    pub(crate) position: Position,
     pub(crate) address: SocketAddr,
     pub(crate) interval: Duration,
 }
@@ -60,20 +62,27 @@ pub(crate) struct LocalNode {
 /// A running chitchat instance.
 pub(crate) struct Engine {
     handle: ChitchatHandle,
-    /// Notified when any key changes.
+    /// Notified when any key is set.
     key_changed: Arc<Notify>,
-    /// Changes with the set of live nodes.
-    live_nodes: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     stopped: Pin<Box<dyn Future<Output = String> + Send + Sync>>,
 }
 
 /// An event from the engine.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A key or the set of live nodes changed.
+    /// A key was set.
     Changed,
     /// The engine stopped unexpectedly, with this error.
     Stopped(String),
+}
+
+impl LocalNode {
+    pub(crate) fn id(&self) -> IncarnationId {
+        IncarnationId {
+            node: self.node,
+            generation: self.position.incarnation,
+        }
+    }
 }
 
 impl Engine {
@@ -81,30 +90,25 @@ impl Engine {
     pub(crate) async fn start(
         link: &Arc<Link>,
         local: LocalNode,
-        values: &BTreeMap<String, String>,
+        values: &BTreeMap<&'static str, String>,
     ) -> Self {
-        let values = values
-            .iter()
-            .map(|(key, value)| (key.clone(), value.clone()))
-            // Present from the first message, so that no peer mistakes this node for a 0.1 node.
-            .chain([LEASE_KEY, PING_KEY].map(|key| (key.to_owned(), "0".to_owned())))
-            .collect();
-        link.set_incarnation(IncarnationId {
-            node: local.node,
-            generation: local.generation,
-        });
-        let transport = SealedTransport(Arc::clone(link));
-        let handle = spawn_chitchat(config(local), values, &transport)
+        // Keys arrive in this order, so no peer mistakes this node for an older version.
+        let (zero, run) = ("0".to_owned(), local.position.generation.to_string());
+        let markers = [(&LEASE_KEY, &zero), (&PING_KEY, &zero), (&RUN_KEY, &run)];
+        let values = markers.into_iter().chain(values);
+        let values = values.map(|(key, value)| ((*key).to_owned(), value.clone()));
+        link.set_incarnation(local.id());
+        let transport = SealedTransport(Arc::clone(link), local.position.cell);
+        let handle = spawn_chitchat(config(local), values.collect(), &transport)
             .await
             .expect("the socket is already open, and nothing else in chitchat's startup can fail");
         let key_changed = Arc::new(Notify::new());
-        let live_nodes = handle
+        handle
             .with_chitchat(|chitchat| {
                 let notify = Arc::clone(&key_changed);
                 chitchat
                     .subscribe_event("", move |_| notify.notify_one())
                     .forever();
-                chitchat.live_nodes_watcher()
             })
             .await;
         let ended = handle.termination_watcher();
@@ -117,7 +121,6 @@ impl Engine {
         Self {
             handle,
             key_changed,
-            live_nodes,
             stopped: ended,
         }
     }
@@ -126,21 +129,23 @@ impl Engine {
     pub(crate) async fn event(&mut self) -> Event {
         tokio::select! {
             () = self.key_changed.notified() => Event::Changed,
-            Ok(()) = self.live_nodes.changed() => Event::Changed,
             error = self.stopped.as_mut() => Event::Stopped(error),
         }
     }
 
-    /// Sets `values` in this node's state. Unchanged values keep their version.
-    pub(crate) async fn set_values(&self, values: &BTreeMap<String, String>) {
+    /// Sets a key in this node's state, and returns whether that changed it. A missing key counts
+    /// as empty.
+    pub(crate) async fn set(&self, key: &str, value: &str) -> bool {
         self.handle
             .with_chitchat(|chitchat| {
                 let state = chitchat.self_node_state();
-                for (key, value) in values {
+                let is_new = state.get(key).unwrap_or_default() != value;
+                if is_new {
                     state.set(key, value);
                 }
+                is_new
             })
-            .await;
+            .await
     }
 
     /// Writes changed health reports to this node's state.
@@ -150,36 +155,27 @@ impl Engine {
             .await;
     }
 
-    /// Calls `visit` with the state of every node except this one.
-    pub(crate) async fn inspect<T>(&self, look: impl FnOnce(Vec<NodeSnapshot<'_>>) -> T) -> T {
+    /// Calls `look` with the state of every node except this one.
+    pub(crate) async fn inspect<T>(
+        &self,
+        is_alive: impl Fn(IncarnationId) -> bool,
+        look: impl FnOnce(Vec<NodeSnapshot<'_>>) -> T,
+    ) -> T {
         let mut visit = Some(look);
         self.handle
-            .with_chitchat(|chitchat| {
+            .with_chitchat(move |chitchat| {
                 let visit = visit.take().expect("called once");
-                visit(snapshots(chitchat))
+                visit(snapshots(chitchat, &is_alive))
             })
             .await
     }
 
-    /// Advances the failure detector with the current heartbeats.
-    pub(crate) async fn detect(
-        &self,
-        membership: &mut Membership,
-        pongs: &HashSet<IncarnationId>,
-    ) -> Detection {
-        self.handle
-            .with_chitchat(|chitchat| {
-                let states = chitchat.node_states().iter();
-                let heartbeats = states.map(|(id, state)| (id, u64::from(state.heartbeat())));
-                membership.detect(heartbeats, pongs)
-            })
-            .await
-    }
-
-    /// Starts a gossip exchange with `address` immediately.
-    pub(crate) fn gossip(&self, address: SocketAddr) {
-        // An error means that chitchat has stopped, which `event` reports.
-        let _ = self.handle.gossip(address);
+    /// Starts a gossip exchange with each of `addresses` immediately.
+    pub(crate) fn gossip(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
+        for address in addresses {
+            // An error means that chitchat has stopped, which `event` reports.
+            let _ = self.handle.gossip(address);
+        }
     }
 
     /// Shuts chitchat down.
@@ -189,51 +185,54 @@ impl Engine {
 }
 
 pub(crate) fn apply(writes: &Writes, state: &mut NodeState) {
-    if let Some(lease) = &writes.lease {
-        state.set(LEASE_KEY, lease);
-    }
     for (key, value) in &writes.reports {
         match value {
             Some(value) => state.set(key, value),
             None => state.delete(key),
         }
     }
+    if let Some(lease) = &writes.lease {
+        state.set(LEASE_KEY, lease);
+    }
 }
 
-fn snapshots(chitchat: &Chitchat) -> Vec<NodeSnapshot<'_>> {
-    let local = chitchat.self_chitchat_id();
-    let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
-    chitchat
-        .node_states()
-        .iter()
-        .filter(|(id, _)| *id != local)
-        .map(|(id, state)| NodeSnapshot {
-            id,
-            state,
-            live: live.contains(id),
-        })
-        .collect()
+fn snapshots(
+    chitchat: &Chitchat,
+    is_alive: impl Fn(IncarnationId) -> bool,
+) -> Vec<NodeSnapshot<'_>> {
+    let states = chitchat.node_states().iter();
+    let others = states.filter(|(id, _)| *id != chitchat.self_chitchat_id());
+    let snapshots = others.filter_map(|(id, state)| {
+        let (node, generation) = (id.node_id.parse().ok()?, id.generation_id);
+        let live = is_alive(IncarnationId { node, generation });
+        Some(NodeSnapshot { id, state, live })
+    });
+    snapshots.collect()
 }
 
 fn config(local: LocalNode) -> ChitchatConfig {
+    let (incarnation, round) = (
+        local.position.incarnation,
+        local.interval * REPAIR_INTERVALS,
+    );
     ChitchatConfig {
-        chitchat_id: ChitchatId::new(local.node.to_string(), local.generation, local.address),
+        chitchat_id: ChitchatId::new(local.node.to_string(), incarnation, local.address),
         cluster_id: CLUSTER.to_owned(),
-        gossip_interval: local.interval,
+        gossip_interval: round,
         listen_addr: local.address,
         // The driver contacts seeds itself, because it knows which ones are silent.
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: PHI_THRESHOLD,
             sampling_window_size: SAMPLES,
-            max_interval: local.interval * MAX_GAP_INTERVALS,
-            initial_interval: local.interval,
+            max_interval: round * MAX_GAP_ROUNDS,
+            initial_interval: round,
             dead_node_grace_period: DEAD_NODE_GRACE_PERIOD,
         },
         marked_for_deletion_grace_period: TOMBSTONE_GRACE_PERIOD,
         catchup_callback: None,
-        // This only filters the contents of `live_nodes`, which is used purely as a signal. Without
-        // it, chitchat copies every key of every live node whenever one key changes.
+        // This only filters the contents of `live_nodes`, which is not used. Without it,
+        // chitchat copies every key of every live node whenever one key changes.
         extra_liveness_predicate: Some(Box::new(|_| false)),
     }
 }
@@ -254,11 +253,11 @@ mod tests {
         let interval = Duration::from_millis(50);
         let mut local = LocalNode {
             node: NodeId(1),
-            generation: 1,
+            position: Position::default(),
             address,
             interval,
         };
-        let values = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
+        let values = BTreeMap::from([("a", "b".to_owned())]);
         let mut first = Engine::start(&link, local, &values).await;
         // Simulates a panic inside chitchat.
         first.handle.abort();
@@ -268,8 +267,9 @@ mod tests {
                 break;
             }
         }
-        local.generation = 2;
+        local.position.incarnation = 2;
         let mut second = Engine::start(&link, local, &values).await;
+        assert!(!second.set("a", "b").await && second.set("a", "c").await);
         let event = tokio::time::timeout(interval * 100, second.event())
             .await
             .unwrap();

@@ -5,6 +5,7 @@ use std::time::Instant;
 use mesh_health::Report;
 use tokio::net::UdpSocket;
 
+use crate::cell::CellId;
 use crate::crypto::datagram::{BootId, Nonce, seal};
 use crate::crypto::keys::KeyRing;
 use crate::metadata::NodeMetadata;
@@ -59,7 +60,7 @@ fn datagrams(bytes: &[u8]) {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         let from = socket.local_addr().expect("it is bound");
         let (link, _rejected) = Link::new(socket, KeyRing::development(), GossipMetrics::default());
-        let mut socket = SealedSocket::new(link);
+        let mut socket = SealedSocket::new(link, CellId::SERVERS);
         for datagram in arriving {
             socket.inject(&datagram, from, Instant::now());
         }

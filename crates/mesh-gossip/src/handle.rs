@@ -3,7 +3,7 @@
 //! Publishing never blocks on the network. It sets the desired state, which the driver writes to
 //! the engine; a newer state replaces one that is still pending.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use lifecycle::{TaskFailure, Tasks};
 use mesh_health::Reports;
-use model::{MeshId, NodeId};
+use model::NodeId;
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 
+use crate::cell::Cell;
 use crate::clock;
 use crate::crypto::keys::KeyRing;
 use crate::discovery::addresses::{Addresses, SeedError};
@@ -26,12 +27,13 @@ use crate::health_reports::Published;
 use crate::metadata::{NodeMetadata, PublishError};
 use crate::metrics::GossipMetrics;
 use crate::peers::Peers;
+use crate::relayed::{Position, RelayQueue, Relayed, SelfReport};
 use crate::shares::{PeerShares, ShareBudget};
 use crate::transport::network::DatagramSocket;
 use crate::transport::socket::{Beacon, Link};
 
-/// The time between gossip rounds. A dead node's last heartbeats keep spreading for several rounds,
-/// so a shorter interval lets the failure detector tolerate more missed ones.
+/// The time between exchanges while a change is spreading. The failure detector's times are
+/// multiples of it.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Requested size of the socket's receive buffer (the kernel may grant less). It holds complete
@@ -51,11 +53,13 @@ pub struct GossipConfig {
     /// `facts.identity.gossip_addr` if that is set (port 0 there stands for the bound port), and
     /// only then may this be a wildcard.
     pub bind: SocketAddr,
-    /// The seeds, as `HOST:PORT`. They may include this node.
+    /// The seeds of cell 0, as `HOST:PORT`. They may include this node.
     pub seeds: Vec<String>,
+    /// The cell to start in.
+    pub cell: Cell,
     /// The gossip keys.
     pub keys: KeyRing,
-    /// The time between rounds: [`GOSSIP_INTERVAL`] except in tests. It must be the same on all
+    /// The time between exchanges: [`GOSSIP_INTERVAL`] except in tests. It must be the same on all
     /// nodes.
     pub interval: Duration,
     /// This node's initial metadata.
@@ -111,6 +115,10 @@ pub struct Gossip {
     /// Whether [`Gossip::set_keys`] has been called.
     keys_are_managed: AtomicBool,
     removed: watch::Sender<BTreeSet<NodeId>>,
+    cell: watch::Sender<Cell>,
+    is_incomplete: watch::Sender<bool>,
+    relayed: Arc<RelayQueue>,
+    self_report: watch::Receiver<SelfReport>,
     local_state: watch::Sender<LocalState>,
     reports: watch::Sender<Published>,
     shares: watch::Sender<String>,
@@ -156,72 +164,62 @@ impl Gossip {
         addresses: Addresses,
     ) -> Result<Self, StartError> {
         let address = addresses.advertised;
-        let mut values = BTreeMap::new();
-        insert_metadata(&mut values, &config.metadata, address)?;
-        let mesh_id = config.metadata.identity.mesh_id;
-        let (local_state, local_state_rx) = watch::channel(LocalState {
-            values: Arc::new(values),
-            mesh_id,
-        });
-        let reports = watch::Sender::new(Published::default());
-        let shares = watch::Sender::default();
-        let removed = watch::Sender::default();
-        let (peer_shares, peer_shares_rx) = watch::channel(PeerShares::new());
-        let (leave, leave_rx) = watch::channel(false);
-        let (peers, peers_rx) = watch::channel(Arc::default());
-        let (wrong_key, wrong_key_rx) = watch::channel(None);
+        let local = local_node(&config, address);
+        let (peer_shares, peers) = (watch::Sender::default(), watch::Sender::default());
+        let (self_report, wrong_key) = (watch::Sender::default(), watch::Sender::default());
         let (fixed, names) = seeds::split(&config.seeds);
         let first = Seeds::new(fixed.clone(), addresses, &Seeds::default());
         let (resolved, seeds) = watch::channel(Arc::new(first));
         let (contacts, contacts_rx) = mpsc::channel(CONTACTS_MAX);
         let counters = GossipMetrics::default();
         let (link, rejected) = Link::new(socket, config.keys, counters.clone());
-
-        let local = LocalNode {
-            node: config.metadata.identity.node_id,
-            generation: config.generation,
-            address,
-            interval: config.interval,
-        };
-        let channels = Channels {
-            local_state: local_state_rx,
-            reports: reports.subscribe(),
-            shares: shares.subscribe(),
-            peer_shares,
-            removed: removed.subscribe(),
-            leave: leave_rx,
-            rejected,
-            contacts: contacts_rx,
-            seeds: seeds.clone(),
-            peers,
-            wrong_key,
-        };
-        let tasks = Tasks::default();
-        let driver = Driver::new(Arc::clone(&link), local, counters.clone(), channels);
-        tasks.spawn("gossip driver", driver.run());
-        if !names.is_empty() {
-            let resolver = seeds::keep_resolved(fixed, names, addresses, resolved);
-            tasks.spawn("seed resolver", resolver);
-        }
-        Ok(Self {
+        let gossip = Self {
             address,
             link: Arc::downgrade(&link),
             keys_are_managed: AtomicBool::new(false),
-            removed,
-            local_state,
-            reports,
-            shares,
-            peer_shares: peer_shares_rx,
+            removed: watch::Sender::default(),
+            cell: watch::Sender::new(config.cell),
+            is_incomplete: watch::Sender::default(),
+            relayed: Arc::default(),
+            self_report: self_report.subscribe(),
+            local_state: watch::Sender::new(local_state(config.metadata, address)?),
+            reports: watch::Sender::default(),
+            shares: watch::Sender::default(),
+            peer_shares: peer_shares.subscribe(),
             started: clock::now(),
-            leave,
-            peers: peers_rx,
-            wrong_key: wrong_key_rx,
-            seeds,
+            leave: watch::Sender::new(false),
+            peers: peers.subscribe(),
+            wrong_key: wrong_key.subscribe(),
+            seeds: seeds.clone(),
             contacts,
             beacons: link.beacons.subscribe(),
-            counters,
-            tasks,
-        })
+            counters: counters.clone(),
+            tasks: Tasks::default(),
+        };
+        let channels = Channels {
+            local_state: gossip.local_state.subscribe(),
+            reports: gossip.reports.subscribe(),
+            shares: gossip.shares.subscribe(),
+            peer_shares,
+            removed: gossip.removed.subscribe(),
+            cell: gossip.cell.subscribe(),
+            is_incomplete: gossip.is_incomplete.subscribe(),
+            relayed: Arc::clone(&gossip.relayed),
+            self_report,
+            leave: gossip.leave.subscribe(),
+            rejected,
+            contacts: contacts_rx,
+            seeds,
+            peers,
+            wrong_key,
+        };
+        let driver = Driver::new(link, local, counters, channels);
+        gossip.tasks.spawn("gossip driver", driver.run());
+        if !names.is_empty() {
+            let resolver = seeds::keep_resolved(fixed, names, addresses, resolved);
+            gossip.tasks.spawn("seed resolver", resolver);
+        }
+        Ok(gossip)
     }
 
     /// The advertised gossip address, by which others reach this node.
@@ -235,7 +233,7 @@ impl Gossip {
         self.seeds.borrow().unreachable.clone()
     }
 
-    /// Starts one round with a node that need not be a seed or a peer.
+    /// Starts one exchange with a node that need not be a seed or a peer. Only in cell 0.
     pub fn contact(&self, address: SocketAddr) {
         // Like a lost datagram, a full queue is for the caller to retry.
         let _ = self.contacts.try_send(address);
@@ -266,26 +264,40 @@ impl Gossip {
     /// Replaces the set of nodes that were removed from the mesh. They disappear from the peers,
     /// with their health reports and rate limit shares. Only a new key stops them from gossiping.
     pub fn set_removed(&self, nodes: BTreeSet<NodeId>) {
-        self.removed.send_if_modified(|removed| {
-            let changed = *removed != nodes;
-            *removed = nodes;
-            changed
-        });
+        replace(&self.removed, nodes);
     }
 
-    /// Replaces this node's metadata; peers receive it within a round. The closure runs under a
+    /// Moves this node to `cell`, or replaces the seeds of its cell.
+    pub fn set_cell(&self, cell: Cell) {
+        replace(&self.cell, cell);
+    }
+
+    /// Sets [`Peers::is_incomplete`].
+    pub fn set_incomplete(&self, is_incomplete: bool) {
+        replace(&self.is_incomplete, is_incomplete);
+    }
+
+    /// Adds or replaces a node of another cell, or removes it.
+    pub fn relay(&self, id: NodeId, node: Option<Relayed>) {
+        self.relayed.push(id, node);
+    }
+
+    /// Subscribes to what the relay needs to know about this node. It is empty for a moment after
+    /// the start.
+    pub fn self_report(&self) -> watch::Receiver<SelfReport> {
+        self.self_report.clone()
+    }
+
+    /// Replaces this node's metadata; peers receive it at once. The closure runs under a
     /// lock, so the last publisher always publishes the newest metadata.
     ///
     /// # Errors
     /// The metadata is too large. The previous metadata stays published.
     pub fn publish(&self, metadata: impl FnOnce() -> NodeMetadata) -> Result<(), PublishError> {
         let mut outcome = Ok(());
-        self.update_state(|values, mesh_id| {
-            let metadata = metadata();
-            outcome = insert_metadata(values, &metadata, self.address);
-            if outcome.is_ok() {
-                *mesh_id = metadata.identity.mesh_id;
-            }
+        self.local_state.send_if_modified(|state| {
+            let new = local_state(metadata(), self.address).map_err(|error| outcome = Err(error));
+            new.is_ok_and(|new| std::mem::replace(state, new) != *state)
         });
         outcome
     }
@@ -295,11 +307,7 @@ impl Gossip {
     /// [`mesh_health::REPORT_LEASE`] after the last renewal.
     pub fn publish_reports(&self, reports: &Reports) {
         let published = Published::new(reports.clone(), clock::now() - self.started);
-        self.reports.send_if_modified(|before| {
-            let changed = *before != published;
-            *before = published;
-            changed
-        });
+        replace(&self.reports, published);
     }
 
     /// Replaces this node's rate limit shares; an empty string withdraws them. Peers may miss a
@@ -308,13 +316,18 @@ impl Gossip {
         self.shares.send_replace(shares);
     }
 
-    /// How large and how frequent this node's shares may be in the current mesh.
+    /// How large and how frequent this node's shares may be in its cell.
     pub fn share_budget(&self) -> ShareBudget {
-        let alive = self.peers.borrow().alive().count();
+        let alive = self.peers.borrow().members().count();
         ShareBudget::new(alive, self.peer_shares.borrow().len())
     }
 
-    /// Subscribes to the rate limit shares of the other nodes.
+    /// Subscribes to this node's own rate limit shares.
+    pub fn own_shares(&self) -> watch::Receiver<String> {
+        self.shares.subscribe()
+    }
+
+    /// Subscribes to the rate limit shares of the other members of the cell.
     pub fn peer_shares(&self) -> watch::Receiver<PeerShares> {
         self.peer_shares.clone()
     }
@@ -360,39 +373,36 @@ impl Gossip {
         while peers.changed().await.is_ok() {}
         self.tasks.stop();
     }
+}
 
-    fn update_state(
-        &self,
-        change: impl FnOnce(&mut BTreeMap<String, String>, &mut Option<MeshId>),
-    ) {
-        self.local_state.send_if_modified(|state| {
-            let (mut values, mut mesh_id) = ((*state.values).clone(), state.mesh_id);
-            change(&mut values, &mut mesh_id);
-            let changed = values != *state.values || mesh_id != state.mesh_id;
-            if changed {
-                *state = LocalState {
-                    values: Arc::new(values),
-                    mesh_id,
-                };
-            }
-            changed
-        });
+fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
+}
+
+fn local_node(config: &GossipConfig, address: SocketAddr) -> LocalNode {
+    LocalNode {
+        node: config.metadata.identity.node_id,
+        position: Position {
+            generation: config.generation,
+            incarnation: config.generation,
+            cell: config.cell.id,
+        },
+        address,
+        interval: config.interval,
     }
 }
 
-fn insert_metadata(
-    values: &mut BTreeMap<String, String>,
-    metadata: &NodeMetadata,
+fn local_state(
+    mut metadata: NodeMetadata,
     address: SocketAddr,
-) -> Result<(), PublishError> {
-    let mut metadata = metadata.clone();
+) -> Result<LocalState, PublishError> {
     metadata.identity.gossip_addr = Some(address);
-    values.extend(
-        metadata
-            .encode()?
-            .map(|(key, value)| (key.to_owned(), value)),
-    );
-    Ok(())
+    let [(_, identity), (_, state)] = metadata.encode()?;
+    Ok(LocalState {
+        identity,
+        state,
+        mesh_id: metadata.identity.mesh_id,
+    })
 }
 
 fn bind(

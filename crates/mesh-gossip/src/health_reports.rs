@@ -1,8 +1,8 @@
 //! Health reports as gossip keys: which to write, and which to decode again. Does no I/O.
 //!
-//! Each cluster's report is one key, written only when it changes. One more key is the lease that
-//! keeps all of them fresh. Version 0.1 ignores that key and lets each report expire, so while a
-//! peer without a lease is alive, all reports are resent before they expire there.
+//! Each cluster's report is one key, written only when it changes. The reports of a live node stay
+//! fresh until it declares that they have lapsed. While a 0.2 peer is alive, a lease key is renewed
+//! for it. Version 0.1 lets each report expire, so all reports are resent before they expire there.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,11 +11,16 @@ use chitchat::NodeState;
 use mesh_health::{PeerReports, REPORT_FRESH, REPORT_LEASE, ReceivedReport, Report, Reports};
 use model::NodeId;
 
+use crate::transport::ping::{Protocol, RUN_KEY};
+
 /// A report's gossip key is this prefix followed by the cluster's `namespace/name`.
 const HEALTH_PREFIX: &str = "health/";
 
 /// The key whose every new version renews the lease. Its value has no meaning to the reader.
 pub(crate) const LEASE_KEY: &str = "report-lease";
+
+/// The key that is not empty while a node's health checks have stopped publishing.
+pub(crate) const LAPSED_KEY: &str = "reports-lapsed";
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(REPORT_LEASE.as_secs() / 3);
 
@@ -53,18 +58,24 @@ pub(crate) struct Outbox {
     renewal: u64,
     /// The renewal at which all reports were last sent again.
     stamp: u64,
+    /// The last value of [`LEASE_KEY`].
+    lease: u64,
 }
 
 impl Outbox {
-    /// The writes that bring the gossip state up to `published`.
-    pub(crate) fn update(&mut self, published: Published, has_old_peer: bool) -> Writes {
+    pub(crate) fn has_reports(&self) -> bool {
+        !self.written.is_empty()
+    }
+
+    /// The writes that bring the gossip state up to `published`, for peers as old as `oldest`.
+    pub(crate) fn update(&mut self, published: Published, oldest: Protocol) -> Writes {
         let Published { reports, renewal } = published;
         let mut writes = Writes::default();
-        if renewal != self.renewal && !reports.is_empty() {
+        let renew = oldest < Protocol::Ring && renewal != self.renewal && !reports.is_empty();
+        if renew {
             self.renewal = renewal;
-            writes.lease = Some(renewal.to_string());
         }
-        let resend = has_old_peer && renewal >= self.stamp + RESEND_RENEWALS;
+        let resend = oldest == Protocol::Heartbeats && renewal >= self.stamp + RESEND_RENEWALS;
         if resend {
             self.stamp = renewal;
         }
@@ -90,6 +101,11 @@ impl Outbox {
             for (cluster, report) in reports.iter() {
                 write(cluster, Some(report));
             }
+        }
+        // A deletion alone raises no event on the peers.
+        if renew || writes.reports.iter().any(|(_, text)| text.is_none()) {
+            self.lease += 1;
+            writes.lease = Some(self.lease.to_string());
         }
         self.written = reports;
         writes
@@ -120,6 +136,8 @@ impl Inbox {
         }
         self.gc_version = gc_version;
         let read = std::mem::replace(&mut self.version, state.max_version());
+        let has_lapsed = state.get(LAPSED_KEY).is_some_and(|it| !it.is_empty());
+        self.reports.is_held = state.contains_key(RUN_KEY) && !has_lapsed;
         let mut decoded = 0;
         // Chitchat has no index by version, and its listeners are not called for deletions.
         let keys = state.key_values_including_deleted();

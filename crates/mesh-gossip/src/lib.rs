@@ -2,8 +2,10 @@
 //! shares of rate limits.
 //!
 //! This is the only crate that uses chitchat. Gossip carries soft state only, never anything that
-//! must not be lost, and makes no decisions about config, Raft or routing.
+//! must not be lost, and makes no decisions about config, Raft or routing. A node gossips in one
+//! cell. The `node` crate assigns the cells, and carries what the servers relay between them.
 
+mod cell;
 mod clock;
 mod crypto;
 mod detector;
@@ -19,12 +21,16 @@ mod metadata;
 mod metrics;
 mod peers;
 mod probe;
+mod relayed;
 mod shares;
+mod stand_in;
 mod transport;
 
+pub use cell::{Cell, CellId};
 pub use crypto::keys::{KEYS_MAX, KeyError, KeyParseError, KeyRing};
 pub use discovery::addresses::SeedError;
 pub use driver::{HEARD_WITHIN_INTERVALS, SEED_CALLS_MAX, WrongKeyError};
+pub use engine::DEAD_NODE_GRACE_PERIOD;
 pub use handle::{GOSSIP_INTERVAL, Gossip, GossipConfig, StartError};
 pub use metadata::{
     BootstrapMember, Identity, LISTENERS_MAX, ListenerInfo, METADATA_BYTES_MAX, NamedAddrs,
@@ -32,8 +38,10 @@ pub use metadata::{
     Warning,
 };
 pub use metrics::{DropReason, GossipMetrics};
-pub use peers::{Liveness, Peer, Peers};
+pub use peers::{Liveness, Peer, Peers, Via};
 pub use probe::{ProbeError, overhear, probe};
+pub use relayed::{Position, Relayed, SelfReport};
 pub use shares::{PeerShares, ShareBudget};
+pub use stand_in::respond_to_pings;
 pub use transport::network::DatagramSocket;
 pub use transport::socket::Beacon;

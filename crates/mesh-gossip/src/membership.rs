@@ -1,20 +1,20 @@
 //! Derives the peer list from chitchat's node states: which incarnation represents each node, and
 //! whether it is alive, down or has left. Does no I/O and reads no clock.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use chitchat::{ChitchatId, NodeState};
 use model::{MeshId, NodeId};
 
-use crate::detector::{self, Detector, Evidence};
+use crate::cell::CellId;
+use crate::detector::Target;
 use crate::health_reports::Inbox;
 use crate::metadata::{IDENTITY_KEY, NodeMetadata, STATE_KEY};
-use crate::peers::{Liveness, Peer, Peers};
+use crate::peers::{Liveness, Peer, Peers, Via};
 use crate::shares::{PeerShares, SHARES_KEY};
-use crate::transport::ping::{IncarnationId, PING_KEY};
+use crate::transport::ping::{IncarnationId, PING_KEY, Protocol, RUN_KEY};
 
 /// The gossip key that a node sets when it leaves gracefully.
 pub(crate) const LEFT_KEY: &str = "left";
@@ -31,7 +31,7 @@ const UNCONFIRMED_INTERVALS: u32 = 8;
 pub(crate) struct NodeSnapshot<'a> {
     pub(crate) id: &'a ChitchatId,
     pub(crate) state: &'a NodeState,
-    /// Whether chitchat's failure detector considers it alive.
+    /// Whether the failure detector considers it alive.
     pub(crate) live: bool,
 }
 
@@ -40,31 +40,23 @@ pub(crate) struct NodeSnapshot<'a> {
 pub(crate) struct UpdateContext {
     pub(crate) now: Instant,
     pub(crate) wall: SystemTime,
-    /// Whether this process stalled recently, so that a peer's silence proves nothing.
-    pub(crate) frozen: bool,
     /// The mesh that this node belongs to.
     pub(crate) mesh_id: Option<MeshId>,
 }
 
-/// A ping that is due.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Suspect {
-    pub(crate) id: IncarnationId,
-    pub(crate) address: SocketAddr,
-}
-
-/// The outcome of one tick of the failure detector.
-#[derive(Debug, Default)]
-pub(crate) struct Detection {
-    pub(crate) suspects: Vec<Suspect>,
-    /// Whether a peer came alive or went down.
-    pub(crate) changed: bool,
+impl UpdateContext {
+    /// Whether the node with this metadata belongs to another mesh.
+    pub(crate) fn is_foreign(&self, metadata: &NodeMetadata) -> bool {
+        let both = metadata.identity.mesh_id.zip(self.mesh_id);
+        both.is_some_and(|(theirs, ours)| theirs != ours)
+    }
 }
 
 /// Every incarnation of every node that chitchat knows.
 #[derive(Debug)]
 pub(crate) struct Membership {
     local: NodeId,
+    cell: CellId,
     interval: Duration,
     incarnations: BTreeMap<ChitchatId, Incarnation>,
     /// Nodes that were removed from the mesh, and are ignored.
@@ -76,10 +68,13 @@ pub(crate) struct Membership {
 /// One run of a node: a node id with a generation.
 #[derive(Debug)]
 struct Incarnation {
+    /// When its metadata arrived.
     first_seen: Instant,
-    detector: Detector,
-    /// Set if it responds to pings. Otherwise chitchat's failure detector decides.
-    ping_id: Option<IncarnationId>,
+    via: Via,
+    protocol: Protocol,
+    heartbeat: u64,
+    /// The generation with which its process started.
+    generation: u64,
     /// The start of its current uninterrupted time alive.
     live_since: Option<Instant>,
     /// When it was first seen alive.
@@ -97,10 +92,11 @@ struct Incarnation {
 }
 
 impl Membership {
-    /// Creates the membership view of node `local`, for a mesh that gossips every `interval`.
-    pub(crate) fn new(local: NodeId, interval: Duration) -> Self {
+    /// Creates the membership view of node `local`, in a cell that gossips every `interval`.
+    pub(crate) fn new(local: NodeId, cell: CellId, interval: Duration) -> Self {
         Self {
             local,
+            cell,
             interval,
             incarnations: BTreeMap::new(),
             removed: BTreeSet::new(),
@@ -113,34 +109,24 @@ impl Membership {
         self.removed = removed;
     }
 
-    /// Advances the failure detector by one tick. `heartbeats` must be sorted by id.
-    pub(crate) fn detect<'a>(
-        &mut self,
-        heartbeats: impl Iterator<Item = (&'a ChitchatId, u64)>,
-        pongs: &HashSet<IncarnationId>,
-    ) -> Detection {
-        let mut detection = Detection::default();
-        let timeout = detector::timeout_ticks(self.incarnations.len() + 1);
-        let mut heartbeats = heartbeats.peekable();
-        for (id, incarnation) in &mut self.incarnations {
-            while heartbeats.next_if(|(other, _)| *other < id).is_some() {}
-            let Some((_, heartbeat)) = heartbeats.next_if(|(other, _)| *other == id) else {
-                continue;
-            };
-            let ping_id = incarnation.ping_id.filter(|_| !incarnation.left);
-            let pong = ping_id.is_some_and(|id| pongs.contains(&id));
-            let detector = &mut incarnation.detector;
-            let was_alive = detector.is_alive();
-            let is_suspect = detector.tick(Evidence { heartbeat, pong }, timeout);
-            if let Some(ping_id) = ping_id {
-                detection.changed |= detector.is_alive() != was_alive;
-                detection.suspects.extend(is_suspect.then_some(Suspect {
-                    id: ping_id,
-                    address: id.gossip_advertise_addr,
-                }));
-            }
-        }
-        detection
+    pub(crate) fn cell(&self) -> CellId {
+        self.cell
+    }
+
+    /// The incarnations for the failure detector to watch.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = Target> {
+        let running = self.incarnations.iter().filter(|(_, it)| !it.left);
+        running.filter_map(|(id, incarnation)| {
+            let node = incarnation.metadata.as_ref()?.identity.node_id;
+            let generation = id.generation_id;
+            Some(Target {
+                id: IncarnationId { node, generation },
+                address: id.gossip_advertise_addr,
+                cell: self.cell,
+                protocol: incarnation.protocol,
+                heartbeat: incarnation.heartbeat,
+            })
+        })
     }
 
     /// How many reports were decoded since the last call.
@@ -176,8 +162,10 @@ impl Membership {
             }
             known.insert(snapshot.id);
             if !self.incarnations.contains_key(snapshot.id) {
-                self.incarnations
-                    .insert(snapshot.id.clone(), Incarnation::new(context.now));
+                self.incarnations.insert(
+                    snapshot.id.clone(),
+                    Incarnation::new(self.cell, context.now),
+                );
             }
             let Some(incarnation) = self.incarnations.get_mut(snapshot.id) else {
                 continue;
@@ -213,6 +201,7 @@ impl Membership {
 /// An incarnation that may represent a node.
 struct Candidate {
     peer: Arc<Peer>,
+    incarnation: u64,
     first_alive: Option<Instant>,
     ended: Option<Instant>,
 }
@@ -226,7 +215,7 @@ impl Candidate {
             (
                 is_alive,
                 candidate.follows(competitor),
-                candidate.peer.generation,
+                candidate.incarnation,
             )
         };
         rank(self, other) > rank(other, self)
@@ -240,11 +229,16 @@ impl Candidate {
 }
 
 impl Incarnation {
-    fn new(now: Instant) -> Self {
+    fn new(cell: CellId, now: Instant) -> Self {
         Self {
             first_seen: now,
-            detector: Detector::default(),
-            ping_id: None,
+            via: match cell {
+                CellId::SERVERS => Via::Gossip,
+                _ => Via::Cell,
+            },
+            protocol: Protocol::Heartbeats,
+            heartbeat: 0,
+            generation: 0,
             live_since: None,
             first_alive: None,
             ended: None,
@@ -261,6 +255,10 @@ impl Incarnation {
     /// Returns the number of reports decoded.
     fn read(&mut self, node: NodeId, snapshot: NodeSnapshot<'_>, now: Instant) -> u64 {
         let state = snapshot.state;
+        self.heartbeat = state.heartbeat().into();
+        if self.metadata.is_none() {
+            self.first_seen = now;
+        }
         let version = Some(state.monotonic_property());
         if self.version == version {
             return 0;
@@ -273,10 +271,13 @@ impl Incarnation {
             return 0;
         }
         self.left = state.contains_key(LEFT_KEY);
-        if state.contains_key(PING_KEY) {
-            let generation = snapshot.id.generation_id;
-            self.ping_id = Some(IncarnationId { node, generation });
-        }
+        let run = state.get(RUN_KEY).and_then(|run| run.parse().ok());
+        self.generation = run.unwrap_or(snapshot.id.generation_id);
+        self.protocol = match (run, state.contains_key(PING_KEY)) {
+            (Some(_), _) => Protocol::Ring,
+            (None, true) => Protocol::Pings,
+            (None, false) => Protocol::Heartbeats,
+        };
         if let Some(identity) = state.get(IDENTITY_KEY) {
             match NodeMetadata::decode(identity, state.get(STATE_KEY)) {
                 Ok(metadata) if metadata.identity.node_id == node => self.metadata = Some(metadata),
@@ -299,9 +300,8 @@ impl Incarnation {
         interval: Duration,
         context: UpdateContext,
     ) -> Option<Liveness> {
-        let live = self.ping_id.map_or(live, |_| self.detector.is_alive());
         let was_live = self.live_since.is_some();
-        if !self.left && (live || (context.frozen && was_live)) {
+        if !self.left && live {
             self.live_since.get_or_insert(context.now);
             self.first_alive.get_or_insert(context.now);
             return Some(Liveness::Alive);
@@ -324,24 +324,17 @@ impl Incarnation {
         context: UpdateContext,
     ) -> Option<Candidate> {
         Some(Candidate {
-            peer: Arc::clone(self.publish(id.generation_id, liveness, context)?),
+            peer: Arc::clone(self.publish(liveness, context)?),
+            incarnation: id.generation_id,
             first_alive: self.first_alive,
             ended: self.ended,
         })
     }
 
     /// Returns this incarnation as a peer, or `None` if its metadata has not arrived yet.
-    fn publish(
-        &mut self,
-        generation: u64,
-        liveness: Liveness,
-        context: UpdateContext,
-    ) -> Option<&Arc<Peer>> {
+    fn publish(&mut self, liveness: Liveness, context: UpdateContext) -> Option<&Arc<Peer>> {
         let metadata = self.metadata.as_ref()?;
-        let foreign = match (metadata.identity.mesh_id, context.mesh_id) {
-            (Some(theirs), Some(ours)) => theirs != ours,
-            _ => false,
-        };
+        let foreign = context.is_foreign(metadata);
         let same = |peer: &Arc<Peer>| peer.liveness == liveness && peer.foreign == foreign;
         if !self.published.as_ref().is_some_and(same) {
             let since = match &self.published {
@@ -350,11 +343,12 @@ impl Incarnation {
             };
             let peer = Peer {
                 metadata: metadata.clone(),
-                generation,
+                generation: self.generation,
                 liveness,
                 since,
                 foreign,
                 reports: self.reports.reports(),
+                via: self.via,
             };
             self.published = Some(Arc::new(peer));
         }

@@ -236,7 +236,7 @@ pub enum PublishError {
 impl NodeMetadata {
     /// Encodes the metadata as gossip key-values. Lists and messages in the state are truncated to
     /// fit, so only the identity can be too large.
-    pub(crate) fn encode(&self) -> Result<[(&'static str, String); 2], PublishError> {
+    pub fn encode(&self) -> Result<[(&'static str, String); 2], PublishError> {
         let identity = to_json(&self.identity);
         if identity.len() > METADATA_BYTES_MAX {
             return Err(PublishError::TooLarge(identity.len()));
@@ -257,7 +257,7 @@ impl NodeMetadata {
     }
 
     /// Decodes gossip values. A state that has not arrived yet is the default state.
-    pub(crate) fn decode(identity: &str, state: Option<&str>) -> Result<Self, serde_json::Error> {
+    pub fn decode(identity: &str, state: Option<&str>) -> Result<Self, serde_json::Error> {
         let state: Option<NodeState> = state.map(serde_json::from_str).transpose()?;
         Ok(Self {
             identity: serde_json::from_str(identity)?,

@@ -21,6 +21,8 @@ pub enum DropReason {
     Replayed,
     /// Sent by this process, which happens when a node is in its own seed list.
     Own,
+    /// Sent to a member of another cell, which happens for a while after a node has changed its cell.
+    OtherCell,
     /// The fragment is inconsistent with the rest of its message.
     Misfit,
     /// Not all fragments arrived before the reassembly timeout.
@@ -92,7 +94,7 @@ impl GossipMetrics {
             ),
             (
                 "freezes",
-                "Times failure detection was suspended because this process stalled",
+                "Times this process stalled, which suspends failure detection",
                 &self.freezes,
             ),
             (

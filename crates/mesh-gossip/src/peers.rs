@@ -22,12 +22,23 @@ pub enum Liveness {
     Left,
 }
 
+/// How a peer's data reaches this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Via {
+    /// It gossips in cell 0, as this node does.
+    Gossip,
+    /// It gossips in this node's cell, and reports its state only to the servers.
+    Cell,
+    /// It is in another cell.
+    Relay,
+}
+
 /// One peer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Peer {
     /// Its metadata; the last received if it is not alive.
     pub metadata: NodeMetadata,
-    /// Its incarnation number, which increases with every start.
+    /// Increases with every start.
     pub generation: u64,
     /// Its liveness.
     pub liveness: Liveness,
@@ -37,6 +48,8 @@ pub struct Peer {
     pub foreign: bool,
     /// Its health reports.
     pub reports: PeerReports,
+    /// How its data arrives.
+    pub via: Via,
 }
 
 /// All nodes except this one. Immutable and cheap to share.
@@ -46,6 +59,8 @@ pub struct Peers {
     /// The gossip address of another live process with this node's id. It means that a data
     /// directory was copied; two voters with one id can corrupt the store.
     pub duplicate_id: Option<SocketAddr>,
+    /// Set on a server that has just started, while live agents of other cells may be missing.
+    pub is_incomplete: bool,
 }
 
 impl Peers {
@@ -65,16 +80,22 @@ impl Peers {
             .filter(|peer| peer.liveness == Liveness::Alive && !peer.foreign)
     }
 
-    /// The ids of [`Peers::alive`]. Health checks are distributed among these and this node.
+    /// The ids of [`Peers::alive`].
     pub fn alive_ids(&self) -> BTreeSet<NodeId> {
         self.alive()
             .map(|peer| peer.metadata.identity.node_id)
             .collect()
     }
 
-    /// The health reports of [`Peers::alive`].
+    /// Those of [`Peers::alive`] that are in this node's cell. Health checks are distributed among
+    /// these and this node.
+    pub fn members(&self) -> impl Iterator<Item = &Peer> {
+        self.alive().filter(|peer| peer.via != Via::Relay)
+    }
+
+    /// The health reports of [`Peers::members`].
     pub fn reports(&self) -> BTreeMap<NodeId, PeerReports> {
-        self.alive()
+        self.members()
             .map(|peer| (peer.metadata.identity.node_id, peer.reports.clone()))
             .collect()
     }
@@ -82,6 +103,7 @@ impl Peers {
     /// Whether both snapshots are identical.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.duplicate_id == other.duplicate_id
+            && self.is_incomplete == other.is_incomplete
             && self.by_id.len() == other.by_id.len()
             && self
                 .by_id

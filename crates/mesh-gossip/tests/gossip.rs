@@ -12,9 +12,9 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use mesh_gossip::{
-    DropReason, GOSSIP_INTERVAL, Gossip, GossipConfig, HEARD_WITHIN_INTERVALS, Identity, KeyRing,
-    Liveness, NamedAddrs, NodeMetadata, NodeState, Peer, Peers, ProbeError, SeedError, StartError,
-    probe,
+    Cell, CellId, DropReason, GOSSIP_INTERVAL, Gossip, GossipConfig, HEARD_WITHIN_INTERVALS,
+    Identity, KeyRing, Liveness, NamedAddrs, NodeMetadata, NodeState, Peer, Peers, ProbeError,
+    Relayed, SeedError, StartError, Via, probe,
 };
 use mesh_health::{Report, Reports, Verdict};
 use model::{ConfigRevision, MeshId, NodeId};
@@ -55,6 +55,7 @@ fn config(id: u64, seeds: &[&Gossip]) -> GossipConfig {
             .iter()
             .map(|node| node.address().to_string())
             .collect(),
+        cell: Cell::default(),
         keys: KeyRing::development(),
         interval: TEST_INTERVAL,
         metadata: metadata(id, &format!("node-{id}")),
@@ -815,4 +816,99 @@ async fn a_probe_needs_no_key_and_names_a_silent_port() {
     let address = silent.local_addr().unwrap();
     let error = probe(address, TEST_INTERVAL).await.unwrap_err();
     assert!(matches!(error, ProbeError::NoResponse(target) if target == address));
+}
+
+fn cell(id: u64, members: &[&Gossip]) -> Cell {
+    Cell {
+        id: CellId(id),
+        seeds: members.iter().map(|node| node.address()).collect(),
+        members: BTreeSet::new(),
+    }
+}
+
+/// Gives `server` what the relay would report about `agent`, once that is in cell `id`.
+async fn relay(agent: &Gossip, id: u64, server: &Gossip) {
+    let mut reports = agent.self_report();
+    let report = reports.wait_for(|it| it.position.cell == CellId(id));
+    let report = tokio::time::timeout(TIMEOUT, report).await.unwrap();
+    let report = report.unwrap().clone();
+    let node = Relayed {
+        metadata: NodeMetadata::decode(&report.identity, Some(&report.state)).unwrap(),
+        position: report.position,
+        liveness: None,
+        reports: Default::default(),
+    };
+    server.relay(node.metadata.identity.node_id, Some(node));
+}
+
+#[tokio::test]
+async fn cells_stay_apart_and_gossip_no_state() {
+    let nodes = converged(4).await;
+    nodes[1].set_cell(cell(1, &[&nodes[0], &nodes[2], &nodes[3]]));
+    nodes[2].set_cell(cell(1, &[&nodes[1]]));
+    nodes[3].set_cell(cell(2, &[&nodes[1]]));
+    let mut updated = metadata(2, "node-2");
+    updated.state.config_revision = ConfigRevision(5);
+    updated.identity.zone = Some("moved".to_owned());
+    nodes[1].publish(|| updated).unwrap();
+    let peers = until(&nodes[2], "the cell", |peers| {
+        let peer = peers.peer(NodeId(2)).filter(|it| it.via == Via::Cell);
+        peer.is_some_and(|it| it.metadata.identity.zone.as_deref() == Some("moved"))
+    })
+    .await;
+    let peer = peers.peer(NodeId(2)).unwrap();
+    assert_eq!(peer.metadata.state, NodeState::default());
+    assert_eq!(peer.generation, 1, "not a restart");
+    for node in [&nodes[0], &nodes[1]] {
+        let strays = || node.counters().dropped(DropReason::OtherCell);
+        until_count("messages of other cells", strays, 2).await;
+    }
+    assert_eq!(nodes[1].peers().borrow().alive_ids(), [NodeId(3)].into());
+    assert_eq!(nodes[3].peers().borrow().iter().count(), 0);
+
+    nodes[3].set_cell(Cell::default());
+    until(&nodes[0], "only the node that has returned", |peers| {
+        peers.alive_ids() == [NodeId(4)].into()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_follows_a_node_into_its_cell_and_notices_its_death() {
+    let mut nodes = converged(2).await;
+    let (agent, server) = (nodes.pop().unwrap(), &nodes[0]);
+    agent.set_cell(cell(7, &[]));
+    relay(&agent, 7, server).await;
+    let peers = until(server, "the move", |peers| {
+        assert!(is(peers, 2, Liveness::Alive));
+        peers.peer(NodeId(2)).unwrap().via == Via::Relay
+    })
+    .await;
+    assert_eq!(peers.members().count(), 0);
+    drop(agent);
+    until(server, "the death", |peers| is(peers, 2, Liveness::Down)).await;
+    server.set_removed([NodeId(2)].into());
+    until(server, "the removal", |peers| peers.iter().count() == 0).await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_moved_disappears_and_one_that_has_died_is_down() {
+    let mut nodes = converged(3).await;
+    for node in &nodes {
+        node.set_cell(cell(1, &Vec::from_iter(&nodes)));
+    }
+    until(&nodes[0], "the cell", |peers| {
+        peers.alive().filter(|it| it.via == Via::Cell).count() == 2
+    })
+    .await;
+    nodes[0].set_cell(Cell {
+        members: [NodeId(1), NodeId(3)].into(),
+        ..cell(1, &[])
+    });
+    nodes[1].set_cell(cell(2, &[]));
+    drop(nodes.pop());
+    until(&nodes[0], "the silence", |peers| {
+        is(peers, 3, Liveness::Down) && peers.peer(NodeId(2)).is_none()
+    })
+    .await;
 }

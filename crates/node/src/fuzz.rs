@@ -6,6 +6,7 @@ use crate::agent::wire::check_record_round_trip;
 use crate::base::last_known_good::file::framed;
 use crate::base::last_known_good::journal::{self, first_line, frame_line};
 use crate::base::last_known_good::{ConfigWriter, FILE, HEADER, LastKnownGood};
+use crate::cells::wire::check_update_round_trip;
 use crate::mesh::reports::wire::check_report;
 use crate::trust::secrets::data_keys::check_round_trip;
 
@@ -16,6 +17,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("last_known_good", last_known_good),
     ("data_keys", check_round_trip),
     ("feed_record", check_record_round_trip),
+    ("relay_update", check_update_round_trip),
     ("report", check_report),
 ];
 

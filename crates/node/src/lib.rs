@@ -13,6 +13,7 @@
 //! | `tickets` | The shared keys of TLS session tickets |
 //! | `services` | Instances, certificates and names of services |
 //! | `oidc` | Storing the sessions of `oidc` filters |
+//! | `cells` | Assigning agents to gossip cells, and the relay between those |
 //! | `agent` | The feed from servers to agents, at both ends |
 //! | `xds` | Serving the config to Envoys and gRPC clients |
 //! | `observe` | Status, metrics, events and the views of the dashboard and the CLI |
@@ -25,6 +26,7 @@ mod agent;
 mod api;
 mod audit;
 mod base;
+mod cells;
 mod config;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

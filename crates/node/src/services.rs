@@ -16,7 +16,7 @@
 pub(crate) mod catalog;
 pub(crate) mod certificates;
 mod dns;
-mod health;
+pub(crate) mod health;
 pub(crate) mod host;
 mod ids;
 mod instances;

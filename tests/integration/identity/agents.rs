@@ -40,7 +40,11 @@ fn assert_metrics_are_documented(server: &Node, agent: &Node) {
     let pages = [server, agent].map(|node| node.admin("/metrics").unwrap().body);
     let samples = pages.iter().flat_map(|page| page.lines());
     let exported: BTreeSet<&str> = samples
-        .filter(|line| line.starts_with("skein_agent_") || line.starts_with("skein_feed_"))
+        .filter(|line| {
+            ["skein_agent_", "skein_feed_", "skein_relay_"]
+                .iter()
+                .any(|it| line.starts_with(it))
+        })
         .filter_map(|line| line.split(' ').next())
         .collect();
     let (_, rest) = include_str!("../../../docs/reference/metrics.md")

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
+use mesh_gossip::{Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
 use mesh_identity::CredentialsDir;
 use serde_json::json;
 
@@ -19,6 +19,7 @@ fn impersonate(victim: &Node, seed: &Node, peer_addr: SocketAddr) -> Gossip {
         generation: u64::MAX,
         bind: victim.address(0),
         seeds: vec![seed.address(7946).to_string()],
+        cell: Cell::default(),
         keys: KeyRing::from_keys(&[key]).unwrap(),
         interval: GOSSIP_INTERVAL,
         metadata: NodeMetadata {

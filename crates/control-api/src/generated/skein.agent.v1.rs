@@ -154,6 +154,9 @@ pub struct Assignment {
     /// The store revision that the assignment was read at. Among servers, the highest counts.
     #[prost(int64, tag = "3")]
     pub revision: i64,
+    /// The node ids of all members, unless it is cell 0.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub members: ::prost::alloc::vec::Vec<u64>,
 }
 /// One server's view of the others.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

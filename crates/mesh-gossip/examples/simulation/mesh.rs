@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mesh_gossip::{
-    GOSSIP_INTERVAL, Gossip, GossipConfig, Identity, KeyRing, ListenerInfo, Liveness, NamedAddrs,
-    NodeMetadata, NodeState, Peers,
+    Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, Identity, KeyRing, ListenerInfo, Liveness,
+    NamedAddrs, NodeMetadata, NodeState, Peers,
 };
 use model::{ConfigRevision, MeshId, NodeId};
 use tokio::sync::watch;
@@ -63,6 +63,7 @@ impl Mesh {
             seeds: (0..SERVERS)
                 .map(|seed| address(seed, 7946).to_string())
                 .collect(),
+            cell: Cell::default(),
             keys: KeyRing::development(),
             interval: GOSSIP_INTERVAL,
             metadata: metadata(id, index, ConfigRevision(1)),

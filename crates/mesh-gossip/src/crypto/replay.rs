@@ -15,8 +15,9 @@ use crate::crypto::datagram::{BootId, Nonce};
 const WINDOW: u64 = 1024;
 const WORDS: usize = (WINDOW / 64) as usize;
 
-/// Maximum number of tracked senders. At the limit the least recently heard one is evicted.
-const SENDERS_MAX: usize = 4096;
+/// Maximum number of tracked senders; a server hears from every agent. At the limit the least
+/// recently heard one is evicted.
+const SENDERS_MAX: usize = 32 * 1024;
 
 /// The replay windows of all senders.
 #[derive(Debug, Default)]

@@ -39,9 +39,9 @@ impl Pipeline {
     }
 
     /// Publishes at this second. Returns how many reports were written, and how many decoded.
-    fn publish(&mut self, second: u64, has_old_peer: bool) -> (usize, usize) {
+    fn publish(&mut self, second: u64, oldest: Protocol) -> (usize, usize) {
         let published = Published::new(self.reports.clone(), Duration::from_secs(second));
-        let writes = self.outbox.update(published, has_old_peer);
+        let writes = self.outbox.update(published, oldest);
         crate::engine::apply(&writes, &mut self.state);
         (writes.reports.len(), self.read(second))
     }
@@ -64,15 +64,15 @@ impl Pipeline {
 #[test]
 fn only_changes_are_written_and_decoded_and_the_lease_keeps_the_rest_fresh() {
     let mut path = Pipeline::new();
-    assert_eq!(path.publish(0, false), (CLUSTERS, CLUSTERS));
+    assert_eq!(path.publish(0, Protocol::Pings), (CLUSTERS, CLUSTERS));
     for second in 1..=200 {
-        assert_eq!(path.publish(second, false), (0, 0));
+        assert_eq!(path.publish(second, Protocol::Pings), (0, 0));
         assert!(path.is_fresh("default/c1", second));
     }
     path.reports
         .insert("default/c1".into(), report(Verdict::Unhealthy));
     path.reports.remove("default/c2");
-    assert_eq!(path.publish(200, false), (2, 1));
+    assert_eq!(path.publish(200, Protocol::Pings), (2, 1));
     let received = path.inbox.reports();
     assert_eq!(
         received.clusters["default/c1"].report,
@@ -88,7 +88,10 @@ fn only_changes_are_written_and_decoded_and_the_lease_keeps_the_rest_fresh() {
 #[test]
 fn a_node_without_reports_writes_nothing() {
     let idle = Published::new(Reports::default(), Duration::from_secs(100));
-    assert_eq!(Outbox::default().update(idle, true), Writes::default());
+    assert_eq!(
+        Outbox::default().update(idle, Protocol::Heartbeats),
+        Writes::default()
+    );
 }
 
 #[test]
@@ -101,7 +104,7 @@ fn reports_never_expire_on_a_peer_of_version_0_1() {
         if second == 100 {
             path.reports.remove("default/c2");
         }
-        written += path.publish(second, true).0;
+        written += path.publish(second, Protocol::Heartbeats).0;
         for (key, value) in path.state.iter_prefix("health/") {
             let first = (value.version, second);
             let (version, arrived) = arrivals.entry(key.to_owned()).or_insert(first);
@@ -135,7 +138,7 @@ fn reports_of_a_peer_of_version_0_1_expire_one_by_one() {
 #[test]
 fn a_full_resend_drops_reports_that_no_longer_exist() {
     let mut path = Pipeline::new();
-    path.publish(0, false);
+    path.publish(0, Protocol::Pings);
     let mut reset = NodeState::for_test();
     reset.set("health/default/c1", "1 0 60 +10.0.0.1:80");
     let mut fields = serde_json::to_value(&reset).unwrap();
@@ -145,4 +148,20 @@ fn a_full_resend_drops_reports_that_no_longer_exist() {
     path.state.set("health/default/c3", "1 0 60 +10.0.0.1:80");
     assert_eq!(path.read(2), 1);
     assert_eq!(path.inbox.reports.clusters.len(), 2);
+}
+
+#[test]
+fn without_older_peers_nothing_is_renewed_and_reports_stay_fresh_until_they_lapse() {
+    let mut path = Pipeline::new();
+    path.state.set(RUN_KEY, "1");
+    path.publish(0, Protocol::Ring);
+    let version = path.state.max_version();
+    path.publish(200, Protocol::Ring);
+    assert_eq!(path.state.max_version(), version);
+    assert!(path.is_fresh("default/c1", 200));
+    for (lapsed, is_fresh) in [("1", false), ("", true)] {
+        path.state.set(LAPSED_KEY, lapsed);
+        path.read(200);
+        assert_eq!(path.is_fresh("default/c1", 200), is_fresh);
+    }
 }

@@ -41,11 +41,10 @@ impl Fixture {
         let context = UpdateContext {
             now: start,
             wall,
-            frozen: false,
             mesh_id: None,
         };
         Self {
-            membership: Membership::new(NodeId(1), INTERVAL),
+            membership: Membership::new(NodeId(1), CellId::SERVERS, INTERVAL),
             start,
             context,
         }
@@ -185,22 +184,17 @@ fn the_same_name_with_another_id_is_another_peer() {
 }
 
 #[test]
-fn a_stalled_node_keeps_its_live_set_but_revives_no_peer() {
+fn a_change_of_cell_is_not_a_restart() {
     let mut fixture = Fixture::new();
-    let (mut b, mut c) = (fake_node(2, 1, "b"), fake_node(3, 1, "c"));
-    fixture.update(0, &[&b, &c]);
-    c.live = false;
-    fixture.update(10, &[&b, &c]);
-    b.live = false;
-    fixture.context.frozen = true;
-    let frozen = fixture.update(20, &[&b, &c]);
-    assert_eq!(liveness(&frozen, 2), Some((Liveness::Alive, 1)));
-    assert_eq!(liveness(&frozen, 3), Some((Liveness::Down, 1)));
-    fixture.context.frozen = false;
-    assert_eq!(
-        liveness(&fixture.update(26, &[&b, &c]), 2),
-        Some((Liveness::Down, 1))
-    );
+    let (mut before, mut after) = (fake_node(2, 7, "b"), fake_node(2, 9, "b"));
+    for (incarnation, live) in [(&mut before, false), (&mut after, true)] {
+        incarnation.state.set(RUN_KEY, "7");
+        incarnation.live = live;
+    }
+    let peers = fixture.update(0, &[&before, &after]);
+    assert_eq!(liveness(&peers, 2), Some((Liveness::Alive, 7)));
+    let targets = fixture.membership.targets();
+    assert!(targets.map(|it| it.id.generation).eq([7, 9]));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! It fragments and seals outgoing messages, opens and reassembles incoming ones, and counts drops.
 //! The only queues are the kernel's socket buffer (gossip repeats what overflows) and bounded ones
-//! for rejects and pongs.
+//! for rejects, pongs and suspects.
 
 use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
@@ -16,8 +16,9 @@ use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
 use tokio::io::ReadBuf;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
+use crate::cell::CellId;
 use crate::clock;
 use crate::crypto::datagram::{self, BootId, DATAGRAM_MAX, Datagram, Nonce, OpenError};
 use crate::crypto::keys::{KeyId, KeyRing};
@@ -31,8 +32,9 @@ use crate::transport::rate_limit::TokenBucket;
 /// Capacity of the reject queue. Further rejects are dropped, since one is enough.
 const REJECTS_MAX: usize = 8;
 
-/// Maximum number of pongs that wait for the failure detector's next tick. Further ones are dropped.
-const PONGS_MAX: usize = 2048;
+/// Maximum number of pongs, and of suspects, that wait for the failure detector. Further ones are
+/// dropped.
+const HEARD_MAX: usize = 4096;
 
 /// A reject must match one of this many most recently sent datagrams.
 const REJECT_WINDOW: u64 = 4096;
@@ -71,6 +73,13 @@ pub struct Beacon {
     pub payload: Vec<u8>,
 }
 
+/// What has arrived for the failure detector.
+#[derive(Debug, Default)]
+pub(crate) struct Heard {
+    pub(crate) pongs: HashSet<IncarnationId>,
+    pub(crate) suspects: HashSet<IncarnationId>,
+}
+
 /// The state that outlives an engine restart: the socket, the keys and the nonce counter.
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -78,7 +87,9 @@ pub(crate) struct Link {
     keys: Mutex<KeyRing>,
     /// The running engine's incarnation, for which pings are answered.
     incarnation: Mutex<Option<IncarnationId>>,
-    pongs: Mutex<HashSet<IncarnationId>>,
+    for_detector: Mutex<Heard>,
+    /// Notified when suspects have arrived.
+    pub(crate) suspected: Notify,
     boot: BootId,
     datagrams: AtomicU64,
     messages: AtomicU32,
@@ -104,7 +115,8 @@ impl Link {
             socket: Box::new(socket),
             keys: Mutex::new(keys),
             incarnation: Mutex::default(),
-            pongs: Mutex::default(),
+            for_detector: Mutex::default(),
+            suspected: Notify::new(),
             boot: BootId(rand::random()),
             datagrams: AtomicU64::new(0),
             messages: AtomicU32::new(0),
@@ -134,13 +146,14 @@ impl Link {
         *lock(&self.incarnation) = Some(id);
     }
 
-    /// The incarnations that have responded to a ping since the last call.
-    pub(crate) fn take_pongs(&self) -> HashSet<IncarnationId> {
-        std::mem::take(&mut lock(&self.pongs))
+    /// What has arrived since the last call.
+    pub(crate) fn take_heard(&self) -> Heard {
+        std::mem::take(&mut lock(&self.for_detector))
     }
 
-    /// Sends a ping or a pong without waiting. One that the socket cannot take is lost.
-    pub(crate) fn send_ping(&self, to: SocketAddr, message: PingMessage) {
+    /// Sends a message of the failure detector without waiting. One that the socket cannot take is
+    /// lost.
+    pub(crate) fn send_ping(&self, to: SocketAddr, message: &PingMessage) {
         let number = self.messages.fetch_add(1, Ordering::Relaxed);
         let (keys, mut datagram) = (self.keys(), Vec::new());
         for (header, bytes) in split(number, &message.encode()) {
@@ -159,18 +172,20 @@ impl Link {
     }
 
     fn receive_ping(&self, from: SocketAddr, message: PingMessage) {
+        let local = *lock(&self.incarnation);
+        if let Some((to, response)) = local.and_then(|local| message.respond(local, from)) {
+            return self.send_ping(to, &response);
+        }
+        let mut heard = lock(&self.for_detector);
         match message {
-            PingMessage::Ping(id) => {
-                if *lock(&self.incarnation) == Some(id) {
-                    self.send_ping(from, PingMessage::Pong(id));
-                }
+            PingMessage::Pong(id) if heard.pongs.len() < HEARD_MAX => {
+                heard.pongs.insert(id);
             }
-            PingMessage::Pong(id) => {
-                let mut pongs = lock(&self.pongs);
-                if pongs.len() < PONGS_MAX {
-                    pongs.insert(id);
-                }
+            PingMessage::Suspects(ids) if heard.suspects.len() < HEARD_MAX => {
+                heard.suspects.extend(ids);
+                self.suspected.notify_one();
             }
+            _ => {}
         }
     }
 
@@ -242,19 +257,20 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The chitchat transport. Every socket that it opens shares one link.
-pub(crate) struct SealedTransport(pub(crate) Arc<Link>);
+/// The chitchat transport of one cell. Every socket that it opens shares one link.
+pub(crate) struct SealedTransport(pub(crate) Arc<Link>, pub(crate) CellId);
 
 #[async_trait]
 impl Transport for SealedTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        Ok(Box::new(SealedSocket::new(Arc::clone(&self.0))))
+        Ok(Box::new(SealedSocket::new(Arc::clone(&self.0), self.1)))
     }
 }
 
 /// One engine instance's view of the link.
 pub(crate) struct SealedSocket {
     link: Arc<Link>,
+    cell: CellId,
     replay_filter: ReplayFilter,
     reassembler: Reassembler,
     reject_limit: TokenBucket,
@@ -272,6 +288,7 @@ impl Socket for SealedSocket {
     /// Never fails: UDP may lose the datagram anyway.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         self.message.clear();
+        self.cell.write_prefix(&mut self.message);
         message.serialize(&mut self.message);
         let length = self.message.len();
         if matches!(message, ChitchatMessage::Syn { .. }) {
@@ -306,10 +323,11 @@ impl Socket for SealedSocket {
 }
 
 impl SealedSocket {
-    pub(crate) fn new(link: Arc<Link>) -> Self {
+    pub(crate) fn new(link: Arc<Link>, cell: CellId) -> Self {
         let now = clock::now();
         Self {
             link,
+            cell,
             replay_filter: ReplayFilter::default(),
             reassembler: Reassembler::default(),
             reject_limit: TokenBucket::new(REJECT_BURST, REJECT_INTERVAL, now),
@@ -405,8 +423,12 @@ impl SealedSocket {
             self.link.receive_ping(from, message);
             return Ok(None);
         }
+        let (cell, mut bytes) = CellId::split_prefix(&bytes);
+        if cell != self.cell {
+            return Err(DropReason::OtherCell);
+        }
         let message =
-            ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| DropReason::Undecodable)?;
+            ChitchatMessage::deserialize(&mut bytes).map_err(|_| DropReason::Undecodable)?;
         if self.digest_too_large && matches!(message, ChitchatMessage::Syn { .. }) {
             return Err(DropReason::Crowded);
         }
@@ -427,8 +449,8 @@ impl SealedSocket {
 
     fn record_drop(&mut self, reason: DropReason, peer: SocketAddr) {
         self.link.counters.count_dropped(reason, 1);
-        // It is normal for a node to be in its own seed list.
-        if reason != DropReason::Own
+        // It is normal for a node to be in its own seed list, and for former peers to call.
+        if !matches!(reason, DropReason::Own | DropReason::OtherCell)
             && let Some(unlogged) = self.log_limit.try_take(clock::now())
         {
             tracing::warn!(?reason, %peer, unlogged, "gossip datagram dropped");

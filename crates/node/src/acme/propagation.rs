@@ -1,7 +1,7 @@
 //! Waits until every live node can respond to a challenge.
 //!
 //! The CA connects to whichever node the host resolves to, and one wrong response invalidates the
-//! order and counts against a rate limit. Servers and agents acknowledge in gossip.
+//! order and counts against a rate limit. Nodes acknowledge in gossip, or through the relay.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -66,6 +66,9 @@ impl Propagation {
             names.push(self.name.to_string());
         }
         let peers = self.peers.borrow().clone();
+        if peers.is_incomplete {
+            names.push("the agents that are still reconnecting".to_owned());
+        }
         for node in peers.alive().map(|peer| &peer.metadata) {
             if node.state.challenge_revision < challenge || node.state.config_revision < config {
                 names.push(node.identity.name.to_string());

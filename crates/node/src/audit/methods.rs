@@ -49,6 +49,7 @@ const ROUTINE: &[(&str, &[&str])] = &[
     ),
     ("Recovery", &["GetKey"]),
     ("Feed", &["Subscribe"]),
+    ("Relay", &["Exchange"]),
     ("Reporting", &["Attach"]),
     ("Issuance", &["Issue"]),
     ("Instances", &["Register"]),

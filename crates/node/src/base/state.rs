@@ -10,6 +10,7 @@ pub(crate) mod hold;
 pub(crate) mod images;
 pub(crate) mod info;
 pub(crate) mod phase;
+pub(crate) mod record_cache;
 pub(crate) mod records;
 pub(crate) mod saved_certificates;
 pub(crate) mod store;

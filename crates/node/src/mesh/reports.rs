@@ -15,7 +15,7 @@ mod restarts;
 mod traffic_log;
 pub(crate) mod wire;
 
-pub(crate) use attachment::attach_to_servers;
+pub(crate) use attachment::attach;
 pub(crate) use local::{LocalReports, ReportPart};
 pub(crate) use replayer::Replayer;
 pub(crate) use reporters::impact::{Prepared, ProposalRequest, Proposals};

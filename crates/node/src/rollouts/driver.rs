@@ -43,7 +43,9 @@ impl Driver {
     /// Never returns.
     pub(crate) async fn run(self) {
         loop {
-            if let Some(term) = self.term()
+            // Agents that are still reconnecting would look lost.
+            let is_ready = !self.sources.peers.borrow().is_incomplete;
+            if let Some(term) = self.term().filter(|_| is_ready)
                 && let Some(current) = record::current(&self.records.local_image())
             {
                 self.drive(term, current.rollout.change.version).await;

@@ -1,6 +1,7 @@
 //! Runs an agent: the proxy, gossip and the admin port, fed by a server instead of a store.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use lifecycle::supervisor;
 use mesh_identity::{CredentialsDir, Role};
@@ -8,12 +9,13 @@ use telemetry::Registry;
 use tokio::sync::watch;
 
 use crate::agent::client::{Client, ClientMetrics};
+use crate::agent::connections::{self, Streams};
 use crate::agent::replica::{Consumers, Replica};
 use crate::base::options::NodeOptions;
 use crate::base::state::feed::FeedStatus;
 use crate::base::state::phase::{Phase, PhaseHandle};
+use crate::cells;
 use crate::config::persist;
-use crate::mesh::reports::attach_to_servers;
 use crate::oidc;
 use crate::runtime::node::{Exit, Node, Startup};
 use crate::runtime::{shutdown, tasks};
@@ -152,8 +154,17 @@ impl<'a> Agent<'a> {
         };
         client.metrics.register(registry);
         tasks.spawn("feed client", client.run());
-        let reports = attach_to_servers(self.identity.clone(), node.reporters.local().clone());
-        tasks.spawn("report streams", reports);
+        let relay = Arc::new(cells::client::Client::new(
+            node.gossip.clone(),
+            data_plane.shares.clone(),
+            node.verdicts.clone(),
+            node.relayed_hosts.clone(),
+        ));
+        relay.register(registry);
+        tasks.spawn("gossip cell", Arc::clone(&relay).run(node.info.clone()));
+        let reports = node.reporters.local().clone();
+        let connections = connections::run(self.identity.clone(), Streams { reports, relay });
+        tasks.spawn("server connections", connections);
         let sessions = oidc::serve_agent(data_plane.realms.clone(), self.identity.clone());
         tasks.spawn("OIDC sessions", sessions);
     }

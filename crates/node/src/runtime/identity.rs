@@ -17,6 +17,8 @@ use crate::base::net::certificates::Certificates;
 use crate::base::options::NodeOptions;
 use crate::base::state::feed::FeedStatus;
 use crate::base::state::info::NodeInfo;
+use crate::base::state::record_cache::RecordCache;
+use crate::cells::assigner;
 use crate::config::cache::ConfigCache;
 use crate::mesh::membership::secure::Enrolled;
 use crate::runtime::error::RunError;
@@ -130,6 +132,7 @@ impl NodeIdentity {
             keys: keys.clone(),
             limits: options.limits.clone(),
             registry: output.subscribe(),
+            identities: RecordCache::default(),
             presence: self.verifier.presence.clone(),
         };
         let registry = registry::follow(server.store().clone(), keys.clone(), output);
@@ -159,6 +162,8 @@ impl NodeIdentity {
             "dead agents",
             reaper::run(authority.clone(), gossip.peers(), limit),
         );
+        let cells = assigner::run(authority.clone(), gossip.peers(), options.fleet.cell_size());
+        tasks.spawn("cell assigner", cells);
         tasks.spawn("orphaned instances", orphans::run(authority.clone()));
         authority
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use lifecycle::{Executor, Tasks};
-use mesh_gossip::{GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
+use mesh_gossip::{Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
 use mesh_health::{HealthView, Reports};
 use proxy_server::health_check::HealthChecker;
 use store_raft::Store;
@@ -25,6 +25,7 @@ use crate::base::options::NodeOptions;
 use crate::base::state::info::NodeInfo;
 use crate::base::state::phase::{Phase, PhaseHandle};
 use crate::base::state::store::{StoreHandle, StoreState};
+use crate::cells;
 use crate::config::admission::ConfigAdmission;
 use crate::config::cache::ConfigCache;
 use crate::config::safety;
@@ -39,6 +40,7 @@ use crate::runtime::data_dir::{self, RejoinCause};
 use crate::runtime::data_plane::DataPlane;
 use crate::runtime::error::RunError;
 use crate::runtime::identity::NodeIdentity;
+use crate::services::health::Hosts;
 use crate::tickets;
 use crate::trust::identity::adoption::Adoption;
 use crate::trust::records::Records;
@@ -53,6 +55,10 @@ pub(super) struct Node {
     pub(super) identity: Option<NodeIdentity>,
     pub(super) gossip: Arc<Gossip>,
     pub(super) reporters: Reporters,
+    /// This node's verdicts on the health of endpoints.
+    pub(super) verdicts: watch::Receiver<Arc<Reports>>,
+    /// The failing hosts that only the relay knows of.
+    pub(super) relayed_hosts: watch::Sender<Hosts>,
     pub(super) store: watch::Sender<StoreState>,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) config_cache: ConfigCache,
@@ -160,6 +166,8 @@ impl Node {
             identity,
             gossip,
             reporters,
+            verdicts: verdicts.subscribe(),
+            relayed_hosts: watch::Sender::default(),
             store,
             phase: watch::Sender::new(Phase::Running),
             previously_applied,
@@ -329,6 +337,10 @@ fn gossip_config(
     GossipConfig {
         generation: info.generation,
         bind: sockets.gossip_bind,
+        cell: match info.is_agent() {
+            true => cells::saved::load(&info.options.data_dir, &known_peers),
+            false => Cell::default(),
+        },
         seeds: [info.options.join.clone(), known_peers].concat(),
         keys,
         interval: GOSSIP_INTERVAL,

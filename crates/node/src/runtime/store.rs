@@ -127,6 +127,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                 }
                 let config = node.config_cache.clone();
                 let feed = tasks::start_feed(node, store, shutdown, &mut ports.registry());
+                let relay = tasks::start_relay(node, store, shutdown, &mut ports.registry());
                 let registration = RegistrationService {
                     authority: authority.clone(),
                     config: config.clone(),
@@ -137,7 +138,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                     .with(IssuanceServer::new(tasks::issuer(node)))
                     .with(registration.into_server());
                 let reporting = node.reporters.agent_service(shutdown);
-                ports.open_to_identities(services.with(feed).with(reporting));
+                ports.open_to_identities(services.with(feed).with(relay).with(reporting));
                 ports.open_to_clients(&server.with_member_removal(Arc::new(authority)), adoption);
             }
             None => ports.open_to_clients(&server, adoption),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use control_api::agent::feed_server::FeedServer;
+use control_api::agent::relay_server::RelayServer;
 use control_api::service::oidc_sessions_server::OidcSessionsServer;
 use lifecycle::{Shutdown, TaskFailure};
 use store_mvcc::Image;
@@ -22,6 +23,8 @@ use crate::agent::feed::Feed;
 use crate::api::ports::CONTROL_MESSAGES;
 use crate::audit::record_membership;
 use crate::base::state::phase::PhaseHandle;
+use crate::cells::RelayService;
+use crate::cells::hub::Hub;
 use crate::config::persist;
 use crate::config::plugins::collector::Collector;
 use crate::config::reconcile::Reconciler;
@@ -76,7 +79,10 @@ pub(super) fn start_common(node: &Node, status: StatusHandle, outputs: TaskOutpu
         proxy: node.data_plane.proxy.clone(),
         active: node.data_plane.active.subscribe(),
         checker: outputs.checker,
-        hosted: node.data_plane.services.health(),
+        hosted: node
+            .data_plane
+            .services
+            .health(node.relayed_hosts.subscribe()),
         verdicts: outputs.verdicts,
         view: outputs.health,
     };
@@ -156,6 +162,25 @@ pub(super) fn start_feed(
     feed.register(registry);
     (node.tasks).spawn("feed", feed.clone().run(node.config_cache.clone()));
     FeedServer::new(feed).with_limits(CONTROL_MESSAGES)
+}
+
+/// Starts the relay between gossip cells, and returns its service.
+pub(super) fn start_relay(
+    node: &Node,
+    store: &Store,
+    shutdown: &Shutdown,
+    registry: &mut Registry,
+) -> RelayServer<RelayService> {
+    let hub = Arc::new(Hub::new(store.clone(), node.gossip.clone()));
+    hub.register(registry);
+    let run = Arc::clone(&hub).run(
+        node.verdicts.clone(),
+        node.data_plane.shares.clone(),
+        node.relayed_hosts.clone(),
+    );
+    node.mesh_executor.enter(|| node.tasks.spawn("relay", run));
+    let shutdown = shutdown.clone();
+    RelayServer::new(RelayService { hub, shutdown })
 }
 
 /// The tasks that obtain managed certificates, and feed them to the proxy.

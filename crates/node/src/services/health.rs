@@ -1,7 +1,8 @@
 //! The health of service instances across the mesh.
 //!
 //! Only an instance's own node can reach it, so that node's verdict is the only one. It travels as
-//! an ordinary health report on the Service's outbound cluster, and so needs no store.
+//! an ordinary health report on the Service's outbound cluster, and so needs no store. An agent
+//! learns only of the failures in other cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ use crate::services::instances::{Phase, RESUME_TIME, Table};
 pub(crate) type Conditions = ClusterMap<BTreeMap<SocketAddr, InstanceHealth>>;
 
 /// The reports of each node; `None` if it is down.
-type Hosts = BTreeMap<NodeName, Option<ClusterMap<ReceivedReport>>>;
+pub(crate) type Hosts = BTreeMap<NodeName, Option<ClusterMap<ReceivedReport>>>;
 
 /// Derives this node's reports and the health of all instances. The health task drives it.
 pub(crate) struct HealthTracker {
@@ -31,6 +32,8 @@ pub(crate) struct HealthTracker {
     table: watch::Receiver<Table>,
     config: Arc<CompiledConfig>,
     hosts: Hosts,
+    /// The failing hosts that the servers relay.
+    relayed: watch::Receiver<Hosts>,
     /// Set while the instances of an earlier run may still return.
     resuming_until: Option<Instant>,
     conditions: watch::Sender<Conditions>,
@@ -42,6 +45,7 @@ impl HealthTracker {
     pub(super) fn new(
         node: NodeName,
         table: watch::Receiver<Table>,
+        relayed: watch::Receiver<Hosts>,
         conditions: watch::Sender<Conditions>,
     ) -> Self {
         Self {
@@ -49,6 +53,7 @@ impl HealthTracker {
             table,
             config: Arc::default(),
             hosts: Hosts::new(),
+            relayed,
             resuming_until: Some(Instant::now() + RESUME_TIME),
             conditions,
             reports: Reports::default(),
@@ -112,9 +117,10 @@ impl HostedHealth for HealthTracker {
     }
 
     async fn changed(&mut self) {
-        match self.table.changed().await {
-            Ok(()) => self.table.mark_changed(),
-            Err(_) => std::future::pending().await,
+        tokio::select! {
+            Ok(()) = self.table.changed() => self.table.mark_changed(),
+            Ok(()) = self.relayed.changed() => {}
+            else => std::future::pending().await,
         }
     }
 
@@ -140,7 +146,7 @@ impl HostedHealth for HealthTracker {
         if has_table_changed {
             stale.extend(self.reports.keys().cloned());
         }
-        let hosts = hosts(peers);
+        let hosts = hosts(peers, &self.relayed.borrow_and_update());
         let is_incremental = updated.is_some() && resumed.is_none();
         match changed_reports(&self.hosts, &hosts).filter(|_| is_incremental) {
             Some(keys) => stale.extend(keys),
@@ -193,7 +199,7 @@ fn health(conditions: &BTreeMap<SocketAddr, InstanceHealth>) -> BTreeMap<SocketA
     each.map(|(address, it)| (*address, health(it))).collect()
 }
 
-fn hosts(peers: &Peers) -> Hosts {
+fn hosts(peers: &Peers, relayed: &Hosts) -> Hosts {
     let mut hosts = Hosts::new();
     for peer in peers.iter().filter(|peer| !peer.foreign) {
         // A node that joined again under its name is listed beside its dead predecessor.
@@ -203,6 +209,11 @@ fn hosts(peers: &Peers) -> Hosts {
             *host = Some(peer.reports.clusters.clone());
         }
     }
+    // Gossip knows the live members of this cell at first hand.
+    let members = peers.members().map(|it| &it.metadata.identity.name);
+    let members = BTreeSet::from_iter(members);
+    let others = relayed.iter().filter(|(name, _)| !members.contains(name));
+    hosts.extend(others.map(|(name, reports)| (name.clone(), reports.clone())));
     hosts
 }
 

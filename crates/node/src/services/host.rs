@@ -19,7 +19,7 @@ use crate::mesh::discovery::registrations::Registrations;
 use crate::services::catalog::{Catalog, Listed};
 use crate::services::certificates::CertificateKeeper;
 use crate::services::dns::{self, DnsTask};
-use crate::services::health::{Conditions, HealthTracker};
+use crate::services::health::{Conditions, HealthTracker, Hosts};
 use crate::services::instances::LocalInstances;
 use crate::services::problems::Problems;
 use crate::services::registrar::Registrar;
@@ -101,9 +101,9 @@ impl ServiceHost {
     }
 
     /// The source of instance health for one run of the health task.
-    pub(crate) fn health(&self) -> HealthTracker {
+    pub(crate) fn health(&self, relayed: watch::Receiver<Hosts>) -> HealthTracker {
         let (node, table) = (self.instances.node().clone(), self.instances.table());
-        HealthTracker::new(node, table, self.conditions.clone())
+        HealthTracker::new(node, table, relayed, self.conditions.clone())
     }
 
     /// Whether a Service has instances elsewhere, but none with the labels of one here. Callers

@@ -48,6 +48,8 @@ const SNAPSHOT_KEEP: usize = 24;
 const TLS_NAMES_MAX: usize = 12;
 /// An agent must outlast a restart of itself, or of the server that it connects to.
 const DEAD_AGENT_TIME_MIN: Duration = Duration::from_secs(10);
+/// The digests of a larger cell take too many datagrams.
+const CELL_SIZES: std::ops::RangeInclusive<u16> = 2..=500;
 
 /// Parses a duration, or `never` as `None`.
 fn duration_or_never(
@@ -246,6 +248,9 @@ impl Node {
         let limit = duration_or_never(flag, limit, None)?;
         let problem = if limit.is_some_and(|limit| limit < DEAD_AGENT_TIME_MIN) {
             format!("{flag} must be at least {}", Time(DEAD_AGENT_TIME_MIN))
+        } else if (self.gossip_cell_size).is_some_and(|size| !CELL_SIZES.contains(&size)) {
+            let (least, most) = CELL_SIZES.into_inner();
+            format!("--gossip-cell-size must be from {least} to {most}")
         } else if self.tls_san.len() > TLS_NAMES_MAX || self.tls_san.iter().any(Host::is_wildcard) {
             format!("--tls-san takes up to {TLS_NAMES_MAX} host names or specific IP addresses")
         } else if !has_builtin_ca && self.server.len() + self.tls_san.len() > 0 {
@@ -256,6 +261,7 @@ impl Node {
                 servers: ServerAddress::all(&self.server),
                 tls_names: self.tls_san.iter().map(Host::to_string).collect(),
                 remove_dead_agents_after: limit,
+                gossip_cell_size: self.gossip_cell_size,
             });
         };
         Err(CommandError::usage(problem))

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use control_api::v1;
 use control_api::v1::mesh_server::Mesh;
-use mesh_gossip::{Liveness, Peer, Peers};
+use mesh_gossip::{Liveness, Peer, Peers, Via};
 use mesh_health::{HealthView, PeerReports, Report, Reports, Verdict};
 use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels};
 use proxy_config::{
@@ -60,6 +60,7 @@ impl Mesh for MeshService {
             since: self.info.started,
             foreign: false,
             reports: PeerReports::default(),
+            via: Via::Gossip,
         };
         let mut all: Vec<v1::Peer> = std::iter::once(&local)
             .chain(peers.iter())

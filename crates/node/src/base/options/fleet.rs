@@ -15,6 +15,15 @@ pub struct FleetOptions {
     pub tls_names: Vec<String>,
     /// How long an agent may be down before this server, as leader, removes it.
     pub remove_dead_agents_after: Option<Duration>,
+    /// The most agents that this server, as leader, puts into one gossip cell.
+    pub gossip_cell_size: Option<u16>,
+}
+
+impl FleetOptions {
+    /// The default lets the digest of a cell fit one datagram.
+    pub(crate) fn cell_size(&self) -> usize {
+        self.gossip_cell_size.unwrap_or(16).into()
+    }
 }
 
 /// The host that a node advertises by default.

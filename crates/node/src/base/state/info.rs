@@ -14,6 +14,11 @@ use crate::base::blocking;
 use crate::base::options::NodeOptions;
 use crate::base::state::feed::FeedStatus;
 
+/// The role that an agent gossips in place of `store`.
+pub(crate) const AGENT_ROLE: &str = "agent";
+/// All roles of an agent.
+pub(crate) const AGENT_ROLES: [&str; 2] = [AGENT_ROLE, "proxy"];
+
 /// What is fixed when the control plane starts.
 pub(crate) struct NodeInfo {
     pub(crate) id: NodeId,

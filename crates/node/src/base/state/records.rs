@@ -39,7 +39,7 @@ impl Record {
         T::deserialize(&self.value).ok()
     }
 
-    fn parse(kv: &KeyValue) -> Option<Self> {
+    pub(super) fn parse(kv: &KeyValue) -> Option<Self> {
         Some(Self {
             revision: kv.mod_revision,
             ..serde_json::from_slice(&kv.value).ok()?
@@ -86,7 +86,7 @@ pub(crate) fn changed(before: &Image, after: &Image, prefix: &str) -> bool {
     }
 }
 
-fn store_key(key: &str) -> String {
+pub(super) fn store_key(key: &str) -> String {
     format!("{INTERNAL_PREFIX}{key}")
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mesh_gossip::{NodeState, Peers};
+use mesh_gossip::{NodeState, Peers, Via};
 use model::ConfigRevision;
 use tokio::sync::watch;
 
@@ -70,7 +70,8 @@ pub(crate) async fn run(
             continue;
         };
         let current = peers.borrow().clone();
-        let states: Vec<_> = current.alive().map(|it| &it.metadata.state).collect();
+        let known = current.alive().filter(|it| it.via != Via::Cell);
+        let states: Vec<_> = known.map(|it| &it.metadata.state).collect();
         let now = Instant::now();
         waiting = waiting.filter(|it| it.quarantine == quarantine);
         let wait = waiting.get_or_insert_with(|| Waiting::new(quarantine, now));

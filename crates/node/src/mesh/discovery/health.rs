@@ -47,7 +47,7 @@ pub(crate) trait HostedHealth: Send {
     /// What the load balancers use.
     fn health(&self) -> &ClusterMap<BTreeMap<SocketAddr, Health>>;
 
-    /// Waits until an endpoint on this node changes.
+    /// Waits until an endpoint on this node changes, or one that the servers relay.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 }
 
@@ -80,7 +80,9 @@ impl<H: HostedHealth> HealthTask<H> {
             // `None` means that any cluster may have changed.
             let updated = cluster_updates.take();
             (self.hosted).update(&self.proxy, &config, &current_peers, updated.as_deref());
-            let stale = assignments.advance(config, current_peers.alive_ids(), updated.is_none());
+            let members = current_peers.members();
+            let members = members.map(|it| it.metadata.identity.node_id).collect();
+            let stale = assignments.advance(config, members, updated.is_none());
             for key in &stale {
                 assignments.reassign(key, probes_of(&self.proxy, key));
                 consume_budget().await;
@@ -120,7 +122,7 @@ impl<H: HostedHealth> HealthTask<H> {
 struct Assignments {
     local_id: NodeId,
     config: Arc<CompiledConfig>,
-    /// The live nodes, this one included.
+    /// The live nodes of this cell, this one included.
     live: BTreeSet<NodeId>,
     checker: HealthChecker,
     merger: Merger,

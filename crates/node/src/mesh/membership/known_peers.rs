@@ -37,7 +37,7 @@ pub(crate) async fn persist(mut peers: watch::Receiver<Arc<Peers>>, info: Arc<No
     loop {
         let alive: BTreeSet<SocketAddr> = peers
             .borrow_and_update()
-            .alive()
+            .members()
             .filter_map(|peer| peer.metadata.identity.gossip_addr)
             .take(PEERS_MAX)
             .collect();

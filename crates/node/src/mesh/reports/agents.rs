@@ -18,6 +18,8 @@ use crate::trust::identity::verifier::MeshCaller;
 
 /// The calls that wait to be sent to one agent. Further callers wait until their deadline.
 const QUEUED_CALLS_MAX: usize = 16;
+/// A new stream checks this many others on average, and drops those that have ended.
+const CLEANUP_SHARE: usize = 64;
 /// An agent's error message is truncated to this many characters.
 const ERROR_CHARS_MAX: usize = 200;
 
@@ -58,7 +60,10 @@ impl AttachedAgents {
     fn attach(&self, name: NodeName) -> mpsc::Receiver<QueuedCall> {
         let (calls, queue) = mpsc::channel(QUEUED_CALLS_MAX);
         let mut agents = self.lock();
-        agents.retain(|_, calls| !calls.is_closed());
+        // Not on every call, which would be quadratic when all agents connect.
+        if rand::random_range(0..=agents.len() / CLEANUP_SHARE) == 0 {
+            agents.retain(|_, calls| !calls.is_closed());
+        }
         agents.insert(name, calls);
         queue
     }

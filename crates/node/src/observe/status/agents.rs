@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use control_api::v1;
 use mesh_gossip::{NodeMetadata, Peers};
-use mesh_identity::{IdentityRecord, Role, record_key};
+use mesh_identity::{IdentityRecord, Role};
 use model::NodeId;
-use store_mvcc::Image;
 use store_raft::RaftStatus;
 
-use crate::base::state::records;
-use crate::observe::status::metadata::AGENT_ROLE;
+use crate::base::state::info::AGENT_ROLE;
+use crate::base::state::record_cache::Decoded;
 
 /// The nodes that gossip that they are agents. A member is none, whatever is gossiped in its name.
 pub(super) fn gossiped(local: &NodeMetadata, peers: &Peers, raft: &RaftStatus) -> BTreeSet<NodeId> {
@@ -23,16 +22,19 @@ pub(super) fn gossiped(local: &NodeMetadata, peers: &Peers, raft: &RaftStatus) -
 }
 
 /// Sets the agents' role, and adds as DOWN those that have a record but that gossip has not seen.
+/// While the peers are incomplete, those are STALE instead, so that `apply --wait` waits for them.
 /// The labels shown are the record's, because those decide what an agent runs.
 pub(super) fn complete(
-    image: &Image,
+    identities: &[Decoded<IdentityRecord>],
     gossiped: &BTreeSet<NodeId>,
+    is_incomplete: bool,
     nodes: &mut BTreeMap<NodeId, v1::NodeStatus>,
 ) {
-    let identities = records::list(image, record_key::IDENTITIES);
-    let identities = identities
-        .values()
-        .filter_map(|it| it.decode::<IdentityRecord>());
+    let unseen = match is_incomplete {
+        true => v1::ConfigState::Stale,
+        false => v1::ConfigState::Down,
+    };
+    let identities = identities.iter().map(|it| &it.value);
     for agent in identities.filter(|identity| identity.role == Role::Agent) {
         let Some(id) = agent.node_id else { continue };
         // An agent reports its own id, which must not let it rename a server.
@@ -42,11 +44,11 @@ pub(super) fn complete(
         let node = nodes.entry(id).or_insert_with(|| v1::NodeStatus {
             id: id.0,
             role: v1::Role::Agent.into(),
-            state: v1::ConfigState::Down.into(),
+            state: unseen.into(),
             ..v1::NodeStatus::default()
         });
         node.name = agent.name.to_string();
-        node.labels = agent.labels;
+        node.labels = agent.labels.clone();
         if let Some(zone) = node.labels.remove("zone") {
             node.zone = zone;
         }

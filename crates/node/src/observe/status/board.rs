@@ -8,13 +8,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use control_api::v1;
-use mesh_gossip::{Liveness, NodeMetadata, Peers, VoterInfo};
+use mesh_gossip::{Liveness, NodeMetadata, Peers, Via, VoterInfo};
+use mesh_identity::{IdentityRecord, record_key};
 use model::{ConfigRevision, HostPort, MeshId, NodeId};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
 use crate::base::state::hold;
 use crate::base::state::info::client_address;
+use crate::base::state::record_cache::RecordCache;
 use crate::config::staging::waiting::WaitingNodes;
 use crate::observe::status::revision_clock::{RevisionClock, STALE_AFTER};
 use crate::observe::status::{agents, voters};
@@ -24,6 +26,7 @@ use crate::observe::status::{agents, voters};
 pub(crate) struct StatusBoard {
     revisions: Mutex<RevisionClock>,
     waiting: Mutex<WaitingNodes>,
+    identities: RecordCache<IdentityRecord>,
 }
 
 /// The inputs of one status.
@@ -58,6 +61,7 @@ impl StatusBoard {
             let id = peer.metadata.identity.node_id;
             let mut node = describe(&peer.metadata, peer.since);
             node.set_state(match peer.liveness {
+                Liveness::Alive if peer.via == Via::Cell => v1::ConfigState::Unspecified,
                 Liveness::Alive => config_state(&peer.metadata, &revisions, &waiting, inputs.now),
                 Liveness::Down | Liveness::Left => v1::ConfigState::Down,
             });
@@ -82,7 +86,13 @@ impl StatusBoard {
                 voters::apply(voter, node);
             }
         }
-        agents::complete(inputs.image, &agent_ids, &mut nodes);
+        let identities = self.identities.list(inputs.image, record_key::IDENTITIES);
+        agents::complete(
+            &identities,
+            &agent_ids,
+            inputs.peers.is_incomplete,
+            &mut nodes,
+        );
         let agreed = inputs.image.meta().version;
         let leader_name = leader
             .and_then(|id| nodes.get(&id))

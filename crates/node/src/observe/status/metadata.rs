@@ -7,12 +7,9 @@ use model::HostPort;
 use proxy_config::Diagnostic;
 use proxy_server::ListenerOutcome;
 
-use crate::base::state::info::NodeInfo;
+use crate::base::state::info::{AGENT_ROLES, NodeInfo};
 use crate::mesh::membership::bootstrap;
 use crate::mesh::reports::XDS_ROLE;
-
-/// The role that an agent gossips in place of `store`.
-pub(super) const AGENT_ROLE: &str = "agent";
 
 /// This node's identity, with `gossip_addr` as its advertised gossip address.
 pub(crate) fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
@@ -46,7 +43,7 @@ pub(crate) fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {
         identity.roles.push(XDS_ROLE.to_owned());
     }
     if info.is_agent() {
-        identity.roles = vec![AGENT_ROLE.to_owned(), "proxy".to_owned()];
+        identity.roles = AGENT_ROLES.map(str::to_owned).into();
         (identity.client_addr, identity.named_addrs.client) = (None, None);
         (identity.peer_addr, identity.named_addrs.peer) = (None, None);
         identity.bootstrap_expect = None;

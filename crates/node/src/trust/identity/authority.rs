@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_identity::{IdentityRecord, Trust};
+use mesh_identity::{IdentityRecord, Trust, record_key};
 use model::NodeId;
 use store_mvcc::Image;
 use store_server::{Limits, StoreServer};
 use tonic::{Code, Status};
 
 use crate::audit::AuditLog;
+use crate::base::state::record_cache::RecordCache;
 use crate::trust::identity::presence::Presence;
 use crate::trust::identity::registry::{Registry, RegistryWatch};
-use crate::trust::identity::{ca_state, errors, stored};
+use crate::trust::identity::{ca_state, errors};
 use crate::trust::records::{Change, Records};
 use crate::trust::secrets::data_keys::DataKeys;
 
@@ -29,6 +30,7 @@ pub(crate) struct Authority {
     pub(crate) keys: DataKeys,
     pub(crate) limits: Limits,
     pub(crate) registry: RegistryWatch,
+    pub(crate) identities: RecordCache<IdentityRecord>,
     pub(crate) presence: Presence,
     pub(crate) audit: AuditLog,
 }
@@ -60,7 +62,14 @@ impl Authority {
     /// The trust document of `image`.
     pub(crate) fn trust(&self, image: &Image) -> Result<Trust, Status> {
         let mesh = self.server.store().mesh_id();
-        ca_state::trust(image, mesh.ok_or_else(errors::not_ready)?)
+        let identities = self.identities.list(image, record_key::IDENTITIES);
+        ca_state::trust_among(image, mesh.ok_or_else(errors::not_ready)?, &identities)
+    }
+
+    /// The identities of `image`.
+    pub(crate) fn identities(&self, image: &Image) -> Vec<Arc<IdentityRecord>> {
+        let identities = self.identities.list(image, record_key::IDENTITIES);
+        identities.into_iter().map(|it| it.value).collect()
     }
 
     /// Commits the change that `prepare` makes from a linearizable image, and returns its other
@@ -83,10 +92,10 @@ impl Authority {
     /// Returns `id` unless another node has it. Gossip ignores the node id of a removed identity,
     /// so an agent must not claim another's.
     pub(crate) fn unclaimed_node_id(&self, image: &Image, id: NodeId) -> Option<NodeId> {
-        let has_it = |identity: &IdentityRecord| identity.node_id == Some(id);
+        let has_it = |identity: &Arc<IdentityRecord>| identity.node_id == Some(id);
         let is_free = id != NodeId::default()
             && self.server.store().status().member(id).is_none()
-            && !stored::identities(image).iter().any(has_it);
+            && !self.identities(image).iter().any(has_it);
         is_free.then_some(id)
     }
 }

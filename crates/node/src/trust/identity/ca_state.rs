@@ -12,6 +12,7 @@ use store_api::verdict::Proposed;
 use store_mvcc::Image;
 use tonic::Status;
 
+use crate::base::state::record_cache::{Decoded, RecordCache};
 use crate::trust::records::{self, Change, Record};
 use crate::trust::secrets::data_keys::DataKeys;
 
@@ -73,6 +74,16 @@ pub(crate) fn gossip_keys(image: &Image, keys: &DataKeys) -> Result<GossipKeys, 
 
 /// The trust document. This decodes every identity, so keep the result until the records change.
 pub(crate) fn trust(image: &Image, mesh_id: MeshId) -> Result<Trust, Status> {
+    let identities = RecordCache::default().list(image, record_key::IDENTITIES);
+    trust_among(image, mesh_id, &identities)
+}
+
+/// The same, for a caller that has the `identities` of `image`.
+pub(crate) fn trust_among(
+    image: &Image,
+    mesh_id: MeshId,
+    identities: &[Decoded<IdentityRecord>],
+) -> Result<Trust, Status> {
     let ca = ca(image)?;
     let parts = [
         record_key::REMOVALS,
@@ -86,13 +97,11 @@ pub(crate) fn trust(image: &Image, mesh_id: MeshId) -> Result<Trust, Status> {
         .map(|it| it.revision)
         .fold(ca.record.revision, i64::max);
     let mut servers = Vec::new();
-    for record in records::list(image, record_key::IDENTITIES).values() {
-        // Agents and logins come and go without changing the document.
-        if let Some(identity) = record.decode::<IdentityRecord>()
-            && identity.role == mesh_identity::Role::Server
-        {
+    // Agents and logins come and go without changing the document.
+    for record in identities {
+        if record.value.role == mesh_identity::Role::Server {
             revision = revision.max(record.revision);
-            servers.push(identity);
+            servers.push(IdentityRecord::clone(&record.value));
         }
     }
     let [removals, anchor, recovery_key] = parts;

@@ -58,6 +58,7 @@ impl EnrollmentService {
     fn check_name(
         &self,
         image: &Image,
+        identities: &[Arc<IdentityRecord>],
         token: &TokenRecord,
         name: &NodeName,
     ) -> Result<Option<IdentityRecord>, Status> {
@@ -72,7 +73,7 @@ impl EnrollmentService {
                 })
             })
         };
-        let holder = check_name(name, token, &stored::identities(image), is_selected)?;
+        let holder = check_name(name, token, identities, is_selected)?;
         if holder
             .iter()
             .any(|it| self.authority.presence.silence(it.id) < REPLACEABLE_AFTER)
@@ -93,14 +94,15 @@ impl EnrollmentService {
         let (image, now) = (self.authority.records.image().await?, unix_now());
         let (token, identities) = (
             tokens::authenticate(&image, proof)?.value,
-            stored::identities(&image),
+            self.authority.identities(&image),
         );
         if applicant.earlier_join(&token, &identities)?.is_some() {
             return Ok(());
         }
         tokens::check_usable(&token, now)?;
         applicant.record(&token, &identities, now)?;
-        let Some(predecessor) = self.check_name(&image, &token, &applicant.name)? else {
+        let Some(predecessor) = self.check_name(&image, &identities, &token, &applicant.name)?
+        else {
             return Ok(());
         };
         tracing::warn!(name = %applicant.name, "a new machine replaces a node that is down");
@@ -119,19 +121,19 @@ impl EnrollmentService {
     ) -> Result<(Change, api::JoinResponse), Status> {
         let (authority, now) = (&self.authority, unix_now());
         let mut token = tokens::authenticate(image, proof)?;
-        let identities = stored::identities(image);
+        let identities = authority.identities(image);
         let (change, identity) = match applicant.earlier_join(&token.value, &identities)? {
             Some(identity) => (Change::new(), identity.clone()),
             None => {
                 tokens::check_usable(&token.value, now)?;
                 if self
-                    .check_name(image, &token.value, &applicant.name)?
+                    .check_name(image, &identities, &token.value, &applicant.name)?
                     .is_some()
                 {
                     let message = "the node that had this name is still being removed";
                     return Err(errors::error(Code::Unavailable, message));
                 }
-                stored::check_capacity(&identities)?;
+                stored::check_capacity(identities.len())?;
                 let mut identity = applicant.record(&token.value, &identities, now)?;
                 identity.node_id = (identity.node_id)
                     .and_then(|node_id| authority.unclaimed_node_id(image, node_id));
@@ -181,7 +183,7 @@ impl Enrollment for EnrollmentService {
         tokens::check_usable(&token, unix_now())?;
         if !request.name.is_empty() {
             let name = request.name.parse().map_err(errors::invalid)?;
-            self.check_name(&image, &token, &name)?;
+            self.check_name(&image, &self.authority.identities(&image), &token, &name)?;
         }
         let mut peer_error = String::new();
         if token.role == Role::Server && !request.peer_address.is_empty() {

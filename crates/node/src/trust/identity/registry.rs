@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mesh_identity::{GossipKeys, IdentityId, IdentityRecord, SpiffeId, Trust, record_key};
@@ -13,9 +14,14 @@ use tokio::sync::watch;
 
 use crate::base::blocking;
 use crate::base::state::images::ImageStream;
+use crate::base::state::record_cache::{Decoded, RecordCache};
 use crate::trust::identity::{ca_state, stored};
 use crate::trust::records;
 use crate::trust::secrets::data_keys::DataKeys;
+
+/// The pause after reading all identities, for each of them. It keeps a series of joins from
+/// occupying the servers of a large mesh.
+pub(super) const PAUSE_PER_IDENTITY: Duration = Duration::from_micros(50);
 
 /// The newest registry; `None` until the local store has the mesh's CA.
 pub(crate) type RegistryWatch = watch::Receiver<Option<Arc<Registry>>>;
@@ -38,20 +44,26 @@ struct Entry {
 
 impl Registry {
     /// Returns `None` if `image` has no CA.
-    pub(crate) fn of(image: &Image, mesh: MeshId, keys: &DataKeys) -> Option<Self> {
-        let trust = ca_state::trust(image, mesh).ok()?;
-        let entry = |record: IdentityRecord| {
+    pub(crate) fn of(
+        image: &Image,
+        mesh: MeshId,
+        keys: &DataKeys,
+        cache: &RecordCache<IdentityRecord>,
+    ) -> Option<Self> {
+        let identities = cache.list(image, record_key::IDENTITIES);
+        let trust = ca_state::trust_among(image, mesh, &identities).ok()?;
+        let entry = |Decoded { value: record, .. }: Decoded<IdentityRecord>| {
             let spiffe_id = SpiffeId {
                 trust_domain: trust.trust_domain.clone(),
                 role: record.role,
                 id: record.id,
             };
             let key = record.public_key.fingerprint().0;
-            let (spiffe_id, record) = (spiffe_id.to_string(), Arc::new(record));
+            let spiffe_id = spiffe_id.to_string();
             (key, Entry { spiffe_id, record })
         };
         Some(Self {
-            by_key: stored::identities(image).into_iter().map(entry).collect(),
+            by_key: identities.into_iter().map(entry).collect(),
             departures: stored::departures(image).collect(),
             gossip_keys: ca_state::gossip_keys(image, keys).ok(),
             trust_json: trust.to_json().into(),
@@ -80,13 +92,15 @@ pub(crate) async fn follow(
 ) {
     let (mut images, mut key_changes) = (ImageStream::of(&store), keys.changes());
     let mut image = images.next().await.image;
-    let mut is_stale = true;
+    let (mut is_stale, cache) = (true, RecordCache::default());
     loop {
         if let Some(mesh) = store.mesh_id().filter(|_| is_stale) {
-            let (image, keys) = (image.clone(), keys.clone());
-            let built = blocking::run(move || Registry::of(&image, mesh, &keys)).await;
+            let (image, keys, cache) = (image.clone(), keys.clone(), cache.clone());
+            let built = blocking::run(move || Registry::of(&image, mesh, &keys, &cache)).await;
+            let identities = built.as_ref().map_or(0, |it| it.by_key.len() as u32);
             registry.send_replace(built.map(Arc::new));
             is_stale = false;
+            tokio::time::sleep(PAUSE_PER_IDENTITY * identities).await;
         }
         tokio::select! {
             next = images.next() => {

@@ -9,7 +9,7 @@ use crate::trust::identity::errors;
 use crate::trust::records::{self, Change, Record};
 
 /// The number of servers, agents, logins and xDS identities in a mesh.
-const IDENTITIES_MAX: usize = 10_000;
+const IDENTITIES_MAX: usize = 20_000;
 /// Rewritten whenever an identity is added, so that concurrent joins cannot take the same name.
 const LAST_JOIN: &str = "identity/last-join";
 /// The prefix of the servers whose removal has been requested. Each value is the time of the
@@ -63,8 +63,8 @@ pub(crate) fn departures(image: &Image) -> impl Iterator<Item = IdentityId> + us
 }
 
 /// Fails if the mesh can take no further identity.
-pub(crate) fn check_capacity(identities: &[IdentityRecord]) -> Result<(), Status> {
-    if identities.len() >= IDENTITIES_MAX {
+pub(crate) fn check_capacity(identities: usize) -> Result<(), Status> {
+    if identities >= IDENTITIES_MAX {
         let message = format!("the mesh has {IDENTITIES_MAX} identities; remove some");
         return Err(errors::error(Code::FailedPrecondition, message));
     }

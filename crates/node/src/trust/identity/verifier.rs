@@ -218,7 +218,12 @@ mod tests {
             .put(&record_key::identity(viewer.id), &viewer, None);
         let outcome = machine.apply(&Proposal::internal(change.into_command()));
         outcome.result.unwrap();
-        let registry = Registry::of(&machine.image(), MeshId(1), &DataKeys::for_test());
+        let registry = Registry::of(
+            &machine.image(),
+            MeshId(1),
+            &DataKeys::for_test(),
+            &Default::default(),
+        );
         verifier.registry.send_replace(registry.map(Arc::new));
         assert!(matches!(
             verify("viewer", &viewer, &viewer),

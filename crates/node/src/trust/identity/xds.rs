@@ -66,7 +66,7 @@ impl NewXdsIdentity {
                 return Err(errors::error(Code::AlreadyExists, message));
             }
             None => {
-                stored::check_capacity(&identities)?;
+                stored::check_capacity(identities.len())?;
                 let identity = self.record(now);
                 let change = stored::add_identity(Change::new(), image, &identity);
                 (change, identity)

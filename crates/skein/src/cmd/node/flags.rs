@@ -142,6 +142,11 @@ pub(crate) struct Node {
     #[arg(long, value_name = "DURATION|never")]
     pub(super) remove_dead_agents_after: Option<String>,
 
+    /// While this node leads, divide the agents into gossip cells of at most N, once the mesh has
+    /// more than N nodes [default: 16]
+    #[arg(long, value_name = "N")]
+    pub(super) gossip_cell_size: Option<u16>,
+
     /// Interval between comparisons of the members' state while this node leads [default: 10m]
     #[arg(long, visible_alias = "compare-every", value_name = "DURATION|never")]
     #[serde(alias = "compare-every")]
@@ -376,6 +381,7 @@ impl Node {
             remove_dead_agents_after: self
                 .remove_dead_agents_after
                 .or(file.remove_dead_agents_after),
+            gossip_cell_size: self.gossip_cell_size.or(file.gossip_cell_size),
             name: self.name.or(file.name),
             data_dir: self.data_dir.or(file.data_dir),
             client_addr: self.client_addr.or(file.client_addr),

@@ -1,5 +1,7 @@
 //! What a joining node or login asks for, and how much of that its token allows.
 
+use std::sync::Arc;
+
 use control_api::identity::JoinRequest;
 use mesh_identity::{
     Addresses, IdentityId, IdentityRecord, Proof, PublicKey, Role, TokenId, TokenRecord,
@@ -49,10 +51,10 @@ impl Applicant {
     pub(super) fn earlier_join<'a>(
         &self,
         token: &TokenRecord,
-        identities: &'a [IdentityRecord],
+        identities: &'a [Arc<IdentityRecord>],
     ) -> Result<Option<&'a IdentityRecord>, Status> {
         let same_key = |identity: &&IdentityRecord| identity.public_key == self.public_key;
-        match identities.iter().find(same_key) {
+        match identities.iter().map(Arc::as_ref).find(same_key) {
             Some(other) if other.token_id != Some(token.id) || other.name != self.name => {
                 Err(name_refusal(format!(
                     "an interrupted attempt has already joined with this key, as `{}`; repeat it \
@@ -68,7 +70,7 @@ impl Applicant {
     pub(super) fn record(
         &self,
         token: &TokenRecord,
-        identities: &[IdentityRecord],
+        identities: &[Arc<IdentityRecord>],
         now: u64,
     ) -> Result<IdentityRecord, Status> {
         let mut hosts: Vec<String> = self.hosts.iter().map(Host::to_string).collect();
@@ -81,7 +83,7 @@ impl Applicant {
             }
             Role::Server => {}
             Role::Agent => {
-                drop_those_of_servers(&mut hosts, identities);
+                drop_those_of_servers(&mut hosts, identities.iter().map(Arc::as_ref));
                 (addresses.client, addresses.peer) = (None, None);
             }
             Role::Admin | Role::Viewer | Role::Monitor | Role::Xds => {
@@ -110,7 +112,7 @@ impl Applicant {
 pub(super) fn check_name(
     name: &NodeName,
     token: &TokenRecord,
-    identities: &[IdentityRecord],
+    identities: &[Arc<IdentityRecord>],
     is_selected: impl FnOnce() -> bool,
 ) -> Result<Option<IdentityRecord>, Status> {
     let granted = token.labels.get(NAME_LABEL);
@@ -122,6 +124,7 @@ pub(super) fn check_name(
     let has_name = |other: &&IdentityRecord| other.role.is_node() && other.name == *name;
     let holder = identities
         .iter()
+        .map(Arc::as_ref)
         .find(has_name)
         .filter(|_| token.role.is_node());
     let may_replace = |other: &IdentityRecord| {
@@ -204,10 +207,10 @@ mod tests {
     fn a_repeated_request_finds_its_identity_only_with_the_same_token() {
         let (token, other) = (token(Role::Admin, &[]), token(Role::Viewer, &[]));
         let applicant = applicant(&token, "ann", &["a.example"]);
-        let identities = [applicant.record(&token, &[], 0).unwrap()];
+        let identities = [Arc::new(applicant.record(&token, &[], 0).unwrap())];
         assert!(identities[0].hosts.is_empty());
         let earlier = applicant.earlier_join(&token, &identities).unwrap();
-        assert_eq!(earlier, identities.first());
+        assert_eq!(earlier, Some(&*identities[0]));
         assert!(applicant.earlier_join(&other, &identities).is_err());
     }
 
@@ -216,7 +219,7 @@ mod tests {
         let (server, agent) = (token(Role::Server, &[]), token(Role::Agent, &[]));
         let hosts = ["n1.example", "m1.example.", "10.0.0.1"];
         let existing = applicant(&server, "n1", &hosts).record(&server, &[], 0);
-        let existing = [existing.unwrap()];
+        let existing = [Arc::new(existing.unwrap())];
         let hosts = ["N1.example.", "m1.example", "::ffff:10.0.0.1", "a1.example"];
         let joining = applicant(&agent, "a1", &hosts);
         let record = joining.record(&agent, &existing, 0).unwrap();

@@ -7,9 +7,11 @@ use std::time::Duration;
 use mesh_identity::{Certificate, record_key, unix_now};
 
 use crate::base::state::images::ImageStream;
+use crate::base::state::record_cache::RecordCache;
 use crate::base::state::store::StoreHandle;
 use crate::trust::identity::ca_state;
 use crate::trust::identity::local::LocalIdentity;
+use crate::trust::identity::registry::PAUSE_PER_IDENTITY;
 use crate::trust::records;
 use crate::trust::secrets::data_keys::DataKeys;
 
@@ -34,17 +36,19 @@ impl LocalCa {
         let Some(mesh_id) = mesh_id else {
             return std::future::pending().await;
         };
-        let mut is_due = true;
+        let (mut is_due, cache, mut pause) = (true, RecordCache::default(), IMAGE_INTERVAL);
         loop {
             if is_due {
-                if let Ok(trust) = ca_state::trust(&image, mesh_id) {
+                let identities = cache.list(&image, record_key::IDENTITIES);
+                pause = IMAGE_INTERVAL.max(PAUSE_PER_IDENTITY * identities.len() as u32);
+                if let Ok(trust) = ca_state::trust_among(&image, mesh_id, &identities) {
                     identity.update_trust(trust);
                 }
                 if let Ok(keys) = ca_state::gossip_keys(&image, &self.keys) {
                     identity.update_gossip_keys(keys);
                 }
             }
-            tokio::time::sleep(IMAGE_INTERVAL).await;
+            tokio::time::sleep(pause).await;
             is_due = tokio::select! {
                 next = images.next() => {
                     let before = std::mem::replace(&mut image, next.image);
