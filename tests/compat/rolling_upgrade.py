@@ -11,6 +11,7 @@ The laptop's commands and every `skein run` stay on the release throughout. `tes
 import itertools
 import json
 import os
+import re
 import ssl
 import subprocess
 from functools import partial
@@ -24,6 +25,8 @@ from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
 RELEASE = "0.2"
 PAUSE_SECONDS = 0.1
+# So small that the agent gets a cell of its own. The release does not have the flag.
+SMALL_CELLS = "--gossip-cell-size=2"
 
 
 class Writer:
@@ -104,7 +107,19 @@ class Upgrade:
             self.writer.check_copy(server)
         eventually(f"the cluster version is {version}", lambda: self.is_at(version))
         for agent in self.mesh.agents:
+            check_equal("cells before the agent is replaced", self.cells(), 0)
             self.replace(agent, program, version)
+
+    def cells(self) -> int:
+        """The gossip cells that the leader knows."""
+        leader = self.mesh.leader()
+        credentials = leader.data_dir / "credentials"
+        tls = ssl.create_default_context(cafile=credentials / "ca.pem")
+        tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        tls.load_cert_chain(credentials / "cert.pem", credentials / "key.pem")
+        metrics = request(f"https://{leader.address('admin')}/metrics", tls=tls).text
+        check("skein_config_refused" in metrics, f"{leader.name} responds with {metrics[:200]}")
+        return sum(map(int, re.findall(r"^skein_relay_cells (\d+)", metrics, re.MULTILINE)))
 
     def replace(self, node: Node, program: str, version: str) -> None:
         # A service cannot call while its own node is down.
@@ -115,6 +130,7 @@ class Upgrade:
         calls.wait_for_successes(6)
         self.writer.writes.wait_for_successes(3)
         node.program = program
+        node.flags = [it for it in node.flags if it != SMALL_CELLS] + ([] if version == RELEASE else [SMALL_CELLS])
         node.start().wait_until_ready()
         until(f"{node.name} reports {version}", lambda: self.versions()[node.name].startswith(f"{version}."))
         self.mesh.wait_until_synced()
@@ -147,10 +163,13 @@ def main() -> None:
         upgrade = Upgrade(shop)
         shop.mesh.wait_until_synced()
         upgrade.replace_all("skein", version, downgrade=False)
+        eventually("the agent has a gossip cell", lambda: upgrade.cells() == 1)
+        upgrade.wait_for_services()
 
         shop.skein("downgrade", "validate", RELEASE)
         shop.skein("downgrade", "enable", RELEASE)
         eventually("the downgrade has begun", lambda: upgrade.is_at(RELEASE, downgrade=True))
+        eventually("the cell is dissolved", lambda: upgrade.cells() == 0)
         upgrade.replace_all(previous, RELEASE, downgrade=True)
         upgrade.finish()
 

@@ -19,6 +19,8 @@ def check_monitor(deployment: Deployment) -> None:
         for node in deployment.nodes.values():
             response = request(f"https://{node.address('admin')}/metrics", tls=tls)
             check("skein_config_refused" in response.text, f"{node.name} responds with {response.text[:200]}")
+            is_divided = "\nskein_relay_cells 1\n" in response.text or "\nskein_agent_cell 1\n" in response.text
+            check(is_divided, f"{node.name} does not report the agent's gossip cell")
         return True
 
     eventually("the monitor reads every node's metrics", scrapes)
