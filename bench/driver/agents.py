@@ -15,14 +15,15 @@ import subprocess
 import time
 from typing import Any
 
-from . import lossy
-from .process import BenchError, Process, Stage, cpu_seconds, resident_mb, wait_for
+from . import lossy, serf
+from .process import BenchError, Process, Stage, resident_mb, wait_for
 from .table import OURS, Figure, Section, percentile
 
 SERVERS = 3
 LOSS = 0.1
 # Long enough for one change to be saved and gossiped before the next.
 CHANGE_INTERVAL_SECONDS = 1.0
+SETTLE_SECONDS = 15
 QUICKSTART = pathlib.Path(__file__).resolve().parents[2] / "config-examples/quickstart.yaml"
 
 
@@ -34,6 +35,7 @@ class Plan:
     kills: int
     idle_seconds: float
     loss_seconds: float
+    is_idle_only: bool = False
 
 
 @dataclasses.dataclass
@@ -54,6 +56,11 @@ class Node:
                 if at >= since:
                     found.append({**event, **event.get("fields", {}), "time": at})
         return found
+
+    def cell(self) -> int:
+        """Its gossip cell."""
+        moves = self.events("gossiping in a cell", 0)
+        return int(moves[-1]["cell"]) if moves else 0
 
     def connect(self, port: int) -> http.client.HTTPSConnection:
         """A connection to one of its ports, with its own credentials."""
@@ -86,7 +93,7 @@ class Mesh:
         self._wait_ready(founder)
         for number in range(2, SERVERS + 1):
             self._wait_ready(self._start(f"s{number}", "join", token))
-        token = self.run("token", "create", "--role", "agent", "--uses", str(agents)).strip()
+        token = self.run("token", "create", "--role", "agent", "--uses", str(max(agents, 1))).strip()
         for number in range(1, agents + 1):
             self._wait_ready(self._start(f"a{number}", "join", token))
         self.run("apply", "-f", str(QUICKSTART))
@@ -104,11 +111,24 @@ class Mesh:
             raise BenchError(f"skein {' '.join(arguments)}: {done.stderr.strip()}")
         return done.stdout
 
+    def synced(self) -> int:
+        """The number of nodes that run the latest config."""
+        nodes = json.loads(self.run("status", "-o", "json", "--timeout=60s"))["nodes"]
+        return sum(node["state"] == "SYNCED" for node in nodes)
+
     def wait_synced(self) -> None:
-        def is_synced() -> bool:
-            nodes = json.loads(self.run("status", "-o", "json"))["nodes"]
-            return sum(node["state"] == "SYNCED" for node in nodes) == len(self.nodes)
-        wait_for("all nodes are SYNCED", is_synced, seconds=120, rest=0.5)
+        wait_for("all nodes are SYNCED", lambda: self.synced() == len(self.nodes), seconds=120, rest=0.5)
+
+    @staticmethod
+    def change(connection: http.client.HTTPSConnection, number: int) -> None:
+        """Changes a Cluster through the JSON gateway."""
+        cluster = {"kind": "Cluster", "name": "changing", "endpoints": [f"127.0.0.1:{10_000 + number}"]}
+        fields = {"key": "/skein/config/default/Cluster/changing", "value": json.dumps(cluster)}
+        body = json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in fields.items()})
+        connection.request("POST", "/v3/kv/put", body.encode())
+        response = connection.getresponse()
+        if (text := response.read()) and response.status != 200:
+            raise BenchError(f"a config write failed: {text.decode()}")
 
     def _start(self, name: str, *subcommand: str) -> Node:
         high, low = divmod(len(self.nodes), 250)
@@ -137,21 +157,49 @@ def measure(skein: pathlib.Path, folder: pathlib.Path, plan: Plan) -> Any:
     """All figures, as a `Section`."""
     with Stage() as stage:
         mesh = Mesh(stage, skein, folder, plan.agents)
-        figures = [*_idle(mesh, plan), *_propagation(mesh, plan), *_loss(mesh, plan), *_detection(mesh, plan)]
+        figures = _idle(mesh, plan)
+        if not plan.is_idle_only:
+            figures += [*_propagation(mesh, plan), *_loss(mesh, plan), *_detection(mesh, plan)]
         # Stopping one by one would wait for each node's departure to be gossiped.
         for node in mesh.nodes:
             node.process.kill()
-    return Section(f"{SERVERS} servers and {plan.agents} agents", [], figures)
+        if serf.is_installed():
+            pool = serf.start(stage, folder, SERVERS + plan.agents)
+            for figure, value in zip(figures, _idle_cost(pool, len(pool), plan), strict=False):
+                figure.values[serf.NAME] = value
+            for process in pool:
+                process.kill()
+    figures[0].reach("≤ Serf", 1, of=serf.NAME)
+    section = Section(f"{SERVERS} servers and {plan.agents} agents", [serf.NAME], figures)
+    section.name_missing({} if serf.is_installed() else {serf.NAME: "apt-get install serf"})
+    return section
 
 
 def _idle(mesh: Mesh, plan: Plan) -> list[Any]:
     processes = [agent.process for agent in mesh.agents]
-    before = cpu_seconds(processes)
-    time.sleep(plan.idle_seconds)
-    cpu = (cpu_seconds(processes) - before) / plan.idle_seconds / len(processes)
+    cpu, sent = _idle_cost(processes, len(processes), plan)
     resident = max(resident_mb(process) for process in processes)
-    return [Figure("resident memory of the largest idle agent", "MB", {OURS: resident}).reach("≤ 25 MB", 25),
-            Figure("CPU of an idle agent", "% of a core", {OURS: 100 * cpu})]
+    return [Figure("CPU of an idle agent", "% of a core", {OURS: cpu}),
+            Figure("idle traffic of the whole mesh per agent", "kB/s", {OURS: sent}).reach("≤ 5 kB/s", 5),
+            Figure("resident memory of the largest idle agent", "MB", {OURS: resident}).reach("≤ 25 MB", 25)]
+
+
+def _idle_cost(processes: list[Process], agents: int, plan: Plan) -> tuple[float, float]:
+    """The CPU of these processes in percent, and all traffic of this namespace in kB/s, each per agent."""
+    def totals() -> tuple[float, float]:
+        # Clock ticks are too coarse for an idle process.
+        threads = (path for it in processes for path in pathlib.Path(f"/proc/{it.pid}/task").glob("*/schedstat"))
+        nanoseconds = sum(int(path.read_text().split()[0]) for path in threads)
+        devices = pathlib.Path("/proc/net/dev").read_text().splitlines()
+        sent = next(int(line.partition(":")[2].split()[8]) for line in devices if line.strip().startswith("lo:"))
+        return nanoseconds / 1e7, sent / 1000
+
+    # Long enough for the gossip about the last join to end, and for idle threads to exit.
+    time.sleep(SETTLE_SECONDS)
+    before = totals()
+    time.sleep(plan.idle_seconds)
+    cpu, sent = ((now - then) / plan.idle_seconds / agents for now, then in zip(totals(), before, strict=True))
+    return cpu, sent
 
 
 def _propagation(mesh: Mesh, plan: Plan) -> list[Any]:
@@ -159,15 +207,9 @@ def _propagation(mesh: Mesh, plan: Plan) -> list[Any]:
     connection = mesh.nodes[0].connect(2379)
     connection.connect()
     for number in range(plan.changes):
-        cluster = {"kind": "Cluster", "name": "changing", "endpoints": [f"127.0.0.1:{10_000 + number}"]}
-        fields = {"key": "/skein/config/default/Cluster/changing", "value": json.dumps(cluster)}
-        body = json.dumps({name: base64.b64encode(text.encode()).decode() for name, text in fields.items()})
         sent = time.time()
-        connection.request("POST", "/v3/kv/put", body.encode())
-        response = connection.getresponse()
+        mesh.change(connection, number)
         writes.append((sent, time.time()))
-        if (text := response.read()) and response.status != 200:
-            raise BenchError(f"a config write failed: {text.decode()}")
         time.sleep(CHANGE_INTERVAL_SECONDS)
     connection.close()
     mesh.wait_synced()
@@ -205,18 +247,21 @@ def _loss(mesh: Mesh, plan: Plan) -> list[Any]:
 
 
 def _detection(mesh: Mesh, plan: Plan) -> list[Any]:
-    def detected(victim: Node, since: float) -> float | None:
+    def detected(victim: Node, observers: list[Node], since: float) -> float | None:
         times = [[event["time"] for event in node.events("peer is down", since) if event["peer"] == victim.name]
-                 for node in mesh.nodes]
+                 for node in observers]
         return float(max(each[0] for each in times)) if all(times) else None
 
     def kill(victim: Node) -> float:
         mesh.nodes.remove(victim)
+        # An agent knows only the servers and its own cell.
+        observers = [node for node in mesh.nodes if not victim.cell() or node.cell() in (0, victim.cell())]
         killed = time.time()
         victim.process.kill()
         # Reading the logs any earlier would compete with the nodes.
         time.sleep(5)
-        return float(wait_for(f"{victim.name} is DOWN everywhere", lambda: detected(victim, killed), rest=1)) - killed
+        down = wait_for(f"{victim.name} is DOWN everywhere", lambda: detected(victim, observers, killed), rest=1)
+        return float(down) - killed
 
     victims = [*mesh.agents[:plan.kills - 1], mesh.nodes[SERVERS - 1]]
     slowest = max(kill(victim) for victim in victims)

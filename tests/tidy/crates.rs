@@ -50,6 +50,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("node", 8, ""),
     ("skein", 9, ""),
     ("bench", 9, ""),
+    ("simulated-agents", 9, ""),
     ("jepsen", 9, ""),
     ("released-clients", 9, ""),
     ("tidy", 9, ""),

@@ -1,0 +1,53 @@
+//! What the agents of this process have seen.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// The connections on which the server has responded.
+    open: AtomicU32,
+    /// For each config revision, how many agents have received it, and the Unix time of the last.
+    revisions: Mutex<BTreeMap<u64, (u32, f64)>>,
+}
+
+/// Counts a connection until it is dropped.
+pub(crate) struct Open<'a>(&'a Tally);
+
+impl Tally {
+    pub(crate) fn open(&self) -> Open<'_> {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        Open(self)
+    }
+
+    pub(crate) fn receive(&self, revision: u64) {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let mut revisions = self
+            .revisions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (agents, last) = revisions.entry(revision).or_default();
+        (*agents, *last) = (*agents + 1, now.unwrap_or_default().as_secs_f64());
+    }
+
+    /// The open connections, and the newest revision with its agents and time.
+    pub(crate) fn report(&self) -> Value {
+        let revisions = self
+            .revisions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (revision, (agents, time)) = revisions.last_key_value().unwrap_or((&0, &(0, 0.0)));
+        let open = self.open.load(Ordering::Relaxed);
+        json!({"open": open, "revision": revision, "agents": agents, "time": time})
+    }
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
