@@ -3,14 +3,15 @@
 use crate::error::StreamError;
 use crate::hpack::FieldWriter;
 use crate::message::RequestLine;
-use crate::state::{Phase, Shared};
+use crate::sharing::{OneThread, Sharing};
+use crate::state::Phase;
 use crate::stream::Stream;
 
 /// Opens streams. After it is dropped, the connection closes when its last stream has ended.
 #[derive(Debug)]
-pub struct Client(pub(crate) Shared);
+pub struct Client<S: Sharing = OneThread>(pub(crate) S);
 
-impl Client {
+impl<S: Sharing> Client<S> {
     /// Sends a request head, whose regular fields `write` adds. Fails with
     /// [`StreamError::NotProcessed`] if the connection is closing or has no capacity.
     pub fn send_request(
@@ -18,45 +19,45 @@ impl Client {
         line: RequestLine<'_>,
         end_stream: bool,
         write: impl FnOnce(&mut FieldWriter<'_>),
-    ) -> Result<Stream, StreamError> {
-        let key = self.0.borrow_mut().send_request(line, end_stream, write)?;
+    ) -> Result<Stream<S>, StreamError> {
+        let key = self.0.state().send_request(line, end_stream, write)?;
         Ok(Stream::new(self.0.clone(), key))
     }
 
     /// False after a GOAWAY or a close, and when the connection should be replaced.
     pub fn is_usable(&self) -> bool {
-        let state = self.0.borrow();
+        let state = self.0.state();
         state.phase == Phase::Open && !state.should_retire()
     }
 
     /// Whether the connection has ended with an error, which any of its requests may have caused.
     pub fn has_failed(&self) -> bool {
-        self.0.borrow().has_failed
+        self.0.state().has_failed
     }
 
     /// How many streams this side has reset.
     pub fn resets_sent(&self) -> u64 {
-        self.0.borrow().output.resets
+        self.0.state().output.resets
     }
 
     /// The size of the largest header list that the server accepts, if it has announced one.
     pub fn header_list_limit(&self) -> Option<usize> {
-        self.0.borrow().peer.list_bytes_max
+        self.0.state().peer.list_bytes_max
     }
 
     /// How many streams may have handles at once. `None` until the server's SETTINGS have arrived.
     pub fn stream_limit(&self) -> Option<usize> {
-        self.0.borrow().stream_limit()
+        self.0.state().stream_limit()
     }
 
     /// Whether the server's SETTINGS have enabled extended CONNECT (RFC 8441).
     pub fn supports_extended_connect(&self) -> bool {
-        self.0.borrow().peer.supports_extended_connect
+        self.0.state().peer.supports_extended_connect
     }
 }
 
-impl Drop for Client {
+impl<S: Sharing> Drop for Client<S> {
     fn drop(&mut self) {
-        self.0.borrow_mut().drain();
+        self.0.state().drain();
     }
 }

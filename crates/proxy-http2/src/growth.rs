@@ -3,8 +3,8 @@
 //! A window grows when much of it arrives within one round trip and the reader keeps up. While
 //! most of the budget is free it grows in one large step, because each step costs a round trip.
 
-use std::cell::Cell;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// A shorter body is not worth measuring. This is half of what a client can send before SETTINGS.
@@ -18,7 +18,7 @@ const LARGE_STEP: usize = 32;
 #[derive(Debug, Clone, Default)]
 pub struct WindowBudget {
     total: usize,
-    used: Rc<Cell<usize>>,
+    used: Arc<AtomicUsize>,
 }
 
 impl WindowBudget {
@@ -26,12 +26,12 @@ impl WindowBudget {
     pub fn new(total: usize) -> Self {
         Self {
             total,
-            used: Rc::default(),
+            used: Arc::default(),
         }
     }
 
     pub(crate) fn used(&self) -> usize {
-        self.used.get()
+        self.used.load(Ordering::Relaxed)
     }
 
     /// The most that a window with this loan may have: a quarter of what the others leave.
@@ -49,8 +49,10 @@ impl WindowBudget {
 
     /// Changes a loan. It may grow only up to its [share](Self::share).
     pub fn set_loan(&self, loan: &mut usize, bytes: usize) {
-        self.used.update(|used| used - *loan + bytes);
-        *loan = bytes;
+        if bytes != *loan {
+            let change = bytes.wrapping_sub(std::mem::replace(loan, bytes));
+            self.used.fetch_add(change, Ordering::Relaxed);
+        }
     }
 }
 

@@ -1,8 +1,8 @@
-//! HTTP/2 (RFC 9113) and HPACK (RFC 7541) for the proxy's clients and upstreams, without I/O.
+//! HTTP/2 (RFC 9113) and HPACK (RFC 7541) for the proxy and the store's ports, without I/O.
 //!
 //! The task that owns a socket passes received bytes to its [`Connection`], and writes what that
 //! has queued. Requests are opened with a [`Client`] or accepted from the connection, and each has
-//! a [`Stream`]. All three are handles to the same state, and stay on one thread.
+//! a [`Stream`]. All three are handles to the same state; [`Sharing`] determines whether they are `Send`.
 //!
 //! Every buffer is bounded, by flow control or by a limit next to it. Timeouts are the caller's
 //! job. Server push is refused and priorities are ignored.
@@ -21,6 +21,7 @@ mod hpack;
 mod message;
 mod output;
 mod section;
+mod sharing;
 mod state;
 mod stream;
 mod token_bucket;
@@ -35,6 +36,7 @@ pub use growth::WindowBudget;
 pub use hpack::FieldWriter;
 pub use message::{Flaw, Request, RequestLine, Response};
 pub use section::Section;
+pub use sharing::{AnyThread, OneThread, Sharing};
 pub use state::wakeup::Wakeup;
 pub use stream::Stream;
 pub use token_bucket::TokenBucket;

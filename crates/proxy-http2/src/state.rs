@@ -13,9 +13,7 @@ mod streams;
 pub(crate) mod wakeup;
 mod windows;
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
 
 use self::control::{PeerSettings, Ping};
 use self::headers::PartialBlock;
@@ -40,8 +38,6 @@ const UNREAD_HEAD_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The payload of the PING that follows the first GOAWAY of a graceful shutdown.
 const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
 
-pub(crate) type Shared = Rc<RefCell<State>>;
-
 /// Our side of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -62,13 +58,14 @@ pub(crate) enum Phase {
 
 /// One connection and its streams.
 #[derive(Debug)]
-pub(crate) struct State {
+pub struct State {
     pub(crate) role: Role,
     pub(crate) config: Config,
     pub(crate) phase: Phase,
     pub(crate) error: Option<ConnectionError>,
     /// The peer has sent GOAWAY with an error, or the connection ended with open streams.
     pub(crate) has_failed: bool,
+    pub(crate) discards_trailers: bool,
     pub(crate) peer: PeerSettings,
     pub(crate) ping: Ping,
     pub(crate) streams: Streams,
@@ -100,18 +97,21 @@ pub(crate) struct State {
     send_window: SendWindow,
     /// The keys of the streams that have a backlog and may send, in the order of their turns.
     send_queue: VecDeque<usize>,
+    /// The memory of the backlogs of all streams.
+    backlog_bytes: usize,
     /// The size of the output that received frames have caused, since it was last empty.
     provoked_bytes: usize,
 }
 
 impl State {
-    pub(crate) fn new(role: Role, config: Config) -> Shared {
+    pub(crate) fn new(role: Role, config: Config) -> Self {
         let mut state = Self {
             role,
             config,
             phase: Phase::Open,
             error: None,
             has_failed: false,
+            discards_trailers: false,
             peer: PeerSettings::default(),
             ping: Ping::default(),
             streams: Streams::default(),
@@ -133,6 +133,7 @@ impl State {
             growth: Growth::default(),
             send_window: SendWindow::new(DEFAULT_WINDOW),
             send_queue: VecDeque::new(),
+            backlog_bytes: 0,
             provoked_bytes: 0,
         };
         match role {
@@ -140,7 +141,7 @@ impl State {
             Role::Client => state.output.preface(),
         }
         state.send_settings();
-        Rc::new(RefCell::new(state))
+        state
     }
 
     /// Whether more input may be processed now.

@@ -141,6 +141,9 @@ impl State {
         {
             return self.stream_error(id, Reason::PROTOCOL_ERROR, error);
         }
+        if self.discards_trailers {
+            inbound.trailers = None;
+        }
         self.close_if_done(key);
         Ok(())
     }

@@ -15,6 +15,8 @@ pub(crate) struct Outbound {
     pub(super) window: SendWindow,
     /// Data that waits for the connection's window, or for capacity in the output.
     pub(super) backlog: BytesMut,
+    /// The largest size of the backlog since it was last empty. Its memory is freed only then.
+    backlog_peak: usize,
     /// The writer has ended the stream. END_STREAM follows the backlog.
     pub(super) is_ended: bool,
     /// The trailers that follow the backlog.
@@ -32,6 +34,7 @@ impl Outbound {
         Self {
             window: SendWindow::new(window),
             backlog: BytesMut::new(),
+            backlog_peak: 0,
             is_ended: false,
             trailers: None,
             is_queued: false,
@@ -44,6 +47,25 @@ impl Outbound {
     pub(crate) fn capacity(&self) -> usize {
         let limit = self.window.available().min(BACKLOG_BYTES_MAX);
         limit.saturating_sub(self.backlog.len())
+    }
+
+    /// Adds to the backlog, and returns by how much its memory has grown.
+    pub(super) fn queue(&mut self, data: &[u8]) -> usize {
+        self.backlog.extend_from_slice(data);
+        let growth = self.backlog.len().saturating_sub(self.backlog_peak);
+        self.backlog_peak += growth;
+        growth
+    }
+
+    /// Discards the backlog, and returns the memory that [`Self::queue`] has reported.
+    pub(super) fn free_backlog(&mut self) -> usize {
+        self.backlog = BytesMut::new();
+        std::mem::take(&mut self.backlog_peak)
+    }
+
+    /// Whether all data that the writer has passed is in the output.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.backlog.is_empty()
     }
 
     /// Whether END_STREAM is in the output.

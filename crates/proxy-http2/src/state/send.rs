@@ -78,7 +78,7 @@ impl State {
             false => 0,
         };
         let (direct, rest) = data.split_at(data.len().min(capacity));
-        outbound.backlog.extend_from_slice(rest);
+        self.backlog_bytes += outbound.queue(rest);
         if !direct.is_empty() || outbound.is_complete() {
             outbound.window.take(direct.len());
             self.send_window.take(direct.len());
@@ -126,6 +126,11 @@ impl State {
         self.output.shrink();
         self.streams.shrink();
         self.incoming.shrink_to(4);
+    }
+
+    /// The body data that the streams hold: unread, or waiting for its turn in the output.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.receive_window.unread() + self.backlog_bytes
     }
 
     /// False if the window overflows.
@@ -177,7 +182,7 @@ impl State {
         }
         outbound.backlog.advance(count);
         if outbound.backlog.is_empty() {
-            outbound.backlog = Default::default();
+            self.backlog_bytes -= outbound.free_backlog();
         }
         outbound.window.take(count);
         self.send_window.take(count);

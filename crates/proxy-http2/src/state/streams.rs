@@ -5,7 +5,9 @@
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
+use std::task::Poll;
 
+use bytes::Bytes;
 use slab::Slab;
 
 use super::inbound::{Expected, Inbound};
@@ -27,6 +29,18 @@ pub(crate) struct StreamState {
     pub(crate) error: Option<StreamError>,
     pub(crate) inbound: Inbound,
     pub(crate) outbound: Outbound,
+}
+
+impl StreamState {
+    /// See [`crate::Stream::poll_data`].
+    pub(crate) fn next_data(&mut self) -> Poll<Result<Option<Bytes>, StreamError>> {
+        match (self.inbound.take_data(), self.error) {
+            (Some(data), _) => Poll::Ready(Ok(Some(data))),
+            _ if self.inbound.is_ended() => Poll::Ready(Ok(None)),
+            (None, Some(error)) => Poll::Ready(Err(error)),
+            (None, None) => Poll::Pending,
+        }
+    }
 }
 
 /// The streams, by key.
@@ -174,7 +188,7 @@ impl State {
     pub(super) fn fail_stream(&mut self, key: usize, error: StreamError) {
         let stream = &mut self.streams[key];
         stream.error = Some(error);
-        stream.outbound.backlog = Default::default();
+        self.backlog_bytes -= stream.outbound.free_backlog();
         stream.inbound.wakeup.wake();
         stream.outbound.on_capacity.wake();
         stream.outbound.on_error.wake();
