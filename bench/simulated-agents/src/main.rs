@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Parser;
+use lifecycle::Executor;
 use mesh_gossip::KeyRing;
 use mesh_identity::client::{Applicant, Enrollment};
 use mesh_identity::{KeyPair, Token};
@@ -55,10 +56,14 @@ struct Arguments {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    let socket = UdpSocket::bind(arguments.gossip_addr).await?;
+    // On the thread that makes the handshakes, pings would go unanswered while agents connect.
+    let pings = Executor::start("pings")?;
+    let socket = std::net::UdpSocket::bind(arguments.gossip_addr)?;
+    socket.set_nonblocking(true)?;
+    let socket = pings.enter(|| UdpSocket::from_std(socket))?;
     let (address, tally) = (socket.local_addr()?, Arc::<Tally>::default());
     let (agents, keys) = join(arguments, address, &tally).await?;
-    tokio::spawn(mesh_gossip::respond_to_pings(socket, keys));
+    pings.enter(|| tokio::spawn(mesh_gossip::respond_to_pings(socket, keys)));
 
     let mut connections = JoinSet::new();
     let mut commands = BufReader::new(tokio::io::stdin()).lines();

@@ -1,4 +1,4 @@
-//! Paces new connections, so that a burst of TLS handshakes does not delay Raft or open connections.
+//! Paces new connections, so that a burst of TLS handshakes does not make all of them time out.
 //!
 //! The newest connection is served first. In order of arrival, every client of a long queue would
 //! time out just before its handshake, and retry at the end of the queue.
@@ -8,8 +8,11 @@ use std::io;
 use std::net::SocketAddr;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::handshakes;
 
 /// The listen backlog, capped by `somaxconn`. The usual 128 fills within milliseconds when many
 /// clients connect at once, and a client whose SYN is dropped retries only after a second.
@@ -18,7 +21,7 @@ const BACKLOG: i32 = 4096;
 /// The accepted connections that may wait. Further ones stay in the listen backlog.
 const WAITING_MAX: usize = 2048;
 
-/// The connections that start before the runtime's other tasks run again.
+/// The connections that start before their handshakes, and the runtime's other tasks, get to run.
 const STARTS_PER_YIELD: u32 = 16;
 
 type Connection = (TcpStream, SocketAddr);
@@ -28,16 +31,21 @@ pub(crate) struct AcceptQueue {
     listener: TcpListener,
     waiting: VecDeque<Connection>,
     started: u32,
+    has_tls: bool,
+    /// Completes when the handshakes of the connections that have started have had their turn.
+    pause: Option<BoxFuture<'static, ()>>,
 }
 
 impl AcceptQueue {
-    pub(crate) fn new(listener: TcpListener) -> Self {
+    pub(crate) fn new(listener: TcpListener, has_tls: bool) -> Self {
         // The socket is already listening, so this only raises the backlog. The port works without it.
         let _ = SockRef::from(&listener).listen(BACKLOG);
         Self {
             listener,
             waiting: VecDeque::new(),
             started: 0,
+            has_tls,
+            pause: None,
         }
     }
 
@@ -45,7 +53,12 @@ impl AcceptQueue {
     pub(crate) async fn next(&mut self) -> io::Result<Connection> {
         if self.started == STARTS_PER_YIELD {
             self.started = 0;
-            tokio::task::yield_now().await;
+            let turn = handshakes::run(self.has_tls, tokio::task::yield_now());
+            self.pause = Some(tokio::task::yield_now().then(|()| turn).map(drop).boxed());
+        }
+        if let Some(pause) = &mut self.pause {
+            pause.await;
+            self.pause = None;
         }
         if self.waiting.len() > WAITING_MAX / 2 {
             self.close_abandoned();
@@ -99,7 +112,7 @@ mod tests {
     async fn burst(count: u32) -> (AcceptQueue, Vec<std::net::TcpStream>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let mut queue = AcceptQueue::new(listener);
+        let mut queue = AcceptQueue::new(listener, false);
         let connect = |_| std::net::TcpStream::connect(address).unwrap();
         let clients = (0..=count).map(connect).collect();
         // The runtime has to notice that the listener is ready.

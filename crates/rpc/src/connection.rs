@@ -1,13 +1,7 @@
-//! An accepted connection: protocol detection, a workaround for etcdctl 3.4, and lingering close.
+//! An accepted connection: protocol detection and lingering close.
 //!
 //! A connection that does not start with the port's protocol (TLS or HTTP) is counted as a mismatch
 //! and closed without a log line.
-//!
-//! Given an endpoint as a URL, etcdctl 3.4 sends the whole URL as the authority (`:authority:
-//! http://host:port`), which HTTP/2 rejects as malformed. The authority is not used here, so it is
-//! rewritten in place, at the same length, before HTTP/2 sees it. Only the first request needs
-//! this, because later ones refer to its HPACK table entry. HTTP/1.1 is not changed. The same
-//! applies to gRPC's C core, which sends all addresses of an `ipv4:` target.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -32,11 +26,11 @@ const LINGER: Duration = Duration::from_secs(1);
 /// How long a client has to reveal its protocol: the same as the HTTP/1.1 header timeout.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A connection whose first request has a well-formed authority.
+/// A connection to a port.
 #[derive(Debug)]
 pub(crate) struct Connection<S> {
     stream: S,
-    /// `None` once the first request has been passed on.
+    /// `None` once the protocol is known and its bytes have been passed on.
     preamble: Option<Preamble>,
     /// `None` once the protocol is known.
     deadline: Option<Pin<Box<Sleep>>>,

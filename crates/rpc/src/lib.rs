@@ -1,4 +1,5 @@
 //! The gRPC server behind the client port and the peer port: connections, calls and dispatch.
+//! Also the client connection that members use to call each other.
 //!
 //! This crate knows no concrete service. The code generated from the `.proto` files builds on it,
 //! and the node passes in a [`Handler`].
@@ -9,6 +10,7 @@ mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gzip;
+mod handshakes;
 mod http2;
 mod identity;
 mod memory;
@@ -22,6 +24,7 @@ mod timeout;
 
 pub use connection::Protocols;
 pub use gzip::decompressed;
+pub use http2::client::{Channel, ChannelSettings};
 pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;

@@ -5,7 +5,7 @@
 //! calls use tonic's codec.
 
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -42,7 +42,10 @@ where
     H: FnOnce(Request<Req>) -> F + Send + 'static,
     F: Future<Output = MethodResult<Resp>> + Send + 'static,
 {
-    Box::pin(async move {
+    // A handler's future has kilobytes, which each move would copy. It is therefore constructed on
+    // the heap, and pinned where it is.
+    let memory = Box::new_uninit();
+    let call = Box::write(memory, async move {
         let (mut head, body) = decompressed(call, limits.request).into_parts();
         let observer = observer(&head.extensions).cloned();
         let message = read_message(body, limits.request).await;
@@ -61,14 +64,18 @@ where
         };
         let deadline = client_timeout(&head.headers);
         let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
-        let handling = handler(Request::from_parts(metadata, head.extensions, message));
-        let responding = async {
+        let handling = pin!(handler(Request::from_parts(
+            metadata,
+            head.extensions,
+            message
+        )));
+        let responding = pin!(async {
             let response = handling.await?;
             if let Some(observer) = &observer {
                 observer.response(response.get_ref());
             }
             encode_response(response, limits.answer).await
-        };
+        });
         let result = match deadline {
             None => responding.await,
             Some(deadline) => tokio::time::timeout(deadline, responding)
@@ -76,7 +83,8 @@ where
                 .unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))),
         };
         result.unwrap_or_else(Status::into_http)
-    })
+    });
+    Box::into_pin(call)
 }
 
 /// Serves a server-streaming call.

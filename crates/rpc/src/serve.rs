@@ -23,7 +23,8 @@ use tonic::codegen::http;
 
 use crate::accept::AcceptQueue;
 use crate::connection::{Connection, Protocols};
-use crate::http2::{self, CloseReason};
+use crate::handshakes;
+use crate::http2::server::{self, CloseReason};
 use crate::identity::with_identity;
 use crate::memory::backlog::TrackedRequestBody;
 use crate::memory::budget::{CONNECTION, ConnectionBudget, PortBudget};
@@ -85,7 +86,7 @@ pub async fn serve(
     handler: Arc<dyn Handler>,
     mut shutdown: Shutdown,
 ) {
-    let mut queue = AcceptQueue::new(listener);
+    let mut queue = AcceptQueue::new(listener, port.tls.is_some());
     let connection_shutdown = shutdown.clone();
     let budget = Arc::<PortBudget>::default();
     // Dropping this aborts the remaining connections.
@@ -195,17 +196,19 @@ impl Accepted {
         let identity = stream.client_identity();
         let (mismatches, budget) = (self.mismatches.clone(), self.budget.clone());
         let mut connection = Connection::new(stream, self.port.protocols, mismatches, budget);
-        let is_http2 = tokio::select! {
+        let opening = async move { Some((connection.is_http2().await.ok()?, connection)) };
+        let opened = tokio::select! {
             biased;
-            is_http2 = connection.is_http2() => is_http2.map_err(|_| CloseReason::Lost)?,
+            opened = handshakes::run(self.port.tls.is_some(), Box::pin(opening)) => opened,
             () = &mut drain => return Ok(()),
         };
+        let (is_http2, connection) = opened.flatten().ok_or(CloseReason::Lost)?;
         let is_mesh_port = self.port.tls.as_ref().is_some_and(Acceptor::is_mesh);
         let handler = with_identity(Arc::clone(&self.handler), &identity, is_mesh_port);
         // Boxed, so that a connection allocates the state of only one protocol.
         let serving: BoxFuture<'_, _> = if is_http2 {
             let (calls_max, budget) = (self.port.calls_max, self.budget.clone());
-            Box::pin(http2::serve(connection, calls_max, handler, budget, drain))
+            Box::pin(server::serve(connection, calls_max, handler, budget, drain))
         } else {
             Box::pin(serve_http1(connection, handler, drain).map_err(|_| CloseReason::Lost))
         };

@@ -32,11 +32,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use rpc::Channel;
 use store_api::skeinpb::raft_client::RaftClient;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
 
 use crate::retention::RetentionSignals;
 use crate::snapshot::{SnapshotFile, chunks};

@@ -1,61 +1,50 @@
-//! Keep-alive pings that detect a dead client.
+//! Keep-alive pings that detect a dead peer.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// A connection is pinged after an interval of this length without requests.
-const INTERVAL: Duration = Duration::from_secs(30);
-/// How long the client has to respond.
-const TIMEOUT: Duration = Duration::from_secs(20);
-
+/// Decides when to ping, and when to give up. Any input counts as the response to a ping.
 pub(super) struct Keepalive {
-    pings: Option<PingPong>,
+    /// A connection is pinged after this long without input.
+    interval: Duration,
+    /// How long the peer has to respond.
+    timeout: Duration,
     timer: Pin<Box<Sleep>>,
-    /// A call or request data arrived in this interval.
-    is_active: bool,
-    awaits_pong: bool,
+    last_input: Instant,
+    awaits_input: bool,
 }
 
 impl Keepalive {
-    pub(super) fn new(pings: Option<PingPong>) -> Self {
+    pub(super) fn new(interval: Duration, timeout: Duration) -> Self {
         Self {
-            pings,
-            timer: Box::pin(sleep(INTERVAL)),
-            is_active: false,
-            awaits_pong: false,
+            interval,
+            timeout,
+            timer: Box::pin(sleep(interval)),
+            last_input: Instant::now(),
+            awaits_input: false,
         }
     }
 
-    pub(super) fn note_activity(&mut self) {
-        self.is_active = true;
+    pub(super) fn note_input(&mut self) {
+        (self.last_input, self.awaits_input) = (Instant::now(), false);
     }
 
-    /// Ready when a ping has timed out.
-    pub(super) fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(pings) = &mut self.pings else {
-            return Poll::Pending;
-        };
+    /// Calls `ping` when one is due. Ready when it has timed out.
+    pub(super) fn poll_timeout(&mut self, context: &mut Context<'_>, ping: impl Fn()) -> Poll<()> {
         loop {
-            if self.awaits_pong && pings.poll_pong(context).is_ready() {
-                (self.awaits_pong, self.is_active) = (false, false);
-                self.timer.as_mut().reset(Instant::now() + INTERVAL);
-            }
             ready!(self.timer.as_mut().poll(context));
-            let wait = if self.awaits_pong {
+            if self.awaits_input {
                 return Poll::Ready(());
-            } else if std::mem::take(&mut self.is_active) {
-                INTERVAL
-            } else {
-                // It fails only on a connection that is closing anyway.
-                let _ = pings.send_ping(Ping::opaque());
-                self.awaits_pong = true;
-                TIMEOUT
-            };
-            self.timer.as_mut().reset(Instant::now() + wait);
+            }
+            let (now, mut next) = (Instant::now(), self.last_input + self.interval);
+            if next <= now {
+                ping();
+                (next, self.awaits_input) = (now + self.timeout, true);
+            }
+            self.timer.as_mut().reset(next);
         }
     }
 }

@@ -38,6 +38,14 @@ impl BacklogGuard {
         connection.add_backlog(bytes);
         Some(Self { bytes, connection })
     }
+
+    /// Changes the charge.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        match std::mem::replace(&mut self.bytes, bytes) {
+            before if before < bytes => self.connection.add_backlog(bytes - before),
+            before => self.connection.remove_backlog(before - bytes),
+        }
+    }
 }
 
 impl Drop for BacklogGuard {

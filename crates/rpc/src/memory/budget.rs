@@ -30,7 +30,7 @@ const UNREAD_BYTES_MAX: u32 = 64 << 20;
 const PORT_UNREAD_BYTES_MAX: u32 = 8 * UNREAD_BYTES_MAX;
 
 /// Smaller responses need no reservation; they count towards the backlog instead.
-const RESERVED_BYTES_MIN: usize = 16 << 10;
+pub(crate) const RESERVED_BYTES_MIN: usize = 16 << 10;
 
 /// Above this backlog on a port, stalled clients are evicted.
 const BACKLOG_SOFT_LIMIT: usize = 256 << 20;
@@ -162,8 +162,8 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for ReservedBytes<T> {
 }
 
 impl Reservation {
-    /// Ties the reservation to `bytes`. HTTP/2 buffers them long after it has polled the body, so
-    /// the capacity is released only when they are written or dropped.
+    /// Ties the reservation to `bytes`. They outlive the body for as long as the client does not
+    /// read, so the capacity is released only when they are written or dropped.
     pub fn attach(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         let claim = &self.0.claim;
         claim

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use rpc::Channel;
 use store_api::skeinpb::raft_client::RaftClient;
-use tonic::transport::Channel;
 
 use super::Links;
 use crate::status::Member;

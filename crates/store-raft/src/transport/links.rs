@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use model::NodeId;
 use prost::Message;
+use rpc::Channel;
 use store_api::skeinpb::raft_client::RaftClient;
 use store_disk::Histogram;
 use tls::Dialer;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::{CallResult, connection, unreachable};

@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{ConfigRevision, MeshId, NodeId};
+use rpc::{Channel, ChannelSettings};
 use store_api::errors;
 use store_api::skeinpb as pb;
 use store_api::skeinpb::change_members_request::Change;
@@ -20,7 +21,6 @@ use store_raft::{Leader, RaftStatus, convert};
 use tls::Dialer;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use crate::forward::sender::{ProposalSender, SendError};
@@ -33,13 +33,12 @@ use crate::request::response::{CommandResponse, WriteOutcome, is_importing};
 pub(crate) const MESH_KEY: &str = "skein-mesh-id";
 /// How long to wait for one node's response. A membership change commits in far less.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The connect timeout, including DNS and TLS. It allows for a slow link.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The largest that HTTP/2 allows. h2 closes a connection once short DATA frames have cost half of
-/// this, and never refunds those of a cancelled call. Memory is bounded by each stream's window.
-const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
-/// The interval and timeout of keep-alive pings, so that a dead host is noticed in seconds.
-const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// The connect timeout allows for a slow link, and the pings notice a dead host in seconds.
+const CHANNEL_SETTINGS: ChannelSettings = ChannelSettings {
+    connect_timeout: Duration::from_secs(2),
+    ping_interval: Duration::from_secs(2),
+    ping_timeout: Duration::from_secs(2),
+};
 /// The limit of cached connections. Beyond it all are dropped: members are few, so most are stale.
 const CHANNELS_MAX: usize = 64;
 
@@ -190,19 +189,10 @@ pub(crate) fn mesh_of<T>(request: &Request<T>) -> Option<MeshId> {
 
 /// A channel to a node's peer port; it connects when first used.
 pub(crate) fn connect(peer_addr: &str, tls: Option<&Dialer>) -> Result<Channel, Status> {
-    let endpoint = Endpoint::from_shared(format!("http://{peer_addr}")).map_err(|_| {
+    Channel::new(peer_addr, tls, CHANNEL_SETTINGS).map_err(|_| {
         Status::unavailable(format!(
             "skein: invalid peer address `{peer_addr}`: expected HOST:PORT"
         ))
-    })?;
-    let endpoint = endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEP_ALIVE)
-        .keep_alive_timeout(KEEP_ALIVE)
-        .initial_connection_window_size(CONNECTION_WINDOW);
-    Ok(match tls {
-        None => endpoint.connect_lazy(),
-        Some(dialer) => endpoint.connect_with_connector_lazy(dialer.clone()),
     })
 }
 

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::stream;
 use prost::Message;
+use rpc::Channel;
 use store_api::skeinpb as pb;
 use store_api::skeinpb::forward_client::ForwardClient;
 use store_api::verdict::{Proposed, never_processed};
 use store_raft::{PROPOSALS_MAX, RaftStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::limits::{FORWARD_BATCH_BYTES, FORWARD_BATCH_PROPOSALS};

@@ -1,22 +1,24 @@
 //! HTTP/2 connections with well-behaved and abusive clients.
 
-use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use futures_util::stream;
+use h2::Reason;
 use h2::client::SendRequest;
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Full, StreamBody};
 use lifecycle::ShutdownTrigger;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf, duplex};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
+use tonic::codegen::http;
 
 use super::*;
-use crate::memory::budget::CONNECTION;
+use crate::memory::budget::{CONNECTION, reserve};
 use crate::service::{Answering, Call};
 use crate::{Port, Protocols};
 
@@ -34,7 +36,7 @@ struct Methods {
     /// `/count` reads nothing while this is 0, and `/ticks` sends a frame for each change.
     signal: watch::Sender<usize>,
     started: Arc<AtomicUsize>,
-    /// How often the bodies of `/ticks` and `/endless` were polled.
+    /// How often the bodies of `/ticks` and `/endless` were polled, or `/reserved` has responded.
     polls: Arc<AtomicUsize>,
     /// How many request bodies of `/detached`, which another task reads, ended with an error.
     interrupted: Arc<AtomicUsize>,
@@ -46,9 +48,10 @@ impl Handler for Methods {
         let (mut signal, polls) = (self.signal.subscribe(), Arc::clone(&self.polls));
         let interrupted = Arc::clone(&self.interrupted);
         let frame = || Ok::<_, Status>(Frame::data(Bytes::from_static(&[0; 2000])));
+        let body_polls = Arc::clone(&polls);
         let counted = move |mut frames: stream::BoxStream<'static, _>| {
             Body::new(StreamBody::new(stream::poll_fn(move |context| {
-                polls.fetch_add(1, Ordering::Relaxed);
+                body_polls.fetch_add(1, Ordering::Relaxed);
                 frames.poll_next_unpin(context)
             })))
         };
@@ -74,6 +77,15 @@ impl Handler for Methods {
                     counted(stream::pending().boxed())
                 }
                 "/endless" => counted(stream::repeat_with(frame).boxed()),
+                "/reserved" => {
+                    let reservation = reserve(50_000).await.unwrap();
+                    polls.fetch_add(1, Ordering::Relaxed);
+                    Body::new(Full::new(reservation.attach(vec![0; 50_000])))
+                }
+                "/trailers" => {
+                    let body = call.into_body().collect().await.unwrap();
+                    Body::new(body.trailers().is_some().to_string())
+                }
                 "/metadata" => Body::new(call.headers()["large"].len().to_string()),
                 "/panic" => panic!("on purpose"),
                 _ => Body::new("hello".to_owned()),
@@ -253,7 +265,7 @@ async fn cancelled_calls_release_their_window_and_memory() {
     let (served, stream) = served(200);
     let mut client = connect(stream).await;
     let window = STREAM_WINDOW as usize;
-    for _ in 0..2 * CONNECTION_WINDOW / STREAM_WINDOW {
+    for _ in 0..2 * config(0, STREAM_WINDOW).connection_window / STREAM_WINDOW {
         let (_response, mut body) = client.send_request(request("/count"), false).unwrap();
         body.send_data(vec![0; window].into(), false).unwrap();
         until(|| served.budget.backlog() >= window).await;
@@ -299,7 +311,11 @@ async fn floods_close_the_connection_and_are_counted() {
     let responses = Arc::new(Methods::default());
     tokio::spawn(crate::serve(listener, port.clone(), responses, shutdown));
     let resets = (1..400_000).step_by(2).flat_map(cancelled_call).collect();
-    let empty = [headers(1, 0, "/count"), frame(DATA, 0, 1, &[]).repeat(200)].concat();
+    let empty = [
+        headers(1, 0, "/count"),
+        frame(DATA, 0, 1, &[]).repeat(100_000),
+    ]
+    .concat();
     for (before, flood) in [(0, resets), (1, empty)] {
         let (mut reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
         let writing = tokio::spawn(async move {
@@ -325,6 +341,71 @@ async fn large_metadata_is_accepted() {
         let (response, _) = client.send_request(request, true).unwrap();
         assert_eq!(text(response).await.unwrap(), bytes.to_string());
     }
+}
+
+#[tokio::test]
+async fn oversized_metadata_fails_only_its_own_call() {
+    let (_served, stream) = served(200);
+    let mut client = connect(stream).await;
+    let mut request = request("/metadata");
+    let value = "a".repeat(270_000).parse().unwrap();
+    request.headers_mut().insert("large", value);
+    let (response, _) = client.send_request(request, true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 431);
+    assert_eq!(call(&mut client, "/hello").await.unwrap(), "hello");
+}
+
+/// etcdctl 3.4 sends its endpoint's URL, and gRPC's C core all addresses of an `ipv4:` target.
+#[tokio::test]
+async fn the_authority_need_not_be_a_host() {
+    let (_served, mut client) = served(200);
+    client.write_all(&preface()).await.unwrap();
+    for (stream, authority) in [(1, "http://a:1"), (3, "10.0.0.1:80,10.0.0.2:80")] {
+        let start = [0x83, 0x86, 0x84, 1, u8::try_from(authority.len()).unwrap()];
+        let block = [&start, authority.as_bytes()].concat();
+        let request = frame(HEADERS, END_HEADERS | END_STREAM, stream, &block);
+        client.write_all(&request).await.unwrap();
+        assert_eq!(next_data(&mut client).await.unwrap(), b"hello");
+    }
+}
+
+#[tokio::test]
+async fn responses_that_wait_for_the_window_are_counted() {
+    const STREAMS: u32 = 50;
+    let (served, mut client) = served(200);
+    let calls = (0..STREAMS).flat_map(|at| headers(2 * at + 1, END_STREAM, "/endless"));
+    let sent = [preface(), calls.collect()].concat();
+    client.write_all(&sent).await.unwrap();
+    // Each stream fills its own window, and the connection's window lets one of them through.
+    until(|| served.budget.backlog() >= (STREAMS as usize - 1) * 65_535).await;
+    drop(client);
+    until(|| served.budget.backlog() == 0).await;
+}
+
+#[tokio::test]
+async fn unread_responses_keep_their_reservation() {
+    const CALLS: u32 = 2_000;
+    let (served, mut client) = served(CALLS);
+    let calls = (0..CALLS).flat_map(|at| headers(2 * at + 1, END_STREAM, "/reserved"));
+    let sent = [preface(), calls.collect()].concat();
+    client.write_all(&sent).await.unwrap();
+    // 64 MiB are reserved, and the connection's window lets one more response through.
+    let (responses, reserved) = (&served.methods.polls, (64 << 20) / 50_000 + 1);
+    until(|| responses.load(Ordering::Relaxed) >= reserved).await;
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(responses.load(Ordering::Relaxed), reserved);
+}
+
+#[tokio::test]
+async fn request_trailers_are_not_kept() {
+    let (_served, stream) = served(200);
+    let mut client = connect(stream).await;
+    let (response, mut body) = client.send_request(request("/trailers"), false).unwrap();
+    let trailers = [(http::header::ETAG, "a".parse().unwrap())];
+    body.send_trailers(trailers.into_iter().collect()).unwrap();
+    assert_eq!(text(response).await.unwrap(), "false");
 }
 
 #[tokio::test]
@@ -380,7 +461,12 @@ async fn a_message_for_many_streams_takes_one_wake_up_each_and_few_writes() {
     for round in 1..=ROUNDS {
         served.methods.signal.send_replace(round);
         for body in &mut bodies {
-            assert_eq!(body.data().await.unwrap().unwrap().len(), 2000);
+            // The end of a write may split a message.
+            let mut read = 0;
+            while read < 2000 {
+                read += body.data().await.unwrap().unwrap().len();
+            }
+            assert_eq!(read, 2000);
         }
     }
     // One poll yields the message, and one finds that there is no other.
