@@ -32,10 +32,8 @@ mod writer;
 
 use db::{STALL_POLLS, Watchdog};
 use error::TreeError;
-use queue::Shared;
+use queue::{Batch, Shared};
 use tree::LsmTree;
-
-pub use queue::BACKEND_PENDING_BYTES_MAX;
 
 const DIR_NAME: &str = "rows";
 
@@ -118,19 +116,16 @@ pub struct BackendContents {
     pub kvs: Vec<(Bytes, Bytes)>,
 }
 
-/// Changes that are written atomically.
+/// Changes that are written atomically. Puts in ascending order of key are the cheapest to write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct BackendBatch {
-    /// The key-values to set.
-    pub puts: Vec<(Bytes, Bytes)>,
+pub struct BackendBatch<P = Vec<(Bytes, Bytes)>> {
+    /// The key-values to set. They are consumed on the writer thread.
+    pub puts: P,
     /// The keys to delete. Deletes are applied before puts.
     pub deletes: Vec<Bytes>,
     /// The applied position after this batch.
     pub applied: Bytes,
 }
-
-/// Key-values in a stable order, produced lazily as they are written.
-pub(crate) type KvIter = Box<dyn Iterator<Item = (Bytes, Bytes)> + Send>;
 
 /// A handle to the open backend. Dropping the last clone writes any pending changes.
 #[derive(Clone)]
@@ -187,7 +182,7 @@ impl Backend {
                 return fail("remove", &file, source);
             }
         }
-        let shared = Arc::new(Shared::new());
+        let shared = Arc::new(Shared::default());
         let commit_times = SharedHistogram::new(COMMIT_BUCKET);
         let writer = writer::Writer {
             commit_times: commit_times.clone(),
@@ -265,13 +260,29 @@ impl Backend {
         durable::remove_file(&data_dir.path().join(WRITTEN_FILE))
     }
 
-    /// Queues a batch, to be merged with other pending changes and written shortly after. Blocks
-    /// while [`BACKEND_PENDING_BYTES_MAX`] bytes are pending.
+    /// Queues a batch. Blocks while the writer is several batches behind.
     ///
     /// After a failure, batches are dropped, and the next open reports
     /// [`BackendError::Unfinished`].
-    pub fn write(&self, batch: BackendBatch) {
-        self.shared.write(batch);
+    pub fn write<P>(&self, batch: BackendBatch<P>)
+    where
+        P: IntoIterator<Item = (Bytes, Bytes), IntoIter: Send + 'static>,
+    {
+        let mut deletes = batch.deletes;
+        deletes.sort_unstable();
+        let mut deletes = deletes.into_iter().peekable();
+        let mut puts = batch.puts.into_iter().peekable();
+        // In key order, so that the batch makes one run.
+        let changes = std::iter::from_fn(move || {
+            let is_next = |key: &Bytes| puts.peek().is_none_or(|(put, _)| key <= put);
+            let delete = deletes.next_if(is_next).map(|key| (key, None));
+            delete.or_else(|| puts.next().map(|(key, value)| (key, Some(value))))
+        });
+        self.shared.push(Batch {
+            changes: Box::new(changes),
+            applied: batch.applied,
+            is_rebuild: false,
+        });
     }
 
     /// Replaces all contents, for example after a snapshot is installed, and drops pending changes.
@@ -283,7 +294,11 @@ impl Backend {
         kvs: impl Iterator<Item = (Bytes, Bytes)> + Send + 'static,
         applied: Bytes,
     ) {
-        self.shared.rebuild(Box::new(kvs), applied);
+        self.shared.push(Batch {
+            changes: Box::new(kvs.map(|(key, value)| (key, Some(value)))),
+            applied,
+            is_rebuild: true,
+        });
     }
 
     /// Blocks until everything queued so far has been written to sled's files.

@@ -31,9 +31,7 @@ mod panics;
 mod snapshot;
 mod wal;
 
-pub use backend::{
-    BACKEND_PENDING_BYTES_MAX, Backend, BackendBatch, BackendContents, BackendError,
-};
+pub use backend::{Backend, BackendBatch, BackendContents, BackendError};
 pub use data_dir::corruption_marker::CorruptionMarker;
 pub use data_dir::{
     BootstrapCommitment, DataDir, Identity, OpenError, SaveError, StagedDataDir, StagingError,

@@ -31,7 +31,7 @@ use crate::wire;
 /// Changes are written once nothing has been applied for this long.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Changes are written once their batches reach this size.
-const BATCH_BYTES: u64 = 16 << 20;
+const BATCH_BYTES: u64 = 64 << 20;
 /// Changes are written after this long at most. Writing is deferred because startup quickly replays
 /// whatever the backend lacks, while sled writes each byte several times, on the disk that commits
 /// wait for.
@@ -190,8 +190,8 @@ fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendSta
             let delta = to.image.delta_since(&state.image);
             let leases = pages.update(&state.image, &to.image);
             let auth = auth_row::encode_if_changed(&state.image, &to.image);
-            let puts = delta.added.iter().map(encode).chain(leases.puts);
-            let puts = puts.chain(auth).collect();
+            let puts = delta.added.into_iter().map(|kv| encode(&kv));
+            let puts = puts.chain(auth).chain(leases.puts);
             let deletes = delta.removed.into_iter().map(key);
             let deletes = deletes.chain(leases.deletes).collect();
             backend.write(BackendBatch {
@@ -207,7 +207,7 @@ fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendSta
             let all: Vec<SharedKeyValue> = to.image.key_values().cloned().collect();
             let all = all.into_iter().map(|kv| encode(&kv));
             let auth = auth_row::encode(&to.image);
-            backend.rebuild(all.chain(leases).chain(auth), applied);
+            backend.rebuild(all.chain(auth).chain(leases), applied);
             pages
         }
     };
@@ -227,7 +227,7 @@ fn encode(kv: &Arc<KeyValue>) -> (Bytes, Bytes) {
     (key(kv.id()), value.into())
 }
 
-/// Keys sort in write order, which a rebuild requires.
+/// Keys sort in write order, and before the auth row and the lease pages.
 fn key(id: KeyValueId) -> Bytes {
     // Revisions are positive, so their big-endian bytes sort numerically.
     [&id.revision.to_be_bytes()[..], &id.sub.to_be_bytes()[..]]

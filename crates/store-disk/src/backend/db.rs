@@ -19,6 +19,10 @@ use crate::panics::describe;
 /// sled's page cache; its own default is 1 GiB.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
+/// sled's cache has 256 shards, and each evicts only after 64 accesses. A page holds 8 to 16 values,
+/// so this many extra lookups of each make its shard evict before it takes another page.
+const EVICTING_LOOKUPS: usize = 8;
+
 /// The interval of sled's background flush and cleanup. Nothing waits for it, because the log
 /// covers whatever the backend lacks.
 const SYNC_EVERY_MS: u64 = 10_000;
@@ -141,8 +145,21 @@ impl Db {
         Ok(outcome?)
     }
 
+    /// Like [`Self::call`], for a call that brings the page of `key` into the cache.
+    fn access<T>(
+        &self,
+        key: &[u8],
+        call: impl FnOnce(&sled::Db) -> sled::Result<T>,
+    ) -> Result<T, TreeError> {
+        self.call(|sled| {
+            let result = call(sled)?;
+            (0..EVICTING_LOOKUPS).try_for_each(|_| sled.contains_key(key).map(drop))?;
+            Ok(result)
+        })
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<IVec>, TreeError> {
-        self.call(|sled| sled.get(key))
+        self.access(key, |sled| sled.get(key))
     }
 
     /// The first key at or after `from`.
@@ -151,11 +168,11 @@ impl Db {
     }
 
     pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> Result<(), TreeError> {
-        self.call(|sled| sled.insert(key, value)).map(drop)
+        self.access(key, |sled| sled.insert(key, value)).map(drop)
     }
 
     pub(super) fn remove(&self, key: &[u8]) -> Result<(), TreeError> {
-        self.call(|sled| sled.remove(key)).map(drop)
+        self.access(key, |sled| sled.remove(key)).map(drop)
     }
 
     /// Hands all writes to the OS. sled's flush is not an fsync; see [`crate::backend`].

@@ -1,56 +1,33 @@
-//! The bounded queue of changes for the backend writer. Changes to the same key are merged.
+//! The bounded queue of batches for the backend writer.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::io;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{BackendBatch, KvIter};
+use super::run::Change;
 
-/// The limit on pending key and value bytes. At the limit, callers block until the writer catches
-/// up. Below it, one more batch of any size is accepted.
-pub const BACKEND_PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The limit on pending batches. At the limit, callers block until the writer catches up.
+pub(super) const PENDING_BATCHES_MAX: usize = 4;
 
-/// At this size the writer starts without waiting for [`BATCH_INTERVAL`].
-const PENDING_BYTES_URGENT: usize = BACKEND_PENDING_BYTES_MAX / 4;
+/// Changes that are written atomically. Of several changes to one key, the last wins.
+pub(super) struct Batch {
+    /// Produced as they are written, so that a batch is never in memory as a whole.
+    pub(super) changes: Box<dyn Iterator<Item = Change> + Send>,
+    pub(super) applied: Bytes,
+    /// The changes replace all contents.
+    pub(super) is_rebuild: bool,
+}
 
-/// How long changes are collected, so that a key that changes often is written once.
-const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// The work that the writer takes at once.
+pub(super) struct Work {
+    pub(super) batch: Option<Batch>,
+    /// If a caller is waiting for a flush: the number of batches that it covers.
+    pub(super) flush: Option<u64>,
+}
 
-/// The approximate memory overhead of one pending key-value.
-const KV_OVERHEAD: usize = 128;
-
-/// The work that the writer takes at once. The rebuild is applied first.
 #[derive(Default)]
-pub(super) struct Changes {
-    pub(super) rebuild: Option<(KvIter, Bytes)>,
-    /// `None` deletes the key.
-    pub(super) kvs: BTreeMap<Bytes, Option<Bytes>>,
-    pub(super) applied: Option<Bytes>,
-    /// Whether a caller is waiting for these changes to be flushed.
-    pub(super) flush: bool,
-    bytes: usize,
-}
-
-impl Changes {
-    fn is_empty(&self) -> bool {
-        self.rebuild.is_none() && self.applied.is_none()
-    }
-
-    fn set(&mut self, key: Bytes, value: Option<Bytes>) {
-        let size = |key: &Bytes, value: &Option<Bytes>| {
-            key.len() + value.as_ref().map_or(0, Bytes::len) + KV_OVERHEAD
-        };
-        self.bytes += size(&key, &value);
-        let freed = key.clone();
-        if let Some(old) = self.kvs.insert(key, value) {
-            self.bytes -= size(&freed, &old);
-        }
-    }
-}
-
 pub(super) struct Shared {
     state: Mutex<State>,
     work: Condvar,
@@ -60,8 +37,8 @@ pub(super) struct Shared {
 
 #[derive(Default)]
 struct State {
-    changes: Changes,
-    /// The number of batches and rebuilds queued so far.
+    batches: VecDeque<Batch>,
+    /// The number of batches queued so far.
     queued: u64,
     /// The value of `queued` that a caller wants flushed, and the value that has been flushed.
     flush_to: u64,
@@ -77,14 +54,6 @@ impl State {
 }
 
 impl Shared {
-    pub(super) fn new() -> Self {
-        Self {
-            state: Mutex::new(State::default()),
-            work: Condvar::new(),
-            progress: Condvar::new(),
-        }
-    }
-
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing panics while it holds the lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -96,41 +65,21 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self, batch: BackendBatch) {
+    /// A rebuild drops the pending batches, and so never blocks.
+    pub(super) fn push(&self, batch: Batch) {
         let mut state = self.lock();
-        while state.changes.bytes >= BACKEND_PENDING_BYTES_MAX && state.failure.is_none() {
+        if batch.is_rebuild {
+            state.batches.clear();
+            self.progress.notify_all();
+        }
+        while state.batches.len() >= PENDING_BATCHES_MAX {
             state = self.wait(state);
         }
-        if state.failure.is_some() {
-            return;
-        }
-        let idle = state.changes.is_empty();
-        for key in batch.deletes {
-            state.changes.set(key, None);
-        }
-        for (key, value) in batch.puts {
-            state.changes.set(key, Some(value));
-        }
-        state.changes.applied = Some(batch.applied);
-        state.queued += 1;
-        if idle || state.changes.bytes >= PENDING_BYTES_URGENT {
+        if state.failure.is_none() {
+            state.batches.push_back(batch);
+            state.queued += 1;
             self.work.notify_one();
         }
-    }
-
-    pub(super) fn rebuild(&self, kvs: KvIter, applied: Bytes) {
-        let mut state = self.lock();
-        if state.failure.is_some() {
-            return;
-        }
-        let replaced = Changes {
-            rebuild: Some((kvs, applied)),
-            ..Changes::default()
-        };
-        state.changes = replaced;
-        state.queued += 1;
-        self.work.notify_one();
-        self.progress.notify_all();
     }
 
     pub(super) fn flush(&self) -> io::Result<()> {
@@ -162,41 +111,28 @@ impl Shared {
         state.closed || state.must_flush()
     }
 
-    /// Takes all pending changes after the batch interval. Returns `None` when the queue is closed
-    /// and empty.
-    pub(super) fn take(&self) -> Option<(Changes, u64)> {
+    /// Waits for work. Returns `None` when the queue is closed and empty.
+    pub(super) fn take(&self) -> Option<Work> {
         let mut state = self.lock();
-        while state.changes.is_empty() && !state.must_flush() && !state.closed {
+        while state.batches.is_empty() && !state.must_flush() {
+            if state.closed {
+                return None;
+            }
             state = self
                 .work
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         }
-        let deadline = Instant::now() + BATCH_INTERVAL;
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            let urgent = state.closed
-                || state.must_flush()
-                || state.changes.rebuild.is_some()
-                || state.changes.bytes >= PENDING_BYTES_URGENT;
-            if urgent || remaining.is_zero() {
-                break;
-            }
-            let woken = self.work.wait_timeout(state, remaining);
-            state = woken.unwrap_or_else(PoisonError::into_inner).0;
-        }
-        if state.changes.is_empty() && !state.must_flush() {
-            return None;
-        }
-        let mut changes = std::mem::take(&mut state.changes);
-        changes.flush = state.must_flush();
+        let batch = state.batches.pop_front();
         self.progress.notify_all();
-        Some((changes, state.queued))
+        let taken = state.queued - state.batches.len() as u64;
+        let flush = (state.must_flush() && taken >= state.flush_to).then_some(taken);
+        Some(Work { batch, flush })
     }
 
     #[cfg(test)]
-    pub(super) fn pending_bytes(&self) -> usize {
-        self.lock().changes.bytes
+    pub(super) fn pending(&self) -> usize {
+        self.lock().batches.len()
     }
 
     /// Records that everything up to `queued` has been flushed.
@@ -208,7 +144,7 @@ impl Shared {
     pub(super) fn fail(&self, text: String) {
         let mut state = self.lock();
         state.failure = Some(text);
-        state.changes = Changes::default();
+        state.batches.clear();
         self.progress.notify_all();
     }
 }

@@ -22,7 +22,7 @@ pub(super) type Change = (Bytes, Option<Bytes>);
 
 /// The size of one sled value; a larger key-value gets its own chunk. sled rewrites up to 16
 /// neighboring values at once, and moves a page above 128 KiB to a separate file.
-const CHUNK_BYTES: usize = 8 * 1024;
+const CHUNK_BYTES: usize = 4 * 1024;
 
 const CHUNK_PREFIX: u8 = 1;
 const CHUNK_FORMAT: Format = Format {

@@ -121,7 +121,7 @@ fn changes_are_written_without_a_flush() {
     let backend = fixture.backend();
     backend.write(put("1", &[("a", "1")]));
     let deadline = Instant::now() + TIMEOUT;
-    while backend.shared.pending_bytes() > 0 {
+    while backend.shared.pending() > 0 {
         assert!(Instant::now() < deadline, "still pending");
         thread::yield_now();
     }
@@ -356,9 +356,8 @@ fn pending_changes_are_bounded() {
     let caller = {
         let backend = backend.clone();
         thread::spawn(move || {
-            let value = Bytes::from(vec![1; BACKEND_PENDING_BYTES_MAX / 4]);
             for at in 0..6 {
-                let puts = vec![(bytes(&at.to_string()), value.clone())];
+                let puts = vec![(bytes(&at.to_string()), bytes("1"))];
                 backend.write(BackendBatch {
                     puts,
                     deletes: Vec::new(),
@@ -368,7 +367,7 @@ fn pending_changes_are_bounded() {
             }
         })
     };
-    for at in 0..4 {
+    for at in 0..queue::PENDING_BATCHES_MAX {
         assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(at));
     }
     assert!(
@@ -413,7 +412,7 @@ fn records_the_latency_of_each_commit() {
         assert_eq!(times.snapshot().count(), commits);
         backend.write(BackendBatch {
             applied: Bytes::from(commits.to_string()),
-            ..BackendBatch::default()
+            ..put("", &[])
         });
         backend.flush().unwrap();
     }

@@ -111,37 +111,22 @@ impl LsmTree {
         Ok(BackendContents { applied, kvs })
     }
 
-    /// Atomically applies `changes`, which must be sorted by key, and sets the applied position.
+    /// Atomically applies `changes` and sets the applied position. A rebuild drops all earlier
+    /// contents.
     pub(super) fn apply(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
         applied: &[u8],
+        is_rebuild: bool,
     ) -> Result<(), TreeError> {
         let mut manifest = self.manifest.clone();
-        let mut run = RunWriter::new(&self.db, manifest.next, 0);
-        for (key, value) in changes {
-            run.push(key, value)?;
-        }
-        manifest.next += 1;
-        manifest.runs.extend(run.finish()?);
         manifest.applied = Some(applied.to_vec());
-        self.switch(manifest)
-    }
-
-    /// Replaces all contents.
-    pub(super) fn rebuild(
-        &mut self,
-        kvs: impl Iterator<Item = (Bytes, Bytes)>,
-        applied: &[u8],
-    ) -> Result<(), TreeError> {
-        let mut manifest = Manifest {
-            applied: Some(applied.to_vec()),
-            runs: Vec::new(),
-            next: self.manifest.next,
-        };
+        if is_rebuild {
+            manifest.runs.clear();
+        }
         let mut last = Bytes::new();
         let mut run: Option<RunWriter<'_>> = None;
-        for (key, value) in kvs {
+        for (key, value) in changes {
             // A run must be sorted, so start a new one wherever the input is not.
             if key <= last
                 && let Some(full) = run.take()
@@ -153,7 +138,7 @@ impl LsmTree {
                 manifest.next += 1;
                 RunWriter::new(&self.db, manifest.next - 1, 0)
             });
-            run.push(key, Some(value))?;
+            run.push(key, value)?;
         }
         if let Some(last) = run {
             manifest.runs.extend(last.finish()?);
@@ -269,12 +254,12 @@ mod tests {
                                 None => drop(model.remove(&key)),
                             }
                         }
-                        tree.apply(changes, applied.as_bytes()).unwrap();
+                        tree.apply(changes, applied.as_bytes(), false).unwrap();
                     }
                     Step::Rebuild(kvs) => {
                         let kvs = kvs.into_iter().map(|at| (key(at), value(at)));
                         model = kvs.clone().collect();
-                        tree.rebuild(kvs, applied.as_bytes()).unwrap();
+                        tree.apply(kvs.map(|(key, value)| (key, Some(value))), applied.as_bytes(), true).unwrap();
                     }
                     Step::Merge { stop_after } => {
                         let polls = Cell::new(0);
@@ -298,14 +283,14 @@ mod tests {
         let mut most = 0;
         for round in 0..500_u16 {
             let changes = (0..20).map(|at| (key(at), Some(value(300 + at))));
-            tree.apply(changes, b"1").unwrap();
+            tree.apply(changes, b"1", false).unwrap();
             tree.merge(|| false).unwrap();
             most = most.max(tree.manifest.runs.len());
             assert!(chunks(&tree) < 400, "round {round}: {}", chunks(&tree));
         }
         assert!(most < 3 * RUNS_PER_LEVEL, "{most} runs");
         for round in 0..u8::try_from(2 * RUNS_PER_LEVEL).unwrap() {
-            tree.apply((0..20).map(|at| (key(at), None)), &[round])
+            tree.apply((0..20).map(|at| (key(at), None)), &[round], false)
                 .unwrap();
         }
         tree.merge(|| false).unwrap();
@@ -318,9 +303,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         let kvs: Vec<_> = (0..100).map(|at| (key(at), Some(value(at)))).collect();
-        tree.apply(kvs.clone(), b"1").unwrap();
+        tree.apply(kvs.clone(), b"1", false).unwrap();
         for at in 0..8 {
-            tree.apply([(key(at), None)], b"2").unwrap();
+            tree.apply([(key(at), None)], b"2", false).unwrap();
         }
         tree.merge(|| false).unwrap();
         assert_eq!(tree.manifest.runs.len(), 2, "the oldest run is not merged");
@@ -333,7 +318,7 @@ mod tests {
     fn removes_crash_leftovers() {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
-        tree.apply([(key(1), Some(value(1)))], b"1").unwrap();
+        tree.apply([(key(1), Some(value(1)))], b"1", false).unwrap();
         let chunk = tree.db.get(&chunk_key(0, 0)).unwrap().unwrap();
         for (run, ordinal) in [(1, 0), (1, 1), (7, 0)] {
             tree.db

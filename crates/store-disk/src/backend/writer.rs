@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::db::{STALL_POLLS, STALL_POLLS_AFTER_FAILURE, Watchdog, catch_panic};
 use super::error::TreeError;
-use super::queue::{Changes, Shared};
+use super::queue::{Shared, Work};
 use super::tree::LsmTree;
 use crate::histogram::SharedHistogram;
 
@@ -39,26 +39,18 @@ impl Writer {
     }
 
     fn write_all(mut self) {
-        while let Some((changes, queued)) = self.shared.take() {
-            let flush = changes.flush;
+        while let Some(work) = self.shared.take() {
             // Report the error before the tree is closed, because closing may hang.
-            if let Err(error) = catch_panic(|| self.write(changes)) {
+            if let Err(error) = catch_panic(|| self.write(work)) {
                 return fail(&self.shared, &self.marker, &error);
-            }
-            if flush {
-                self.shared.note_flushed(queued);
             }
         }
     }
 
-    fn write(&mut self, changes: Changes) -> Result<(), TreeError> {
-        let started = Instant::now();
-        let writes = changes.rebuild.is_some() || changes.applied.is_some();
-        if let Some((kvs, applied)) = changes.rebuild {
-            self.tree.rebuild(kvs, &applied)?;
-        }
-        if let Some(applied) = changes.applied {
-            self.tree.apply(changes.kvs, &applied)?;
+    fn write(&mut self, Work { batch, flush }: Work) -> Result<(), TreeError> {
+        let (started, writes) = (Instant::now(), batch.is_some());
+        if let Some(batch) = batch {
+            (self.tree).apply(batch.changes, &batch.applied, batch.is_rebuild)?;
         }
         if writes && let Some(written) = self.written_marker.take() {
             self.tree.flush()?;
@@ -66,14 +58,18 @@ impl Writer {
         }
         // Otherwise sled flushes on its own schedule: the backend may lag, and the log needs the
         // disk.
-        if changes.flush {
+        if flush.is_some() {
             self.tree.flush()?;
         }
         if writes {
             self.commit_times.observe(started.elapsed());
         }
         // New changes queue up during the merge. That is fine unless a caller is waiting.
-        self.tree.merge(|| self.shared.has_waiter())
+        self.tree.merge(|| self.shared.has_waiter())?;
+        if let Some(queued) = flush {
+            self.shared.note_flushed(queued);
+        }
+        Ok(())
     }
 }
 

@@ -170,18 +170,18 @@ impl Shared {
     /// changes and `done` receives the error.
     pub(super) fn submit(&self, records: Vec<Record>, done: Done) {
         let mut state = self.lock();
-        while state.jobs.len() >= QUEUE_JOBS_MAX || state.bytes >= QUEUE_BYTES_MAX {
+        while state.is_full() {
             state = self
                 .space
                 .wait(state)
                 .unwrap_or_else(PoisonError::into_inner);
         }
-        match state.enqueue(records, done) {
+        let enqueued = state.enqueue(records, done);
+        // Otherwise the writer would wake only to wait for the lock.
+        drop(state);
+        match enqueued {
             Ok(()) => self.work.notify_one(),
-            Err((error, done)) => {
-                drop(state);
-                done(Err(io::Error::new(io::ErrorKind::InvalidInput, error)));
-            }
+            Err((error, done)) => done(Err(io::Error::new(io::ErrorKind::InvalidInput, error))),
         }
     }
 
@@ -236,8 +236,11 @@ impl Shared {
                 }
             };
         }
+        // Notifying is a system call, even if no caller waits.
+        if state.is_full() {
+            self.space.notify_all();
+        }
         let jobs = state.take_batch();
-        self.space.notify_all();
         if jobs.is_empty() && state.closed {
             None
         } else {
@@ -264,6 +267,10 @@ impl Shared {
 }
 
 impl State {
+    fn is_full(&self) -> bool {
+        self.jobs.len() >= QUEUE_JOBS_MAX || self.bytes >= QUEUE_BYTES_MAX
+    }
+
     fn enqueue(&mut self, records: Vec<Record>, done: Done) -> Result<(), (RecordError, Done)> {
         let mut job = Job {
             records: Vec::new(),
