@@ -18,6 +18,7 @@ pub(crate) mod historical;
 pub(crate) mod import;
 mod leases;
 pub(crate) mod query;
+mod tree_key;
 
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ use crate::command::RangeOp;
 use crate::command::response::RangeResult;
 use crate::error::{CommandError, Compacted};
 use crate::image::import::Import;
+use crate::image::tree_key::TreeKey;
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Leases;
@@ -50,7 +52,7 @@ pub struct Image {
     /// The part of `resident_bytes` that live keys use.
     pub(crate) live_bytes: u64,
     /// The current version of every existing key.
-    pub(crate) live: OrdMap<Bytes, SharedKeyValue>,
+    pub(crate) live: OrdMap<TreeKey, SharedKeyValue>,
     /// The tombstones after the compact revision.
     pub(crate) tombstones: OrdMap<KeyAt, SharedKeyValue>,
     /// The milestone versions after the compact revision. They cost about one byte per version,
@@ -204,7 +206,7 @@ impl Image {
     pub fn live(&self, range: &KeyRange) -> impl Iterator<Item = &SharedKeyValue> {
         // A single key is by far the most common range, and a lookup costs half as much as a scan.
         let (single, scan) = match range.end() {
-            RangeEnd::Only => (self.live.get(range.start()), None),
+            RangeEnd::Only => (self.get(range.start()), None),
             _ => (
                 None,
                 range

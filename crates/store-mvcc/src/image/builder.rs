@@ -8,6 +8,7 @@ use crc32fast::Hasher;
 use crate::auth::Auth;
 use crate::error::RebuildError;
 use crate::image::edit::Edit;
+use crate::image::tree_key::TreeKey;
 use crate::image::{Image, ImageMeta};
 use crate::key_value::SharedKeyValue;
 use crate::lease::Lease;
@@ -35,7 +36,7 @@ impl Image {
         if kv.lease != 0 {
             self.leases.attach(kv.lease, &kv.key);
         }
-        self.live.insert(kv.key.clone(), kv);
+        self.live.insert(TreeKey::new(&kv.key), kv);
     }
 
     /// The versions in the history, in write order.

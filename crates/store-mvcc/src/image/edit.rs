@@ -17,6 +17,7 @@ use crate::command::history::HistoryOp;
 use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, TxnResult};
 use crate::command::{DeleteOp, Op, PutOp, RangeOp, TxnOp};
 use crate::config_history;
+use crate::image::tree_key::TreeKey;
 use crate::image::{Image, KeyAt, query};
 use crate::key_value::{KeyValue, SharedKeyValue};
 
@@ -200,7 +201,7 @@ impl<'a> Edit<'a> {
             image.live.remove(&kv.key[..])
         } else {
             image.live_bytes += kv.resident_bytes();
-            image.live.insert(kv.key.clone(), kv.clone())
+            image.live.insert(TreeKey::new(&kv.key), kv.clone())
         };
         image.live_bytes -= prev.as_ref().map_or(0, |prev| prev.resident_bytes());
         let old_lease = prev.as_ref().map_or(0, |prev| prev.lease);

@@ -93,7 +93,7 @@ impl Import {
 
     /// The greatest key in the copy.
     pub fn last_key(&self) -> Option<&bytes::Bytes> {
-        self.copy.live.get_max().map(|(key, _)| key)
+        self.copy.live.get_max().map(|(_, kv)| &kv.key)
     }
 
     fn begin(session: u64, source_id: u64, base_revision: i64) -> Result<Self, ImportError> {
@@ -253,9 +253,9 @@ impl Image {
         match ends
             .into_iter()
             .flatten()
-            .find(|(key, _)| !is_reserved(key))
+            .find(|(_, kv)| !is_reserved(&kv.key))
         {
-            Some((key, _)) => Err(ImportError::NotEmpty(printable(key))),
+            Some((_, kv)) => Err(ImportError::NotEmpty(printable(&kv.key))),
             None => Ok(()),
         }
     }
