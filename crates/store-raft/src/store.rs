@@ -86,6 +86,11 @@ impl Store {
         self.inner.published.images.borrow().clone()
     }
 
+    /// Runs a quick check on the latest image, without cloning that. It delays the next image.
+    pub fn check_image<T>(&self, check: impl FnOnce(&Image) -> T) -> T {
+        check(&self.inner.published.images.borrow())
+    }
+
     /// The applied index of the latest image; 0 for none.
     pub fn applied(&self) -> u64 {
         *self.inner.published.applied.borrow()
@@ -107,6 +112,12 @@ impl Store {
     /// Subscribes to new images.
     pub fn images(&self) -> watch::Receiver<Image> {
         self.inner.published.images.subscribe()
+    }
+
+    /// Signals new images, except those that write keys outside `/skein/` and no others. A task that
+    /// follows Skein's own keys is then not woken by every write of every client.
+    pub fn own_changes(&self) -> watch::Receiver<()> {
+        self.inner.published.own_changes.subscribe()
     }
 
     /// The images from just before compactions, for watchers.

@@ -40,7 +40,7 @@ pub(crate) fn check_path(store: &Store, path: &str) -> Result<(), Status> {
     }
     check(store)?;
     if path.starts_with("/etcdserverpb.KV/") {
-        alarms::check_read(&store.image())?;
+        store.check_image(alarms::check_read)?;
     }
     Ok(())
 }

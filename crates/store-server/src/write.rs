@@ -270,7 +270,8 @@ impl Writer {
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
         let outcome = if context.is_none() && internal::is_own_write(&caller, &command) {
-            self.propose_internal(command).await?
+            // The rare paths are boxed, because every write moves this future several times.
+            Box::pin(self.propose_internal(command)).await?
         } else {
             self.propose_checked(caller, command, context).await?
         };
@@ -320,7 +321,7 @@ impl Writer {
             lease_clock.stamp(command, &image, limits)
         };
         if matches!(command, Command::Import(_)) {
-            versions.initialize().await;
+            Box::pin(versions.initialize()).await;
         }
         versions
             .check_command(&command)
@@ -338,7 +339,7 @@ impl Writer {
         Ok(match route {
             Route::Direct if context.is_none() => match command {
                 Command::Compact { revision } => {
-                    compaction::compact(store, caller, revision).await?
+                    Box::pin(compaction::compact(store, caller, revision)).await?
                 }
                 command => {
                     quota.check(&command).map_err(WriteError::Final)?;
@@ -353,11 +354,9 @@ impl Writer {
             Route::Direct | Route::Admission => {
                 internal::check_deletes(&store.image(), &command)
                     .map_err(|error| WriteError::Final(error.to_status()))?;
-                versions.initialize().await;
-                self.inner
-                    .admission_queue
-                    .run(store, quota, caller, command, context)
-                    .await?
+                Box::pin(versions.initialize()).await;
+                let queue = &self.inner.admission_queue;
+                Box::pin(queue.run(store, quota, caller, command, context)).await?
             }
         })
     }

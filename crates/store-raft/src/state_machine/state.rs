@@ -3,8 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use model::RESERVED_PREFIX;
 use planted::Bug;
-use store_mvcc::Image;
+use store_mvcc::{Image, SCAN_BUDGET};
 use tokio::sync::{Mutex, watch};
 
 use crate::snapshot;
@@ -75,6 +76,8 @@ impl State {
 pub(crate) struct Published {
     pub(crate) states: watch::Sender<State>,
     pub(crate) images: watch::Sender<Image>,
+    /// See [`crate::Store::own_changes`].
+    pub(crate) own_changes: watch::Sender<()>,
     /// Never ahead of the image.
     pub(crate) applied: watch::Sender<u64>,
     /// The state at the latest corruption check checkpoint, until the digest task takes it.
@@ -90,6 +93,7 @@ impl Published {
         Self {
             states: watch::Sender::new(state.clone()),
             images: watch::Sender::new(state.image.clone()),
+            own_changes: watch::Sender::new(()),
             applied: watch::Sender::new(state.applied_index()),
             checkpoints: watch::Sender::new(None),
             uncompacted: Uncompacted::default(),
@@ -99,8 +103,56 @@ impl Published {
 
     pub(super) fn publish(&self, state: State) {
         let applied = state.applied_index();
-        self.images.send_replace(state.image.clone());
+        let before = self.images.send_replace(state.image.clone());
+        if !is_only_client_write(&before, &state.image) {
+            self.own_changes.send_replace(());
+        }
         self.states.send_replace(state);
         self.applied.send_replace(applied);
+    }
+}
+
+/// Whether there are new revisions in `after`, which are few and change no reserved key.
+fn is_only_client_write(before: &Image, after: &Image) -> bool {
+    let Ok(changes) = after.changes_since(before.revision() + 1) else {
+        return false;
+    };
+    let mut events = changes.flat_map(|changes| &changes.events).enumerate();
+    after.revision() > before.revision()
+        && after.meta().version == before.meta().version
+        && events.all(|(at, event)| {
+            at < SCAN_BUDGET && !event.kv.key.starts_with(RESERVED_PREFIX.as_bytes())
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::{Command, Machine, Proposal, PutOp};
+
+    use super::*;
+
+    #[test]
+    fn only_writes_of_clients_keys_are_not_own_changes() {
+        let (mut machine, published) = (Machine::new(), Published::new(&State::empty()));
+        let mut own_changes = published.own_changes.subscribe();
+        let batches: [(&[&str], bool); 4] = [
+            (&["a", "/skein"], false),
+            (&["a", "/skein/endpoints/a", "b"], true),
+            (&["b"], false),
+            (&[], true),
+        ];
+        for (keys, is_own) in batches {
+            for key in keys {
+                let put = Command::Put(PutOp::new(*key, "value"));
+                machine.apply(&Proposal::new(put)).result.unwrap();
+            }
+            let image = machine.image();
+            published.publish(State {
+                image,
+                ..State::empty()
+            });
+            assert_eq!(own_changes.has_changed().unwrap(), is_own, "{keys:?}");
+            own_changes.mark_unchanged();
+        }
     }
 }

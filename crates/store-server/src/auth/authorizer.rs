@@ -87,12 +87,11 @@ impl Authorizer {
     pub(super) fn allows_anonymous(&self, requirement: Requirement, call: &Call) -> bool {
         match requirement {
             Requirement::Open => true,
-            Requirement::PerMessage => {
-                let image = self.store.image();
+            Requirement::PerMessage => self.store.check_image(|image| {
                 !image.auth().is_enabled()
                     && token(call.headers()).is_none()
                     && certificate_user(image.auth(), call.extensions().get()).is_none()
-            }
+            }),
             Requirement::User
             | Requirement::Root
             | Requirement::RootLinearizable
@@ -201,7 +200,8 @@ impl Authorizer {
             Ok(found) => return Ok(found),
             Err(refused) => refused,
         };
-        match self.reader.linearizable(leader_deadline).await {
+        // Boxed, to keep the future of every permitted request small.
+        match Box::pin(self.reader.linearizable(leader_deadline)).await {
             Ok(image) => check(&image),
             Err(_) => Err(denied),
         }

@@ -97,11 +97,13 @@ impl KvService {
         consistency: Consistency,
         leader_deadline: LeaderDeadline,
     ) -> Result<Image, Status> {
-        let local = self.store.image();
-        match consistency {
-            Consistency::Serializable { revision } if revision <= local.revision() => Ok(local),
-            _ => self.reader.linearizable(leader_deadline).await,
+        if let Consistency::Serializable { revision } = consistency {
+            let local = self.store.image();
+            if revision <= local.revision() {
+                return Ok(local);
+            }
         }
+        self.reader.linearizable(leader_deadline).await
     }
 
     async fn read_range(

@@ -153,13 +153,13 @@ fn log_foreign_nodes(peers: &Peers, logged: &mut BTreeSet<NodeId>) {
 pub(crate) async fn track_revisions(status: StatusHandle) {
     let mut peers = status.sources.gossip.peers();
     let mut store = status.sources.store.subscribe();
-    let mut images = None;
+    let (mut images, mut own_changes) = (None, None);
     let mut feed = status.sources.info.feed.clone();
     let mut recorded = None;
     loop {
         if images.is_none() {
             let open = store.borrow_and_update().store();
-            images = open.map(|store| store.images());
+            (images, own_changes) = open.map(|it| (it.images(), it.own_changes())).unzip();
         }
         if let Some(images) = &mut images {
             let image = images.borrow_and_update().clone();
@@ -181,7 +181,7 @@ pub(crate) async fn track_revisions(status: StatusHandle) {
             recorded = Some((revision, current));
         }
         tokio::select! {
-            Ok(()) = changed(&mut images) => {}
+            Ok(()) = changed(&mut own_changes) => {}
             Ok(()) = changed(&mut feed) => {}
             Ok(()) = store.changed(), if images.is_none() => {}
             Ok(()) = peers.changed() => {}
