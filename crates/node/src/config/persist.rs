@@ -130,7 +130,7 @@ pub(crate) async fn run(
         if !is_saved {
             let (writer, config) = (Arc::clone(&writer), Arc::clone(&newest));
             let modules = Arc::clone(&modules);
-            let saving = info.with_data_dir(move |_| {
+            let save = move || {
                 // In this order, a crash never leaves a config without its modules.
                 let resources = config.compiled.applied();
                 modules.save(resources);
@@ -139,8 +139,12 @@ pub(crate) async fn run(
                 saved.inspect(|()| {
                     modules.prune(writer.previous_plugins().iter().chain([resources]));
                 })
-            });
-            match saving.await {
+            };
+            // The config is active already, so traffic and the next config come first.
+            match info
+                .with_data_dir(|_| lifecycle::run_low_priority(save))
+                .await
+            {
                 Ok(()) => saved = Some(newest),
                 Err(error) => {
                     tracing::error!(
