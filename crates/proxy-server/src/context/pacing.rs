@@ -6,7 +6,8 @@
 //! delay than the polls take.
 //!
 //! HTTP/2 streams are cheapest when they start together, so they are paced only while HTTP/1
-//! requests wait.
+//! requests wait. TLS handshakes have a pacer of their own, so that a burst of new connections does
+//! not stall the established ones.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -20,6 +21,8 @@ const BATCH_MIN: usize = 8;
 /// One request is admitted for each such interval that the worker spent on other work since the
 /// last poll. Otherwise many busy connections could starve the queue.
 pub(crate) const ADMIT_INTERVAL: Duration = Duration::from_micros(50);
+/// The same for handshakes. It is longer than one takes, or they would admit ever more of their own.
+pub(crate) const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The queue of requests waiting to start.
 #[derive(Debug, Default)]
@@ -63,7 +66,7 @@ impl RequestPacer {
         admitted
     }
 
-    /// Admits queued requests forever. `interval` is [`ADMIT_INTERVAL`] except in tests.
+    /// Admits queued requests forever. See [`ADMIT_INTERVAL`] for `interval`.
     pub(crate) async fn run(&self, interval: Duration) {
         loop {
             while self.queue.borrow().is_empty() {

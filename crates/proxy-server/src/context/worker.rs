@@ -83,6 +83,7 @@ pub(crate) struct Worker {
     pub(crate) config_changed: Notify,
     pub(crate) in_flight: InFlightRequests,
     pub(crate) pacer: RequestPacer,
+    pub(crate) handshake_pacer: RequestPacer,
     /// The number of mirrored requests in flight.
     pub(crate) mirrors: Cell<usize>,
     /// The number of clients that are being sent an overload reply.
@@ -164,6 +165,7 @@ impl Worker {
             config_changed: Notify::new(),
             in_flight: InFlightRequests::default(),
             pacer: RequestPacer::default(),
+            handshake_pacer: RequestPacer::default(),
             connections: Cell::new(0),
             parked: Cell::new(0),
             listeners: RefCell::default(),

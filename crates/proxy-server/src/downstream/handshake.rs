@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::certificates::managed::ManagedCertificates;
+use crate::context::pacing::RequestPacer;
 use crate::context::{ActiveListener, Worker, WorkerListener};
 use crate::downstream::client_limit::admit_client;
 use crate::downstream::report::Opening;
@@ -118,6 +119,7 @@ async fn terminate_tls(
                 listener: &active.config,
                 acceptor,
                 managed: &worker.managed_certificates,
+                pacer: &worker.handshake_pacer,
             };
             accept_tls(
                 stream,
@@ -201,6 +203,7 @@ struct Handshake<'a> {
     listener: &'a Listener,
     acceptor: &'a ServerContext,
     managed: &'a ManagedCertificates,
+    pacer: &'a RequestPacer,
 }
 
 impl Handshake<'_> {
@@ -210,6 +213,11 @@ impl Handshake<'_> {
         mut stream: TcpStream,
         mut received: BytesMut,
     ) -> Result<Option<Stream>, HandshakeError> {
+        if received.is_empty() {
+            // A client that sends nothing takes no place in the queue. The handshake reports an error.
+            let _ = stream.readable().await;
+        }
+        self.pacer.admit().await;
         let mut certificate = None;
         if self.listener.issuer().is_some()
             && let Some(hello) = read_client_hello(&mut stream, &mut received).await

@@ -15,7 +15,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::cluster::ClusterUpdates;
-use crate::context::pacing::ADMIT_INTERVAL;
+use crate::context::pacing::{ADMIT_INTERVAL, HANDSHAKE_INTERVAL};
 use crate::context::{NodeHandles, Worker};
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
@@ -77,6 +77,8 @@ impl WorkerThread {
         let worker = Rc::new(worker);
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
+        let paced = worker.clone();
+        spawn_local(async move { paced.handshake_pacer.run(HANDSHAKE_INTERVAL).await });
         let mut listeners = Listeners::new(worker.clone());
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
