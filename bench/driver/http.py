@@ -29,7 +29,7 @@ LARGE = 100_000_000
 
 def measure(run):
     """HTTP/1.1, 48 bytes, 64 connections."""
-    found, cpu = _second_by_second(run, "http", Job(), {"nginx": 0.75, "Envoy": 0.35}, direct=True)
+    found, cpu = _second_by_second(run, "http", Job(), {"nginx": 0.9, "Envoy": 0.35}, direct=True)
     return Section("HTTP/1.1", ["direct", *PEERS], [cpu, *_rates(found)])
 
 
@@ -50,7 +50,7 @@ def measure_tls(run):
     per_second = {name: 1e6 / one["cpu"] for name, one in anew.items()}
     handshakes = Figure("connections with one request, per CPU second", "1/s", per_second)
     handshakes.reach("≥ nginx", 1, of="nginx", at_least=True)
-    return Section("HTTP/1.1 over TLS 1.3, P-256", PEERS, [cpu, *_rates(found), handshakes])
+    return Section("HTTP/1.1 over TLS 1.3, P-256", PEERS, [cpu, *_rates(found, has_p99=False), handshakes])
 
 
 def measure_h2(run):
@@ -61,6 +61,17 @@ def measure_h2(run):
         cpu.name = f"{words}: {cpu.name}"
         figures += [cpu, Figure(f"{words}: requests", "1/s", _values(found, "per_second"))]
     return Section("HTTP/2 in, HTTP/1.1 out, 8 connections of 16 streams", PEERS, figures)
+
+
+def measure_h2_upstream(run: Run) -> Section:
+    """HTTP/2 on both sides, before two servers that write their responses differently."""
+    figures = []
+    for server in ("nginx", "nghttpd"):
+        job = Job(front="h2c", h2_upstream=server, names=("HAProxy", OURS))
+        found, cpu = _second_by_second(run, f"h2-{server}", job, {"HAProxy": 0.8})
+        cpu.name = f"before {server}: {cpu.name}"
+        figures += [cpu, Figure(f"before {server}: requests", "1/s", _values(found, "per_second"))]
+    return Section("HTTP/2 on both sides, 8 connections of 16 streams", ["HAProxy"], figures)
 
 
 def measure_mixed(run):
@@ -306,10 +317,10 @@ def _cpu(found, words="CPU per request"):
     return Figure(words, "µs", _values(found, "cpu"))
 
 
-def _rates(found):
+def _rates(found, has_p99=True):
     return [Figure("requests", "1/s", _values(found, "per_second")),
             Figure("p50", "ms", _values(found, "p50")),
-            Figure("p99", "ms", _values(found, "p99")),
+            *[Figure("p99", "ms", _values(found, "p99"))] * has_p99,
             Figure("resident", "MB", _values(found, "resident"))]
 
 

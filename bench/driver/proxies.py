@@ -4,14 +4,16 @@ Owns the peers' configs: one worker each, connections to the upstream kept. Meas
 """
 
 import dataclasses
+import pathlib
 import resource
 import subprocess
 import urllib.error
 import urllib.request
 
 from . import members, sink
-from .process import free_port, wait_for
-from .table import OURS
+from .process import Process, Stage, free_port, wait_for
+from .run import Run
+from .table import BASELINE, OURS
 
 ANSWER = "skein bench: forty-eight bytes make this answer.\\n"
 # So many idle connections are measured. HAProxy and Skein reserve two files for each, and some for themselves.
@@ -28,6 +30,8 @@ class Job:
     log: bool = False
     # Calls of gRPC, HTTP/2 on both sides; the upstream is a store of ours, which answers health checks.
     grpc: bool = False
+    # The upstream that responds over HTTP/2: nginx or nghttpd.
+    h2_upstream: str = ""
     # Bytes are passed on, whatever they say.
     tcp: bool = False
     # Routes and clusters; the last route is the one that requests take.
@@ -54,6 +58,10 @@ class Job:
         return self.front in ("h2c", "h2")
 
     @property
+    def has_h2_upstream(self) -> bool:
+        return self.grpc or bool(self.h2_upstream)
+
+    @property
     def path(self):
         """What requests ask for."""
         if self.grpc:
@@ -78,8 +86,10 @@ class Lineup:
             self.upstream = int(store.clients[0].rsplit(":", 1)[1])
         elif job.takes:
             sink.start(self.upstream)
+        elif job.h2_upstream == "nghttpd":
+            self.origin = _nghttpd(run, stage, self.folder, self.upstream)
         else:
-            self.origin = upstream(run, stage, self.folder, self.upstream, files)
+            self.origin = upstream(run, stage, self.folder, self.upstream, files, job.has_h2_upstream)
         self.proxies = {}
         start = {"nginx": self._nginx, "HAProxy": self._haproxy, "Envoy": self._envoy,
                  OURS: self._skein}
@@ -87,6 +97,9 @@ class Lineup:
             if one == OURS or run.tools.has(one):
                 port = free_port()
                 self.proxies[one] = (start[one](port), port)
+        if run.baseline and OURS in job.names:
+            port = free_port()
+            self.proxies[BASELINE] = (self._skein(port, run.baseline, BASELINE), port)
         if not (job.h2 or job.tls):
             for one, (_, port) in self.proxies.items():
                 wait_for(f"an answer through {one}", lambda: answers(job.url(port)))
@@ -113,20 +126,27 @@ class Lineup:
                                           "-c", config],
                                 self.folder / "envoy.log")
 
-    def _skein(self, port):
-        store = members.Skein(self.stage, self.run.tools, self.folder / "skein", count=1,
+    def _skein(self, port, tools=None, name="skein"):
+        store = members.Skein(self.stage, tools or self.run.tools, self.folder / name, count=1,
                               workers=self.job.workers, flags=["--files-root", self.job.root] if self.job.root else [])
         store.leader()
         store.apply(skein(self.job, self.folder, port, self.upstream))
         return store.processes[0]
 
 
-def upstream(run, stage, folder, port, files=None):
+def upstream(run, stage, folder, port, files=None, h2=False):
     """Starts an nginx that gives 48 bytes for everything, or files."""
     content = f"root {files};" if files else f'return 200 "{ANSWER}";'
     config = folder / "upstream.conf"
-    config.write_text(UPSTREAM.format(folder=folder, port=port, content=content))
+    config.write_text(UPSTREAM.format(folder=folder, port=f"{port} http2" if h2 else port, content=content))
     command = [run.tools.need("nginx"), "-p", folder, "-c", config]
+    return stage.start("upstream", command, folder / "upstream.log")
+
+
+def _nghttpd(run: Run, stage: Stage, folder: pathlib.Path, port: int) -> Process:
+    """Starts an nghttpd that serves the 48 bytes over HTTP/2."""
+    (folder / "index.html").write_text(ANSWER.replace("\\n", "\n"))
+    command = [run.tools.need("nghttpd"), "--no-tls", "--address=127.0.0.1", f"--htdocs={folder}", port]
     return stage.start("upstream", command, folder / "upstream.log")
 
 
@@ -219,7 +239,7 @@ frontend in
   default_backend up
 backend up
   {"" if job.tcp else "http-reuse always"}
-  server up 127.0.0.1:{upstream}{" proto h2" if job.grpc else ""}
+  server up 127.0.0.1:{upstream}{" proto h2" if job.has_h2_upstream else ""}
 """
 
 
@@ -229,7 +249,7 @@ def envoy(job, folder, port, upstream):
     typed_extension_protocol_options:
       envoy.extensions.upstreams.http.v3.HttpProtocolOptions:
         "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
-        explicit_http_config: { http2_protocol_options: {} }""" if job.grpc else ""
+        explicit_http_config: { http2_protocol_options: {} }""" if job.has_h2_upstream else ""
     clusters = "".join(f"""
   - name: c{at}
     type: STATIC{protocol}
@@ -315,7 +335,7 @@ tls:
         tls += "\nhttp3: true"
     clusters = "".join(
         f"---\nkind: Cluster\nname: c{at}\nendpoints: [\"127.0.0.1:{upstream}\"]\n"
-        + ("http: h2\n" if job.grpc else "")
+        + ("http: h2\n" if job.has_h2_upstream else "")
         for at in range(job.clusters))
     to = "\nto: c0" if job.tcp else ""
     listener = f"""

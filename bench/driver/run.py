@@ -9,7 +9,7 @@ from .process import Stage
 class Run:
     """How long and how often, and where things are."""
 
-    def __init__(self, programs, folder, quick=False, rounds=None):
+    def __init__(self, programs, folder, quick=False, rounds=None, baseline=None):
         self.seconds = 2 if quick else 5
         self.rounds = rounds or (1 if quick else 3)
         self.changes = 40 if quick else 300
@@ -17,6 +17,7 @@ class Run:
         self.idle_seconds = 5 if quick else 30
         self.boots = 3 if quick else 10
         self.tools = tools.Tools(*programs)
+        self.baseline = baseline and tools.Tools(baseline, self.tools.load_program)
         self._folder = folder
 
     def folder(self, name):

@@ -8,6 +8,8 @@ import math
 import statistics
 
 OURS = "Skein"
+# Another build of Skein, from `--baseline`.
+BASELINE = "baseline"
 
 
 @dataclasses.dataclass
@@ -47,6 +49,8 @@ class Section:
 
     def name_missing(self, peers):
         """Says in the table which of its peers are not installed, and how to install them."""
+        if any(BASELINE in figure.values for figure in self.figures):
+            self.peers = [*self.peers, BASELINE]
         self.missing = [name for name in self.peers if name in peers]
         self.notes += [f"{name} is missing; to have it: `{peers[name]}`" for name in self.missing]
 

@@ -24,6 +24,7 @@ PEERS = {
     "etcd": ("etcd", ["--version"], "apt-get install -y etcd-server"),
     "wrk": ("wrk", ["-v"], "apt-get install -y wrk"),
     "h2load": ("h2load", ["--version"], "apt-get install -y nghttp2-client"),
+    "nghttpd": ("nghttpd", ["--version"], "apt-get install -y nghttp2-server"),
     "strace": ("strace", ["-V"], "apt-get install -y strace"),
 }
 

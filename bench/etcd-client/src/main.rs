@@ -2,12 +2,14 @@
 //! connections are like those of `bench store`. Prints JSON, and fails at the first error.
 
 use std::error::Error;
+use std::fs;
 use std::time::{Duration, Instant};
 
-use etcd_client::{Client, KvClient};
+use etcd_client::{Certificate, Client, ConnectOptions, Identity, KvClient, TlsOptions};
 use tokio::task::JoinSet;
 
-const USAGE: &str = "usage: etcd-client-load put|get HOST:PORT,... CONNECTIONS CLIENTS SECONDS";
+const USAGE: &str =
+    "usage: etcd-client-load put|get HOST:PORT,... CONNECTIONS CLIENTS SECONDS [CA CERT KEY]";
 const KEYS: usize = 10_000;
 const VALUE_BYTES: usize = 256;
 /// A prime, so that a client visits all keys, and not in their order.
@@ -22,7 +24,7 @@ enum Op {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [op, endpoints, connections, clients, seconds] = &arguments[..] else {
+    let [op, endpoints, connections, clients, seconds, tls_files @ ..] = &arguments[..] else {
         return Err(USAGE.into());
     };
     let op = match op.as_str() {
@@ -30,9 +32,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
         "get" => Op::Get,
         _ => return Err(USAGE.into()),
     };
+    let options = match tls_files {
+        [] => None,
+        [ca, certificate, key] => {
+            let tls = TlsOptions::new()
+                .ca_certificate(Certificate::from_pem(fs::read(ca)?))
+                .identity(Identity::from_pem(fs::read(certificate)?, fs::read(key)?));
+            Some(ConnectOptions::new().with_tls(tls))
+        }
+        _ => return Err(USAGE.into()),
+    };
     let mut channels = Vec::new();
     for endpoint in endpoints.split(',').cycle().take(connections.parse()?) {
-        channels.push(Client::connect([endpoint], None).await?.kv_client());
+        channels.push(
+            Client::connect([endpoint], options.clone())
+                .await?
+                .kv_client(),
+        );
     }
     let (clients, started) = (clients.parse()?, Instant::now());
     let deadline = started + Duration::try_from_secs_f64(seconds.parse()?)?;
