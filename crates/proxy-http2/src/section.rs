@@ -11,9 +11,6 @@ use crate::error::{ConnectionError, StreamError};
 use crate::hpack::{Decoder, Defect, Field, Name, qpack};
 use crate::message::{Flaw, Request, Response};
 
-/// The initial capacity for the fields of a head. Most have more than the map's own minimum of six.
-const USUAL_HEAD_FIELDS: usize = 12;
-
 /// A decoded header block.
 #[derive(Debug, Default)]
 pub struct Section {
@@ -106,9 +103,6 @@ impl Section {
                 self.fail("content-length is malformed");
             }
             self.content_length = length;
-        }
-        if self.fields.is_empty() && (self.status.is_some() || self.method.is_some()) {
-            self.fields.reserve(USUAL_HEAD_FIELDS);
         }
         self.is_truncated |= self.fields.try_append(name, field.value).is_err();
     }

@@ -18,8 +18,6 @@ const HUFFMAN_BYTES_MIN: usize = 1024;
 /// A longer `Cookie` is split, to stay within servers' limits on the size of a field. A field for
 /// every cookie would exceed their limits on the number of fields, such as Node's 128.
 const COOKIE_BYTES_MAX: usize = 4000;
-/// Marks a hint to the dynamic table, whose at most 128 entries are numbered by the other bits.
-const DYNAMIC_HINT: u8 = 0x80;
 
 /// The sending side of a connection's compression state.
 #[derive(Debug)]
@@ -32,11 +30,6 @@ pub(crate) struct Encoder {
     lowest_capacity: Option<usize>,
     /// The hashes of recent fields that were not indexed.
     seen: [u32; 64],
-    /// Where a field with this hash was last found, which saves searching both tables. It is a static
-    /// index, or [`DYNAMIC_HINT`] and the entry's number in order of insertion.
-    hints: [u8; 64],
-    /// The number of the newest entry. It wraps, so a hint must be verified.
-    newest: u8,
 }
 
 #[derive(Debug)]
@@ -62,8 +55,6 @@ impl Default for Encoder {
             capacity: TABLE_BYTES,
             lowest_capacity: None,
             seen: [0; _],
-            hints: [0; _],
-            newest: 0,
         }
     }
 }
@@ -95,23 +86,13 @@ impl Encoder {
 
     fn encode(&mut self, out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
         let (name_hash, value_hash) = (hash(name), hash(value));
-        let field_hash = name_hash.rotate_left(16) ^ value_hash;
-        let slot = field_hash as usize % 64;
-        if let Some(index) = self.follow_hint(self.hints[slot], name, value) {
-            return integer::encode(out, 0x80, 7, index);
-        }
         let name_index = match self.find(name, name_hash, value, value_hash) {
-            Found::Field(index) => {
-                self.hints[slot] = match index.checked_sub(FIRST_DYNAMIC) {
-                    Some(age) => DYNAMIC_HINT | self.newest.wrapping_sub(age as u8),
-                    None => index as u8,
-                };
-                return integer::encode(out, 0x80, 7, index);
-            }
+            Found::Field(index) => return integer::encode(out, 0x80, 7, index),
             Found::Name(index) => index,
             Found::Nothing => 0,
         };
-        let seen = &mut self.seen[slot];
+        let field_hash = name_hash.rotate_left(16) ^ value_hash;
+        let seen = &mut self.seen[field_hash as usize % 64];
         let is_repeated = std::mem::replace(seen, field_hash) == field_hash;
         let size = field_size(name, value);
         // A new name is worth an entry even if its values never repeat.
@@ -122,7 +103,6 @@ impl Encoder {
         integer::encode(out, 0x40, 6, name_index);
         literal(out, name_index, name, value);
         self.size += size;
-        self.newest = self.newest.wrapping_add(1);
         self.entries.push_front(Entry {
             name_hash,
             value_hash,
@@ -130,18 +110,6 @@ impl Encoder {
             value: value.into(),
         });
         self.evict();
-    }
-
-    /// The index of the hinted entry, if it is this field.
-    fn follow_hint(&self, hint: u8, name: &[u8], value: &[u8]) -> Option<usize> {
-        if hint & DYNAMIC_HINT == 0 {
-            let entry = STATIC.get(usize::from(hint).checked_sub(1)?)?;
-            return (entry.1.as_bytes() == value && entry.0.as_bytes() == name)
-                .then_some(hint.into());
-        }
-        let age = usize::from(self.newest.wrapping_sub(hint) & !DYNAMIC_HINT);
-        let entry = self.entries.get(age)?;
-        (*entry.value == *value && *entry.name == *name).then_some(FIRST_DYNAMIC + age)
     }
 
     fn find(&self, name: &[u8], name_hash: u32, value: &[u8], value_hash: u32) -> Found {

@@ -89,11 +89,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
     // The other transports are boxed, so that they do not enlarge the future of HTTP/1.1 requests.
     let (end, delivery) = match opened {
         Opened::Http1(connection) => over_http1(exchange, upload, connection).await,
-        Opened::Http2(slot) => {
-            // Constructed directly on the heap, which saves copying kilobytes.
-            let memory = Box::new_uninit();
-            Box::into_pin(Box::write(memory, over_http2(exchange, upload, slot))).await
-        }
+        Opened::Http2(slot) => Box::pin(over_http2(exchange, upload, slot)).await,
         Opened::Tcp(connection) => Box::pin(over_tcp(exchange, upload, connection)).await,
     };
     let mut result = classify(request, end, delivery, record);
