@@ -16,13 +16,28 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::yield_now;
 
-/// The minimum number of requests admitted between two polls, each of which is a system call.
-const BATCH_MIN: usize = 8;
-/// One request is admitted for each such interval that the worker spent on other work since the
-/// last poll. Otherwise many busy connections could starve the queue.
-pub(crate) const ADMIT_INTERVAL: Duration = Duration::from_micros(50);
-/// The same for handshakes. It is longer than one takes, or they would admit ever more of their own.
-pub(crate) const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(1);
+/// How many waiters are admitted between two polls of the sockets.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    /// The minimum, because each poll is a system call.
+    batch_min: usize,
+    /// One is admitted for each such interval that the worker spent on other work since the last
+    /// poll. Otherwise many busy connections could starve the queue.
+    interval: Duration,
+}
+
+impl Pace {
+    pub(crate) const REQUESTS: Self = Self {
+        batch_min: 8,
+        interval: Duration::from_micros(50),
+    };
+    /// The interval is several times what a new connection costs. Otherwise each batch would take
+    /// long enough to admit a larger one.
+    pub(crate) const HANDSHAKES: Self = Self {
+        batch_min: 2,
+        interval: Duration::from_millis(5),
+    };
+}
 
 /// The queue of requests waiting to start.
 #[derive(Debug, Default)]
@@ -66,8 +81,8 @@ impl RequestPacer {
         admitted
     }
 
-    /// Admits queued requests forever. See [`ADMIT_INTERVAL`] for `interval`.
-    pub(crate) async fn run(&self, interval: Duration) {
+    /// Admits queued requests forever.
+    pub(crate) async fn run(&self, pace: Pace) {
         loop {
             while self.queue.borrow().is_empty() {
                 self.enqueued.notified().await;
@@ -76,9 +91,9 @@ impl RequestPacer {
             // The runtime polls the sockets, and the tasks that this wakes run first.
             yield_now().await;
             let mut queue = self.queue.borrow_mut();
-            let due = started.elapsed().div_duration_f32(interval) as usize;
-            let admitted = BATCH_MIN.max(due).min(queue.len());
-            self.credits.set(BATCH_MIN.saturating_sub(admitted));
+            let due = started.elapsed().div_duration_f32(pace.interval) as usize;
+            let admitted = pace.batch_min.max(due).min(queue.len());
+            self.credits.set(pace.batch_min.saturating_sub(admitted));
             for Waiter { admit, is_http1 } in queue.drain(..admitted) {
                 self.http1_queued
                     .update(|count| count - usize::from(is_http1));
@@ -98,6 +113,15 @@ mod tests {
 
     use super::*;
 
+    const BATCH_MIN: usize = Pace::REQUESTS.batch_min;
+
+    fn pace(interval: Duration) -> Pace {
+        Pace {
+            interval,
+            ..Pace::REQUESTS
+        }
+    }
+
     /// Starts `count` requests at once, of which the first gets an immediate response. Returns how
     /// many start before that response is seen.
     fn started_before_first_response(count: usize, interval: Duration) -> usize {
@@ -106,7 +130,7 @@ mod tests {
         runtime.unwrap().block_on(async {
             let pacer = Rc::new(RequestPacer::default());
             let driver = pacer.clone();
-            spawn_local(async move { driver.run(interval).await });
+            spawn_local(async move { driver.run(pace(interval)).await });
             let (upstream, here) = UnixDatagram::pair().unwrap();
             upstream.writable().await.unwrap();
             let (upstream, started) = (Rc::new(upstream), Rc::new(Cell::new(0)));
@@ -151,7 +175,7 @@ mod tests {
         tokio::select! {
             biased;
             () = checks => {}
-            () = pacer.run(Duration::MAX) => {}
+            () = pacer.run(pace(Duration::MAX)) => {}
         }
     }
 

@@ -15,7 +15,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::cluster::ClusterUpdates;
-use crate::context::pacing::{ADMIT_INTERVAL, HANDSHAKE_INTERVAL};
+use crate::context::pacing::Pace;
 use crate::context::{NodeHandles, Worker};
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
@@ -76,9 +76,9 @@ impl WorkerThread {
         let worker = Worker::new(index, connections_max, node);
         let worker = Rc::new(worker);
         let paced = worker.clone();
-        spawn_local(async move { paced.pacer.run(ADMIT_INTERVAL).await });
+        spawn_local(async move { paced.pacer.run(Pace::REQUESTS).await });
         let paced = worker.clone();
-        spawn_local(async move { paced.handshake_pacer.run(HANDSHAKE_INTERVAL).await });
+        spawn_local(async move { paced.handshake_pacer.run(Pace::HANDSHAKES).await });
         let mut listeners = Listeners::new(worker.clone());
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
