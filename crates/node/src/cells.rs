@@ -16,7 +16,7 @@ mod plan;
 pub(crate) mod saved;
 mod stream;
 mod uplink;
-mod warm_up;
+pub(crate) mod warm_up;
 pub(crate) mod wire;
 
 pub(crate) use stream::RelayService;

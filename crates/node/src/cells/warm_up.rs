@@ -26,6 +26,14 @@ pub(super) struct Absent {
     pub(super) until: Instant,
 }
 
+/// Declares the peer list incomplete, until the relay knows whom to expect. Call it before the store
+/// opens: from then on, the status lists every agent that has a record.
+pub(crate) async fn begin(gossip: &Gossip) {
+    gossip.set_incomplete(true);
+    // It fails only if gossip has stopped, which stops the node.
+    let _ = gossip.peers().wait_for(|it| it.is_incomplete).await;
+}
+
 /// Waits for the `expected` agents, and then declares the peer list complete.
 pub(super) async fn wait(gossip: &Gossip, store: &Store, mut expected: BTreeSet<NodeId>) -> Absent {
     let (peers, mut last_arrival) = (gossip.peers(), Instant::now());

@@ -147,6 +147,9 @@ impl Node {
         let gossip = gossip_config(&info, &sockets, known_peers, data_plane.gossip_keys.clone());
         let mesh_executor = Executor::start("mesh")?;
         let gossip = Arc::new(mesh_executor.enter(|| start_gossip(gossip, identity.as_ref()))?);
+        if identity.is_some() && !info.is_agent() {
+            cells::warm_up::begin(&gossip).await;
+        }
         let running_config = data_plane.active.borrow().compiled.checked();
         let store = watch::Sender::new(StoreState::Opening);
         let verdicts = watch::Sender::default();
