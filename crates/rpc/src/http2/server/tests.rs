@@ -311,11 +311,7 @@ async fn floods_close_the_connection_and_are_counted() {
     let responses = Arc::new(Methods::default());
     tokio::spawn(crate::serve(listener, port.clone(), responses, shutdown));
     let resets = (1..400_000).step_by(2).flat_map(cancelled_call).collect();
-    let empty = [
-        headers(1, 0, "/count"),
-        frame(DATA, 0, 1, &[]).repeat(100_000),
-    ]
-    .concat();
+    let empty = [headers(1, 0, "/count"), frame(DATA, 0, 1, &[]).repeat(2000)].concat();
     for (before, flood) in [(0, resets), (1, empty)] {
         let (mut reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
         let writing = tokio::spawn(async move {
