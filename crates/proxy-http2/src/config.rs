@@ -1,6 +1,7 @@
 //! The limits that one side of a connection sets for its peer.
 
 use crate::frame::FRAME_BYTES_MAX;
+use crate::token_bucket::TokenBucket;
 
 /// A response's header block is read up to this size, only to keep the compression state, because
 /// the connection carries the requests of other clients.
@@ -19,6 +20,26 @@ pub struct Config {
     pub connection_window: u32,
     /// The size limit of trailers. The caller applies it to heads, which it counts as in HTTP/1.1.
     pub head_bytes_max: usize,
+    /// When a server closes a connection as abusive.
+    pub floods: FloodLimits,
+}
+
+/// How much useless work a client may cause.
+#[derive(Debug, Clone, Copy)]
+pub struct FloodLimits {
+    /// Empty DATA frames at once.
+    pub empty_frames: u32,
+    /// Streams that are reset for the peer's errors. The count never falls, so at half of it a
+    /// connection is replaced gracefully.
+    pub stream_errors: usize,
+}
+
+impl FloodLimits {
+    /// For a proxy, where one connection may carry the requests of many clients.
+    pub const PROXY: Self = Self {
+        empty_frames: TokenBucket::BURST,
+        stream_errors: 4096,
+    };
 }
 
 impl Config {

@@ -28,6 +28,7 @@ const CONFIG: Config = Config {
     stream_window_max: 1 << 20,
     connection_window: 65_535,
     head_bytes_max: 200,
+    floods: crate::FloodLimits::PROXY,
 };
 
 /// More than a connection's initial window when it is sent on two streams.

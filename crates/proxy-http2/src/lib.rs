@@ -28,7 +28,7 @@ mod token_bucket;
 mod window;
 
 pub use client::Client;
-pub use config::Config;
+pub use config::{Config, FloodLimits};
 pub use connection::{Connection, Incoming, Pinger};
 pub use error::{ConnectionError, Reason, StreamError};
 pub use frame::PREFACE;

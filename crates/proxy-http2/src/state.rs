@@ -28,9 +28,6 @@ use crate::output::Output;
 use crate::token_bucket::TokenBucket;
 use crate::window::{DEFAULT_WINDOW, ReceiveWindow, SendWindow};
 
-/// A server closes after this many streams were reset for the peer's errors. The count never
-/// falls, so at half of it a connection is replaced gracefully.
-const STREAM_ERRORS_MAX: usize = 4096;
 /// Reading pauses while this many bytes of frames that the peer can provoke wait to be written.
 const PROVOKED_BYTES_MAX: usize = 128 * 1024;
 /// A client takes no more requests when this many bytes of heads wait for a server to read.
@@ -127,8 +124,8 @@ impl State {
             blocks: 0,
             self_dependent: None,
             decoder: Decoder::default(),
-            empty_frames: TokenBucket::default(),
-            window_changes: TokenBucket::default(),
+            empty_frames: TokenBucket::with_burst(config.floods.empty_frames),
+            window_changes: TokenBucket::with_burst(TokenBucket::BURST),
             receive_window: ReceiveWindow::new(config.connection_window),
             growth: Growth::default(),
             send_window: SendWindow::new(DEFAULT_WINDOW),
@@ -158,7 +155,7 @@ impl State {
 
     /// Whether new requests should go to another connection.
     pub(crate) fn should_retire(&self) -> bool {
-        self.stream_errors >= STREAM_ERRORS_MAX / 2
+        self.stream_errors >= self.config.floods.stream_errors / 2
             || self.last_opened >= U31_MAX - 1024
             || self.output.uncontrolled_bytes() >= UNREAD_HEAD_BYTES_MAX
     }

@@ -21,6 +21,7 @@ const CONFIG: Config = Config {
     stream_window_max: 16 << 20,
     connection_window: 200_000,
     head_bytes_max: 60_000,
+    floods: crate::FloodLimits::PROXY,
 };
 
 const POST: RequestLine<'static> = RequestLine {

@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-/// Events that may occur at once.
-const BURST: u32 = 1000;
 /// One more event is allowed after this time, which makes 100 a second.
 const REFILL: Duration = Duration::from_millis(10);
 
 /// How many more events a peer may cause.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct TokenBucket {
     spent: u32,
     burst: u32,
@@ -17,11 +15,15 @@ pub struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// A bucket that allows `burst` events at once, if that is more than the default.
+    /// The events that a proxy allows at once.
+    pub const BURST: u32 = 1000;
+
+    /// A bucket that allows `burst` events at once.
     pub fn with_burst(burst: u32) -> Self {
         Self {
+            spent: 0,
             burst,
-            ..Self::default()
+            refilled: None,
         }
     }
 
@@ -35,7 +37,7 @@ impl TokenBucket {
             0 => now,
             _ => since + REFILL * due,
         });
-        let is_allowed = self.spent < BURST.max(self.burst);
+        let is_allowed = self.spent < self.burst;
         self.spent += u32::from(is_allowed);
         is_allowed
     }
@@ -56,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_burst_is_allowed_and_then_the_rate() {
-        let (mut bucket, start) = (TokenBucket::default(), Instant::now());
+        let (mut bucket, start) = (TokenBucket::with_burst(1000), Instant::now());
         let after = |millis| start + Duration::from_millis(millis);
         assert_eq!(drain(&mut bucket, start), 1000);
         assert_eq!(drain(&mut bucket, after(1005)), 100);
@@ -68,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_steady_rate_is_allowed_for_ever() {
-        let (mut bucket, start) = (TokenBucket::default(), Instant::now());
+        let (mut bucket, start) = (TokenBucket::with_burst(1000), Instant::now());
         assert!((0..100_000).all(|event| bucket.try_take(start + REFILL * event)));
     }
 }

@@ -30,6 +30,7 @@ const CONFIG: Config = Config {
     stream_window_max: 0,
     connection_window: 0,
     head_bytes_max: 100,
+    floods: proxy_http2::FloodLimits::PROXY,
 };
 
 /// The fields of a valid section survive encoding.

@@ -24,5 +24,9 @@ fn config(streams_max: u32, stream_window: u32) -> proxy_http2::Config {
         connection_window: 16 * stream_window,
         // The inverse of `Config::list_bytes_max`.
         head_bytes_max: (METADATA_BYTES_MAX - 8192).div_ceil(3),
+        floods: proxy_http2::FloodLimits {
+            empty_frames: 100,
+            stream_errors: 1024,
+        },
     }
 }

@@ -12,7 +12,7 @@ use slab::Slab;
 
 use super::inbound::{Expected, Inbound};
 use super::outbound::Outbound;
-use super::{Role, STREAM_ERRORS_MAX, State};
+use super::{Role, State};
 use crate::error::{ConnectionError, Reason, StreamError};
 
 /// A table for more streams than this is freed when the connection becomes idle.
@@ -168,7 +168,7 @@ impl State {
     ) -> Result<(), ConnectionError> {
         self.stream_errors += 1;
         // A server can cause errors only on the streams that its client opens.
-        if self.role == Role::Server && self.stream_errors > STREAM_ERRORS_MAX {
+        if self.role == Role::Server && self.stream_errors > self.config.floods.stream_errors {
             return Err(ConnectionError::overload("too many stream errors"));
         }
         self.output.reset(id, reason);

@@ -220,7 +220,7 @@ pub(super) enum StreamOutcome {
 }
 
 /// Statistics of a connection's finished streams.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct StreamStats {
     streams: u64,
     /// Streams that the client reset before they could be served.
@@ -236,8 +236,13 @@ impl StreamStats {
     pub(super) fn new(client: &Http2Connection) -> Self {
         Self {
             // A client may cancel all its streams at once.
-            resets: TokenBucket::with_burst(client.options.max_concurrent_streams * 5 / 4),
-            ..Self::default()
+            resets: TokenBucket::with_burst(
+                TokenBucket::BURST.max(client.options.max_concurrent_streams * 5 / 4),
+            ),
+            streams: 0,
+            wasted: 0,
+            is_abuse: false,
+            wants_shutdown: false,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The limits of an HTTP/2 connection, from the `http2` block of its listener or cluster.
 
 use proxy_config::compiled::Http2Options;
-use proxy_http2::Config;
+use proxy_http2::{Config, FloodLimits};
 
 /// A client's connection starts with the windows of this many streams.
 const CLIENT_WINDOWS: u32 = 16;
@@ -16,6 +16,7 @@ pub(crate) fn for_client(options: Http2Options, head_bytes_max: usize) -> Config
         stream_window_max: options.max_stream_window,
         connection_window: options.initial_stream_window * CLIENT_WINDOWS,
         head_bytes_max,
+        floods: FloodLimits::PROXY,
     }
 }
 

@@ -27,6 +27,7 @@ const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -311,8 +312,17 @@ async fn floods_close_the_connection_and_are_counted() {
     let responses = Arc::new(Methods::default());
     tokio::spawn(crate::serve(listener, port.clone(), responses, shutdown));
     let resets = (1..400_000).step_by(2).flat_map(cancelled_call).collect();
-    let empty = [headers(1, 0, "/count"), frame(DATA, 0, 1, &[]).repeat(2000)].concat();
-    for (before, flood) in [(0, resets), (1, empty)] {
+    let empty = [headers(1, 0, "/count"), frame(DATA, 0, 1, &[]).repeat(200)].concat();
+    // A WINDOW_UPDATE of 0 is a stream error (RFC 9113, 6.9).
+    let error = |id| {
+        [
+            headers(id, 0, "/count"),
+            frame(WINDOW_UPDATE, 0, id, &[0; 4]),
+        ]
+        .concat()
+    };
+    let errors = (1..2 * 1025).step_by(2).flat_map(error).collect();
+    for (before, flood) in [(0, resets), (1, empty), (2, errors)] {
         let (mut reader, mut writer) = TcpStream::connect(address).await.unwrap().into_split();
         let writing = tokio::spawn(async move {
             // The server may close before it has read everything.
