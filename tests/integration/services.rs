@@ -8,4 +8,5 @@ mod keys;
 mod outages;
 mod ports;
 mod run;
+mod samples;
 mod settings_restarts;

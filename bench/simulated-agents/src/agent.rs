@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use control_api::agent::SubscribeRequest;
-use control_api::agent::feed_client::FeedClient;
+use control_api::agent::selective_feed_client::SelectiveFeedClient;
+use control_api::agent::{FollowRequest, SubscribeRequest};
 use control_api::identity::identity_client::IdentityClient;
 use control_api::identity::{WatchRequest, WatchResponse};
 use control_api::report::reporting_client::ReportingClient;
@@ -16,6 +16,7 @@ use tls::Dialer;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::StreamExt;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
@@ -146,8 +147,13 @@ impl Agent {
             data_key: vec![7; 32].into(),
             ..SubscribeRequest::default()
         };
-        let mut client = FeedClient::new(channel);
-        let mut pages = timeout(FEED_TIMEOUT, client.subscribe(request))
+        let requests = tokio_stream::once(FollowRequest {
+            subscribe: Some(request),
+            used_services: Vec::new(),
+        });
+        let requests = requests.chain(tokio_stream::pending());
+        let mut client = SelectiveFeedClient::new(channel);
+        let mut pages = timeout(FEED_TIMEOUT, client.follow(requests))
             .await??
             .into_inner();
         let _open = self.tally.open();

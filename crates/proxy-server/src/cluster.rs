@@ -17,6 +17,7 @@ mod pool;
 mod session_closer;
 mod shared;
 mod upstream;
+mod used_services;
 
 pub(crate) use absence::Undelivered;
 pub(crate) use dialer::Dialer;
@@ -39,3 +40,4 @@ pub(crate) use upstream::connect_error::{ConnectDeadline, ConnectError};
 pub(crate) use upstream::http2::{Negotiated, acquire_stream};
 pub(crate) use upstream::service::REDELIVERIES_MAX;
 pub(crate) use upstream::udp::{UpstreamSocket, open_udp};
+pub use used_services::UsedServices;

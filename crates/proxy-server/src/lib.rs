@@ -49,6 +49,7 @@ pub use certificates::managed::{Challenge, ManagedCertificates};
 pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
 pub use cluster::{
     AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, SocketSource,
+    UsedServices,
 };
 pub use filters::FilterError;
 pub use net::bind::BindError;

@@ -38,7 +38,7 @@ pub(super) fn instances(mesh: &Mesh, service: &str) -> Vec<Value> {
 }
 
 /// The last A record of the node's response to a query for `name`.
-fn address_of(node: &Node, name: &str) -> Option<Ipv4Addr> {
+pub(super) fn address_of(node: &Node, name: &str) -> Option<Ipv4Addr> {
     let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         query.push(u8::try_from(label.len()).unwrap());

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from string import Template
 
+import archive
 from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
 from harness.client import request
@@ -88,6 +89,8 @@ class Deployment:
             self.start_instances(place)
         self._add_user("shop", "/shop/")
         self._add_user("blog", "/skein/config/blog/")
+        self._add_user("archive", archive.PREFIX)
+        archive.register(self)
         laptop.write("site-root.pem", until("the internal root exists", lambda: laptop.skein("cert", "root")))
         dashboard = laptop.start("ui", "skein", "ui", "--no-open", "--timeout=60s", "-o", "json")
         dashboard.wait_for("}")

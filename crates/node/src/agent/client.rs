@@ -2,6 +2,7 @@
 //! fails.
 
 mod failover;
+mod subscribe;
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -9,7 +10,6 @@ use std::time::Duration;
 
 use control_api::MESSAGE_BYTES_MAX;
 use control_api::agent as pb;
-use control_api::agent::feed_client::FeedClient;
 use lifecycle::supervisor;
 use model::{ConfigRevision, HostPort, MeshId};
 use prometheus_client::metrics::counter::Counter;
@@ -63,6 +63,7 @@ pub(crate) struct ClientMetrics {
     connected: Gauge,
     failures: Counter,
     entries: Counter,
+    sampled: Gauge,
 }
 
 impl ClientMetrics {
@@ -73,6 +74,8 @@ impl ClientMetrics {
         registry.register("skein_agent_stream_failures", help, self.failures.clone());
         let help = "Resources, endpoints, module chunks and certificates received from servers";
         registry.register("skein_agent_entries_received", help, self.entries.clone());
+        let help = "Services of whose instances this agent holds only a sample";
+        registry.register("skein_agent_sampled_services", help, self.sampled.clone());
     }
 }
 
@@ -91,6 +94,7 @@ impl Client {
     /// Never returns.
     pub(crate) async fn run(mut self) {
         let mut failover = Failover::default();
+        self.count_samples();
         loop {
             let server = failover.pick(&self.servers(&failover), &mut rand::rng());
             let Err(error) = match &server {
@@ -148,16 +152,15 @@ impl Client {
         let data_key = blocking::run(move || keys.agent_key()).await?;
         let mut request = self.replica.request(data_key.to_bytes());
         // Without digests, the server sends everything, and cannot know what to delete.
-        let is_full = request.encoded_len() > MESSAGE_BYTES_MAX;
+        let is_full = request.encoded_len() > MESSAGE_BYTES_MAX - subscribe::NAMES_BYTES_MAX;
         if is_full {
             request.digests.clear();
         }
         let endpoint = Endpoint::from_shared(format!("http://{server}"))?;
         let connecting = endpoint.connect_with_connector(self.identity.dialer());
         let channel = timeout(CONNECT_TIMEOUT, connecting).await??;
-        let mut client = FeedClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let response = timeout(RESPONSE_TIMEOUT, client.subscribe(request)).await??;
-        let mut responses = response.into_inner();
+        let subscribing = subscribe::open(channel, request, self.replica.used_services());
+        let mut responses = timeout(RESPONSE_TIMEOUT, subscribing).await??;
 
         let mut update = next_update(&mut responses).await?;
         if is_full {
@@ -187,6 +190,12 @@ impl Client {
         let replace = |it: &mut FeedStatus| std::mem::replace(it, current.clone()) != current;
         self.status.send_if_modified(replace);
         self.replica.apply(update).await;
+        self.count_samples();
+    }
+
+    fn count_samples(&self) {
+        let count = i64::try_from(self.replica.sampled_count());
+        self.metrics.sampled.set(count.unwrap_or(i64::MAX));
     }
 }
 

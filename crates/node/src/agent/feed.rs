@@ -1,12 +1,15 @@
 //! `skein.agent.v1.Feed`: streams to each agent the part of the store that it needs.
 //!
 //! A change is read once per server into a `catalog`, and narrowed once per class of agents into a
-//! `view`. What is left for each `subscription` is to compare two views, reseal private keys and
-//! send the `pages`.
+//! `view`. An `agent_view` adds endpoints: those that one agent uses, and `samples` of the others.
+//! What is left for each `subscription` is to compare two of those, reseal private keys and send
+//! the `pages`.
 
+mod agent_view;
 mod catalog;
 mod entry;
 mod pages;
+mod samples;
 mod subscription;
 #[cfg(test)]
 mod tests;
@@ -17,9 +20,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use control_api::agent::{self as pb, feed_server};
+use control_api::agent::{self as pb, feed_server, selective_feed_server};
 use futures_util::StreamExt;
-use futures_util::stream::{BoxStream, try_unfold};
+use futures_util::stream::{BoxStream, pending, try_unfold};
 use lifecycle::Shutdown;
 use mesh_identity::{IdentityId, IdentityRecord, record_key};
 use model::{INTERNAL_PREFIX, NodeName};
@@ -29,7 +32,7 @@ use store_mvcc::Image;
 use store_raft::Store;
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::base::blocking;
 use crate::base::state::images::{ImageStream, VerifiedImage};
@@ -38,6 +41,7 @@ use crate::config::staging::record::{self, Current};
 use crate::trust::identity::verifier::MeshCaller;
 use crate::trust::secrets::data_keys::{AgentKey, DataKeys};
 
+use agent_view::Used;
 use catalog::Catalog;
 use entry::Resealer;
 use pages::Pages;
@@ -51,6 +55,10 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The streams of one agent on one server; further ones are refused. An agent needs one, but those
 /// of its broken connections linger until they time out.
 const STREAMS_PER_AGENT_MAX: usize = 4;
+/// How long a call waits for its first request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Responses = BoxStream<'static, Result<pb::SubscribeResponse, Status>>;
 
 /// The feed of one server. Clones share it.
 #[derive(Clone)]
@@ -187,22 +195,14 @@ impl Feed {
         }
         Err(Status::unavailable(NO_QUORUM))
     }
-}
 
-impl feed_server::Feed for Feed {
-    type SubscribeStream = BoxStream<'static, Result<pb::SubscribeResponse, Status>>;
-
-    async fn subscribe(
+    async fn start(
         &self,
-        request: Request<pb::SubscribeRequest>,
-    ) -> Result<Response<Self::SubscribeStream>, Status> {
-        let caller = request.extensions().get::<MeshCaller>();
-        let agent = caller.map(|caller| Arc::clone(&caller.record));
-        let agent = agent.filter(|record| record.role == mesh_identity::Role::Agent);
-        let agent = agent.ok_or_else(|| {
-            Status::permission_denied("skein: only an agent may subscribe to the feed")
-        })?;
-        let request = request.into_inner();
+        agent: &IdentityRecord,
+        request: pb::SubscribeRequest,
+        used: Used,
+        used_updates: BoxStream<'static, Result<Used, Status>>,
+    ) -> Result<Response<Responses>, Status> {
         let agent_key = AgentKey::from_bytes(&request.data_key)
             .ok_or_else(|| Status::invalid_argument("skein: a data key has 32 bytes"))?;
         let permit = StreamPermit::acquire(&self.0, agent.id)?;
@@ -220,7 +220,9 @@ impl feed_server::Feed for Feed {
             store: feed.store.clone(),
             mesh_id,
             record_key: format!("{INTERNAL_PREFIX}{}", record_key::identity(agent.id)),
-            views: ViewStream::new(Arc::clone(&feed.views), catalogs, target(&agent)),
+            views: ViewStream::new(Arc::clone(&feed.views), catalogs, target(agent)),
+            used,
+            used_updates: used_updates.chain(pending()).boxed(),
             pages: Pages::new(resealer, request.digests),
             data_key_changes: feed.keys.changes(),
             shutdown: feed.shutdown.clone(),
@@ -232,6 +234,44 @@ impl feed_server::Feed for Feed {
         });
         Ok(Response::new(responses.boxed()))
     }
+}
+
+impl feed_server::Feed for Feed {
+    type SubscribeStream = Responses;
+
+    async fn subscribe(
+        &self,
+        request: Request<pb::SubscribeRequest>,
+    ) -> Result<Response<Responses>, Status> {
+        let (agent, request) = (calling_agent(&request)?, request.into_inner());
+        self.start(&agent, request, Used::All, pending().boxed())
+            .await
+    }
+}
+
+impl selective_feed_server::SelectiveFeed for Feed {
+    type FollowStream = Responses;
+
+    async fn follow(
+        &self,
+        request: Request<Streaming<pb::FollowRequest>>,
+    ) -> Result<Response<Responses>, Status> {
+        let (agent, mut requests) = (calling_agent(&request)?, request.into_inner());
+        let first = tokio::time::timeout(REQUEST_TIMEOUT, requests.message()).await;
+        let first = first.unwrap_or(Ok(None))?.unwrap_or_default();
+        let missing = || Status::invalid_argument("skein: the first request must set `subscribe`");
+        let request = first.subscribe.ok_or_else(missing)?;
+        let used = Used::parse(&first.used_services)?;
+        let updates = requests.map(|request| Used::parse(&request?.used_services));
+        self.start(&agent, request, used, updates.boxed()).await
+    }
+}
+
+fn calling_agent<T>(request: &Request<T>) -> Result<Arc<IdentityRecord>, Status> {
+    let caller = request.extensions().get::<MeshCaller>();
+    let agent = caller.map(|caller| Arc::clone(&caller.record));
+    let agent = agent.filter(|record| record.role == mesh_identity::Role::Agent);
+    agent.ok_or_else(|| Status::permission_denied("skein: only an agent may subscribe to the feed"))
 }
 
 /// The name and labels come from the record, and thus from the agent's token.

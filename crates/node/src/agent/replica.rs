@@ -9,11 +9,11 @@ use control_api::agent as pb;
 use lifecycle::block_in_place;
 use model::{ConfigRevision, MeshId};
 use proxy_config::{Change, ModuleId};
-use proxy_server::ProxyServer;
+use proxy_server::{ProxyServer, UsedServices};
 use tokio::sync::watch;
 
 use crate::agent::source::{FeedSource, ReceivedConfig};
-use crate::agent::wire::{self, CANARIES_KEY, EDITION_KEY, Section};
+use crate::agent::wire::{self, CANARIES_KEY, EDITION_KEY, SAMPLE_MARK, Section};
 use crate::base::state::active_config::ActiveConfig;
 use crate::config::plugins::cache::ModuleCache;
 use crate::mesh::discovery::registrations::Registrations;
@@ -63,6 +63,8 @@ impl Replica {
             .map(|it| (it.key(), it.canonical_json()));
         let endpoints = consumers.registrations.key_values().into_iter();
         let held = config.chain(endpoints.map(|(key, value)| (key, value.into_bytes())));
+        let sampled = consumers.registrations.sampled().into_iter();
+        let held = held.chain(sampled.map(|it| (wire::endpoint_prefix(&it), SAMPLE_MARK.into())));
         let first_edition = active.compiled.config.first_edition;
         let edition = wire::encode_edition(first_edition);
         let held = held.chain(edition.map(|value| (EDITION_KEY.to_owned(), value)));
@@ -94,6 +96,15 @@ impl Replica {
 
     pub(crate) fn certificates(&self) -> watch::Receiver<Option<Arc<RecordSet>>> {
         self.certificates.subscribe()
+    }
+
+    pub(super) fn used_services(&self) -> &UsedServices {
+        self.consumers.proxy.used_services()
+    }
+
+    /// The number of Services of whose instances this is only a sample.
+    pub(super) fn sampled_count(&self) -> usize {
+        self.consumers.registrations.sampled().len()
     }
 
     /// The request that resumes from this state.
@@ -186,12 +197,15 @@ impl Replica {
     }
 
     fn apply_beside_config(&mut self, changes: &[KeyChange<'_>]) {
-        let mut endpoints = Vec::new();
+        let (mut endpoints, mut sampled) = (Vec::new(), Vec::new());
         let mut records = Vec::new();
         let mut has_module_change = false;
         for change in changes {
             match Section::of(change.key) {
-                Some(Section::Endpoints) => endpoints.push(change.stored()),
+                Some(Section::Endpoints) => match wire::marked_service(change.key) {
+                    Some(service) => sampled.push((service, change.entry.is_some())),
+                    None => endpoints.push(change.stored()),
+                },
                 Some(Section::Records(key)) => records.push((key, change.entry)),
                 Some(Section::Modules) => {
                     has_module_change = true;
@@ -214,6 +228,10 @@ impl Replica {
         let changed = registrations.receive(&endpoints, self.mesh_id(), self.position.revision);
         if !changed.is_empty() {
             self.consumers.proxy.set_discovered(changed);
+        }
+        if !sampled.is_empty() {
+            registrations.set_sampled(&sampled);
+            self.consumers.proxy.set_sampled(sampled);
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
 use proxy_config::PrivateKey;
-use proxy_config::compiled::Edition;
+use proxy_config::compiled::{Edition, ResourceName};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -24,6 +24,30 @@ pub(super) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
 
 /// The key of the entry with a roll-out's canary Services as a JSON array, if it has any.
 pub(super) const CANARIES_KEY: &str = "/skein/canaries";
+
+/// The most Services that an agent may name. One that uses more subscribes to all endpoints.
+pub(super) const USED_SERVICES_MAX: usize = 16_384;
+/// The value of the entry that marks a sample. Its key is the Service's [`endpoint_prefix`].
+pub(super) const SAMPLE_MARK: &[u8] = b"sample";
+
+/// The prefix of the keys of a service's endpoints.
+pub(super) fn endpoint_prefix(service: &ResourceName) -> String {
+    proxy_config::registration_key(service, "")
+}
+
+/// The service of an endpoint's key, or of a sample's mark.
+pub(super) fn service_of(key: &str) -> Option<ResourceName> {
+    let (namespace, rest) = key.strip_prefix(ENDPOINT_PREFIX)?.split_once('/')?;
+    Some(ResourceName {
+        namespace: namespace.into(),
+        name: rest.split_once('/')?.0.into(),
+    })
+}
+
+/// The Service whose sample this key marks.
+pub(super) fn marked_service(key: &str) -> Option<ResourceName> {
+    service_of(key).filter(|service| endpoint_prefix(service) == key)
+}
 
 /// What an entry holds, according to its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -87,7 +87,7 @@ impl DataPlane {
         watchdog::start(&supervisor, proxy.liveness())?;
         let mut active = persist::restore(&options.target(), &supervisor, &data_keys);
         let registrations = restore_registrations(options);
-        proxy.set_discovered(registrations.endpoints());
+        registrations.restore(&proxy, &active.compiled.config);
         let config = Arc::clone(&active.compiled.config);
         let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
         if active.has_config() {

@@ -126,7 +126,8 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                     founding.finish(&authority, &options.data_dir).await;
                 }
                 let config = node.config_cache.clone();
-                let feed = tasks::start_feed(node, store, shutdown, &mut ports.registry());
+                let (feed, selective) =
+                    tasks::start_feed(node, store, shutdown, &mut ports.registry());
                 let relay = tasks::start_relay(node, store, shutdown, &mut ports.registry());
                 let registration = RegistrationService {
                     authority: authority.clone(),
@@ -138,7 +139,8 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
                     .with(IssuanceServer::new(tasks::issuer(node)))
                     .with(registration.into_server());
                 let reporting = node.reporters.agent_service(shutdown);
-                ports.open_to_identities(services.with(feed).with(relay).with(reporting));
+                let services = services.with(feed).with(selective);
+                ports.open_to_identities(services.with(relay).with(reporting));
                 ports.open_to_clients(&server.with_member_removal(Arc::new(authority)), adoption);
             }
             None => ports.open_to_clients(&server, adoption),

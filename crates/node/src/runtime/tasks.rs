@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use control_api::agent::feed_server::FeedServer;
 use control_api::agent::relay_server::RelayServer;
+use control_api::agent::selective_feed_server::SelectiveFeedServer;
 use control_api::service::oidc_sessions_server::OidcSessionsServer;
 use lifecycle::{Shutdown, TaskFailure};
 use store_mvcc::Image;
@@ -150,18 +151,21 @@ pub(super) fn start_oidc(node: &Node, server: &StoreServer) -> OidcSessionsServe
     OidcSessionsServer::new(service)
 }
 
-/// Starts the feed for agents, and returns its service.
+/// Starts the feed for agents, and returns its services.
 pub(super) fn start_feed(
     node: &Node,
     store: &Store,
     shutdown: &Shutdown,
     registry: &mut Registry,
-) -> FeedServer<Feed> {
+) -> (FeedServer<Feed>, SelectiveFeedServer<Feed>) {
     let keys = node.data_plane.data_keys.clone();
     let feed = Feed::new(store.clone(), keys, shutdown.clone());
     feed.register(registry);
     (node.tasks).spawn("feed", feed.clone().run(node.config_cache.clone()));
-    FeedServer::new(feed).with_limits(CONTROL_MESSAGES)
+    (
+        FeedServer::new(feed.clone()).with_limits(CONTROL_MESSAGES),
+        SelectiveFeedServer::new(feed).with_limits(CONTROL_MESSAGES),
+    )
 }
 
 /// Starts the relay between gossip cells, and returns its service.
@@ -311,7 +315,11 @@ fn start_persistence_tasks(node: &Node) {
         "last-known-good config",
         persist::run(info.clone(), writer, data_plane.modules.clone(), active),
     );
-    let endpoints = registrations::persist(data_plane.registrations.clone(), info.clone());
+    let endpoints = registrations::persist(
+        data_plane.registrations.clone(),
+        data_plane.proxy.used_services().clone(),
+        info.clone(),
+    );
     tasks.spawn("endpoint cache", endpoints);
     tasks.spawn(
         "DNS cache",

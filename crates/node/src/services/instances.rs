@@ -202,6 +202,8 @@ impl Shared {
         let endpoints = entries.flat_map(|entry| entry.endpoints.clone()).collect();
         let target = DiscoveryTarget::LocalInstances(service.clone());
         self.proxy.set_discovered([(target, endpoints)]);
+        // Draining and rolling restarts depend on the state of the other instances.
+        self.proxy.used_services().insert(service);
     }
 }
 

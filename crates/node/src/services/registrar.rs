@@ -59,6 +59,7 @@ impl Registrar {
         let mut accepted: Option<(RegisterRequest, RegisterResponse)> = None;
         let (mut has_registered, mut retry_delay) = (false, RETRY_DELAY);
         let mut due = Instant::now() + RESUME_TIME;
+        let mut has_resumed = false;
         loop {
             let desired = self.desired();
             let is_due = Instant::now() >= due;
@@ -66,6 +67,9 @@ impl Registrar {
                 (accepted, due) = (None, Instant::now() + RENEW_INTERVAL);
                 // An earlier run may have left registrations behind.
                 has_registered |= self.registrations.has_instances_on(&self.node.node);
+                // Samples would not show them.
+                has_registered |= !has_resumed && !self.registrations.sampled().is_empty();
+                has_resumed = true;
             }
             let known = accepted.take().filter(|(sent, _)| *sent == desired.request);
             let is_empty = desired.request.instances.is_empty();

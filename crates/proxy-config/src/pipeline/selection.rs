@@ -25,7 +25,7 @@ pub struct SelectorTerms {
 }
 
 /// What a config's selectors can tell about a node. Nodes of one class get the same [`Selection`].
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeClass {
     /// `None` if no selector mentions the name.
     name: Option<NodeName>,
@@ -42,8 +42,10 @@ pub struct Selection {
     http_listeners: BTreeSet<ResourceName>,
     /// The Secrets and Plugins that selected resources refer to.
     references: Counts<ResourceId>,
-    /// The Services, and the services of the selected clusters.
+    /// The Services.
     services: Counts<ResourceName>,
+    /// The services of the selected clusters.
+    cluster_services: Counts<ResourceName>,
 }
 
 impl SelectorTerms {
@@ -121,6 +123,7 @@ impl Selection {
             http_listeners: BTreeSet::new(),
             references: Counts::default(),
             services: Counts::default(),
+            cluster_services: Counts::default(),
         }
     }
 
@@ -131,15 +134,21 @@ impl Selection {
 
     /// Whether a Service or a selected cluster uses the endpoints that are registered for `service`.
     pub fn uses_service(&self, service: &ResourceName) -> bool {
-        self.services.contains(service)
+        self.services.contains(service) || self.has_cluster_of(service)
     }
 
-    /// The services that only one of the two selections uses.
+    /// Whether a selected cluster uses them.
+    pub fn has_cluster_of(&self, service: &ResourceName) -> bool {
+        self.cluster_services.contains(service)
+    }
+
+    /// The services for which either of those may differ between the two selections.
     pub fn services_changed_since<'a>(
         &'a self,
         older: &'a Self,
     ) -> impl Iterator<Item = ResourceName> + 'a {
-        self.services.toggled_since(&older.services)
+        let clusters = self.cluster_services.toggled_since(&older.cluster_services);
+        self.services.toggled_since(&older.services).chain(clusters)
     }
 
     /// Moves to `config`. The cost is proportional to the change, except that every virtual host is
@@ -256,7 +265,7 @@ impl Selection {
         if let Spec::Cluster(cluster) = &resource.spec {
             let service = cluster.service.as_ref();
             let service = service.map(|service| service.resolve(resource.namespace()));
-            self.services.count(service, step);
+            self.cluster_services.count(service, step);
         } else if id.kind == Kind::Service {
             self.services.count([id.name.clone()], step);
         }

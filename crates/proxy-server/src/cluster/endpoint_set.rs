@@ -24,6 +24,8 @@ pub(crate) struct EndpointSet {
     pub(crate) outlier_counters: Arc<[Arc<OutlierCounters>]>,
     /// Since when each endpoint has been eligible, or `None` if it is not.
     pub(crate) eligible_since: Box<[Option<Instant>]>,
+    /// The cluster's Service has more instances than this node has received.
+    pub(crate) is_sample: bool,
 }
 
 /// Computes [`EndpointSet::eligible_since`]. Endpoints that were eligible in `before` keep their

@@ -21,6 +21,7 @@ use std::time::Instant;
 use imbl::OrdMap;
 use mesh_health::{Health, HealthView};
 use proxy_balance::{Availability, EndpointGroups};
+use proxy_config::compiled::ResourceName;
 use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -58,6 +59,8 @@ struct Inbox {
     health: Option<Arc<HealthView>>,
     config: Option<(Arc<CompiledConfig>, SharedClusters)>,
     discovered: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
+    /// Whether each Service's discovered endpoints are only a sample.
+    sampled: BTreeMap<ResourceName, bool>,
     /// Signalled when the config's clusters are ready to serve.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -93,6 +96,11 @@ impl ClusterManager {
         discovered: impl IntoIterator<Item = (DiscoveryTarget, Arc<[Endpoint]>)>,
     ) {
         self.submit(|inbox| inbox.discovered.extend(discovered));
+    }
+
+    /// Sets, asynchronously, whether each of these Services has only a sample of its endpoints.
+    pub(crate) fn set_sampled(&self, sampled: impl IntoIterator<Item = (ResourceName, bool)>) {
+        self.submit(|inbox| inbox.sampled.extend(sampled));
     }
 
     /// Applies a config's clusters, and returns when each of them has an endpoint set.
@@ -235,6 +243,13 @@ impl ManagerThread {
                 changed.extend(self.discovery.subscribers(&origin));
             }
         }
+        for (service, is_sample) in inbox.sampled {
+            for key in self.discovery.set_sampled(service, is_sample) {
+                if let Some(managed) = self.clusters.get(&key) {
+                    self.queue.push(key, managed.priority());
+                }
+            }
+        }
         // A new cluster picks up its discovered endpoints when it is added.
         if let Some((config, clusters)) = inbox.config {
             self.apply_config(config, &clusters);
@@ -364,7 +379,8 @@ impl ManagerThread {
         let Some(managed) = self.clusters.get(key) else {
             return;
         };
-        if managed.is_published() && managed.is_up_to_date(&self.health) {
+        let is_sample = self.discovery.is_sample(&managed.configured);
+        if managed.is_published(is_sample) && managed.is_up_to_date(&self.health) {
             // The change was reverted before it was processed.
             return;
         }
@@ -373,6 +389,7 @@ impl ManagerThread {
                 &self.build_groups,
                 &self.health,
                 self.config.zone.as_deref(),
+                is_sample,
             )
         });
         match catch_unwind(build) {
@@ -454,9 +471,10 @@ impl ManagedCluster {
     }
 
     /// Whether the published endpoint set was built from the current cluster.
-    fn is_published(&self) -> bool {
+    fn is_published(&self, is_sample: bool) -> bool {
         let newest = self.shared.endpoint_set.newest();
-        newest.is_some_and(|endpoint_set| Arc::ptr_eq(&endpoint_set.cluster, &self.cluster))
+        newest
+            .is_some_and(|it| Arc::ptr_eq(&it.cluster, &self.cluster) && it.is_sample == is_sample)
     }
 
     /// Whether the published endpoint set matches the current health and ejections.
@@ -470,6 +488,7 @@ impl ManagedCluster {
         build_groups: &BuildGroups,
         health: &HealthView,
         zone: Option<&str>,
+        is_sample: bool,
     ) -> EndpointSet {
         let groups = build_groups(&self.cluster, &self.fitness(health), zone);
         let before = self.shared.endpoint_set.newest();
@@ -479,6 +498,7 @@ impl ManagedCluster {
             cluster: self.cluster.clone(),
             groups,
             eligible_since: since,
+            is_sample,
             outlier_counters: self
                 .detector
                 .as_ref()

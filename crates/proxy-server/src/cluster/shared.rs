@@ -17,6 +17,7 @@ use super::dialer::Dialer;
 use super::endpoint_set::PublishedEndpointSet;
 use super::outlier::ejections::SharedEjections;
 use super::session_closer::SessionCloser;
+use crate::cluster::UsedServices;
 use crate::stats::counters::ClusterCounters;
 
 /// A cluster's state that all workers share. It persists across config changes.
@@ -31,6 +32,7 @@ pub(crate) struct ClusterShared {
     pub(crate) absence: Absence,
     pub(super) session_closer: SessionCloser,
     pub(super) dialer: Dialer,
+    pub(crate) used_services: UsedServices,
     /// The TLS connector. The lock is taken only for new connections.
     connector: Mutex<Option<Arc<ClientContext>>>,
     connections: AtomicU32,
@@ -71,6 +73,7 @@ impl ClusterShared {
             absence: Absence::default(),
             session_closer: SessionCloser::default(),
             dialer: Dialer::default(),
+            used_services: UsedServices::default(),
             connector: Mutex::default(),
             connections: AtomicU32::new(0),
             pending: AtomicU32::new(0),
@@ -83,6 +86,13 @@ impl ClusterShared {
 
     pub(crate) fn with_dialer(self, dialer: Dialer) -> Self {
         Self { dialer, ..self }
+    }
+
+    pub(crate) fn with_used_services(self, used_services: UsedServices) -> Self {
+        Self {
+            used_services,
+            ..self
+        }
     }
 
     /// The TLS connector, if it has been loaded.

@@ -53,6 +53,8 @@ pub(crate) struct Upstream {
     outlier_counters: Arc<[Arc<OutlierCounters>]>,
     /// The version of the endpoint set in use.
     version: Cell<u64>,
+    /// See [`EndpointSet::is_sample`].
+    pub(crate) is_sample: Cell<bool>,
     /// When the most recently eligible endpoint became eligible, for slow start.
     youngest_since: Cell<Option<Instant>>,
     /// When in-flight requests are terminated, once the cluster has been removed from the config.
@@ -156,6 +158,7 @@ impl Upstream {
             groups: RefCell::new(endpoint_set.groups.clone()),
             outlier_counters: endpoint_set.outlier_counters.clone(),
             version: Cell::new(version),
+            is_sample: Cell::new(endpoint_set.is_sample),
             youngest_since: Cell::new(None),
             drain_deadline,
             waiting: Cell::new(0),

@@ -182,6 +182,9 @@ impl Routing {
     fn first_use(&self, cluster: &Arc<Cluster>) -> Option<Rc<Upstream>> {
         let shared = self.clusters.get(&cluster.key)?.clone();
         let mut upstream = Upstream::new(shared, self.worker, None)?;
+        if let Some(service) = &cluster.service {
+            upstream.shared.used_services.insert(&service.name);
+        }
         upstream.drain_deadline = self.drain_deadlines.get(&cluster.key);
         let mut used = self.upstreams.borrow_mut();
         if Arc::ptr_eq(&used.config, &self.config) {

@@ -236,10 +236,14 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         Some((cluster, name)) => (cluster, None, Some(name)),
         None => (&destination.cluster, destination.subset.as_ref(), None),
     };
-    let upstream = match use_cluster(cluster, context, filters) {
+    let mut upstream = match use_cluster(cluster, context, filters) {
         Ok(upstream) => upstream,
         Err(reason) => return reason.into(),
     };
+    if upstream.is_sample.get() {
+        upstream = Box::pin(upstream.completed(context.worker())).await;
+        context.was_delayed = true;
+    }
     record.upstream = Some(upstream.clone());
     let body = FilteredBody::new(body, filters.request_body(context));
     let mut upload = Upload::new(body, context, cluster);

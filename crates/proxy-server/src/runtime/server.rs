@@ -24,7 +24,9 @@ use tokio::time::Instant;
 
 use crate::certificates::managed::ManagedCertificates;
 use crate::certificates::{Certificates, ClusterError, ListenerAcceptors};
-use crate::cluster::{ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog};
+use crate::cluster::{
+    ClusterManager, ClusterShared, ClusterUpdates, LocalDialer, UpdateLog, UsedServices,
+};
 use crate::context::{ActiveListener, NodeHandles, Snapshot};
 use crate::files::node::NodeFiles;
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
@@ -50,6 +52,7 @@ pub struct ProxyServer {
     liveness: WorkerLiveness,
     cluster_manager: ClusterManager,
     local_dialer: LocalDialer,
+    used_services: UsedServices,
     certificates: Arc<Certificates>,
     managed_certificates: ManagedCertificates,
     filters: Arc<NodeFilters>,
@@ -130,6 +133,7 @@ impl ProxyServer {
             cluster_manager: ClusterManager::start(updates_sender)?,
             cluster_updates,
             local_dialer,
+            used_services: UsedServices::default(),
             metrics: ProxyMetrics::new(
                 stats,
                 span_exporter.queue(),
@@ -380,7 +384,8 @@ impl ProxyServer {
             match (change.before, change.after) {
                 (None, Some(new)) => {
                     let dialer = self.local_dialer.for_cluster(&new.key);
-                    let shared = Arc::new(ClusterShared::new(workers).with_dialer(dialer));
+                    let shared = ClusterShared::new(workers).with_dialer(dialer);
+                    let shared = Arc::new(shared.with_used_services(self.used_services.clone()));
                     if self.is_resuming.load(Ordering::Relaxed) {
                         shared.absence.note_loss(Instant::now());
                     }

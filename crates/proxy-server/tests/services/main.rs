@@ -18,5 +18,6 @@ mod names;
 mod pass_through;
 mod restarts;
 mod routes;
+mod samples;
 mod transparency;
 mod workloads;

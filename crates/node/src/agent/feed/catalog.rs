@@ -9,6 +9,7 @@ use store_mvcc::{Image, KeyRange, KeyValue};
 
 use crate::acme;
 use crate::agent::feed::entry::{Entries, Entry};
+use crate::agent::feed::samples::Samples;
 use crate::config::cache::CachedConfig;
 use crate::config::edition;
 use crate::config::staging::record::Current;
@@ -28,6 +29,7 @@ pub(super) struct Catalog {
     pub(super) linked: Validated,
     pub(super) terms: SelectorTerms,
     pub(super) endpoints: Entries,
+    pub(super) samples: Samples,
     /// The chunks of the modules that Plugins name.
     pub(super) modules: Entries,
     /// The records of automatic HTTPS, including those that never leave the servers.
@@ -74,7 +76,9 @@ impl Catalog {
         self.sequence += 1;
         self.revision = image.revision();
         self.staged = config.rollout.clone().filter(Current::is_staged);
+        let endpoints = self.endpoints.clone();
         self.read_entries(before, image);
+        self.samples.advance(&endpoints, &self.endpoints);
         self.ticket_keys = records::get(image, tickets::KEY).map(Entry::of_record);
         let known = self.previous.take();
         let previous = config.previous.as_deref().map(|config| {
@@ -83,6 +87,7 @@ impl Catalog {
                 revision: self.revision,
                 staged: self.staged.clone(),
                 endpoints: self.endpoints.clone(),
+                samples: self.samples.clone(),
                 certificates: self.certificates.clone(),
                 ticket_keys: self.ticket_keys.clone(),
                 ..known.as_deref().unwrap_or(&*self).clone()

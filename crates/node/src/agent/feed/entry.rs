@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use control_api::agent as pb;
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use proxy_config::compiled::ResourceName;
 use proxy_config::resource::Spec;
 use proxy_config::{PrivateKey, Resource};
@@ -113,4 +114,34 @@ impl Resealer {
             is_unopened,
         }
     }
+}
+
+/// The keys that differ, each with its entry in `after`.
+pub(super) fn changes<'a>(
+    before: &'a Entries,
+    after: &'a Entries,
+) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Entry>)> {
+    before.diff(after).map(|item| match item {
+        DiffItem::Add(key, entry)
+        | DiffItem::Update {
+            new: (key, entry), ..
+        } => (key, Some(entry)),
+        DiffItem::Remove(key, _) => (key, None),
+    })
+}
+
+pub(super) fn below<'a>(
+    entries: &'a Entries,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> + use<'a> {
+    let prefix = Arc::<str>::from(prefix);
+    let from = entries.range::<_, Arc<str>>(prefix.clone()..);
+    from.take_while(move |(key, _)| key.starts_with(&*prefix))
+}
+
+pub(super) fn set(entries: &mut Entries, key: &Arc<str>, entry: Option<Entry>) {
+    match entry {
+        Some(entry) => entries.insert(key.clone(), entry),
+        None => entries.remove(key),
+    };
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use control_api::agent as pb;
 
-use crate::agent::feed::entry::{Entries, Entry, Resealer};
-use crate::agent::feed::view::changes;
+use crate::agent::feed::agent_view::AgentView;
+use crate::agent::feed::entry::{Entry, Resealer};
 
 /// A page ends with the entry that takes it past this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -20,7 +20,7 @@ const PAGE_CHANGES_MAX: usize = 512;
 pub(super) struct Pages {
     resealer: Resealer,
     /// What the agent has once `queue` is sent.
-    sent: Entries,
+    sent: AgentView,
     /// The digests that the agent reported; consumed by the first update.
     reported: BTreeMap<String, u64>,
     queue: VecDeque<Queued>,
@@ -42,7 +42,7 @@ impl Pages {
     pub(super) fn new(resealer: Resealer, reported: BTreeMap<String, u64>) -> Self {
         Self {
             resealer,
-            sent: Entries::new(),
+            sent: AgentView::empty(),
             reported,
             queue: VecDeque::new(),
             position: None,
@@ -51,8 +51,8 @@ impl Pages {
     }
 
     /// Whether an update to `entries` is too large to start on a thread that other tasks share.
-    pub(super) fn is_large(&self, entries: &Entries) -> bool {
-        let mut changes = changes(&self.sent, entries);
+    pub(super) fn is_large(&self, entries: &AgentView) -> bool {
+        let mut changes = entries.changed_since(&self.sent);
         self.reported.len() > PAGE_CHANGES_MAX || changes.nth(PAGE_CHANGES_MAX).is_some()
     }
 
@@ -63,15 +63,15 @@ impl Pages {
 
     /// Queues the changes that lead to `entries`, and returns whether there are any. The previous
     /// update must be over.
-    pub(super) fn prepare(&mut self, entries: &Entries) -> bool {
+    pub(super) fn prepare(&mut self, entries: &AgentView) -> bool {
         let reported = self.reported.keys().map(String::as_str);
-        let gone = reported.filter(|key| !entries.contains_key(*key));
+        let gone = reported.filter(|key| entries.get(key).is_none());
         let mut keys: BTreeSet<Arc<str>> = gone.map(Arc::from).collect();
-        keys.extend(changes(&self.sent, entries).map(|(key, _)| key.clone()));
+        keys.extend(entries.changed_since(&self.sent).cloned());
         keys.append(&mut self.unopened);
         self.queue.extend(keys.into_iter().map(|key| Queued {
             entry: entries.get(&key).cloned(),
-            is_held: self.sent.contains_key(&key) || self.reported.contains_key(&*key),
+            is_held: self.sent.get(&key).is_some() || self.reported.contains_key(&*key),
             key,
         }));
         self.sent = entries.clone();

@@ -1,12 +1,15 @@
 //! The stream to one agent: when it sends, and when it ends.
 
 use control_api::agent as pb;
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
 use lifecycle::{Shutdown, block_in_place};
 use store_raft::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
+use crate::agent::feed::agent_view::{AgentView, Used};
 use crate::agent::feed::pages::Pages;
 use crate::agent::feed::views::ViewStream;
 use crate::agent::wire::HEARTBEAT_INTERVAL;
@@ -23,6 +26,9 @@ pub(super) struct Subscription {
     /// The store key of the agent's identity record.
     pub(super) record_key: String,
     pub(super) views: ViewStream,
+    pub(super) used: Used,
+    /// The later values of `used`. It never ends.
+    pub(super) used_updates: BoxStream<'static, Result<Used, Status>>,
     pub(super) pages: Pages,
     pub(super) data_key_changes: watch::Receiver<usize>,
     pub(super) shutdown: Shutdown,
@@ -53,6 +59,7 @@ impl Subscription {
             if self.position.is_some() {
                 tokio::select! {
                     () = self.views.changed() => {}
+                    Some(used) = self.used_updates.next() => self.used = used?,
                     Ok(()) = self.data_key_changes.changed(), if self.pages.has_unopened() => {}
                     () = sleep_until(heartbeat_at) => return self.heartbeat(),
                     () = self.shutdown.requested() => {
@@ -73,9 +80,11 @@ impl Subscription {
             config_revision: view.catalog.config_revision.0,
             staged_version: staged.map_or(0, |it| it.rollout.staged_revision()),
         };
-        let has_changes = match self.pages.is_large(&view.entries) {
-            true => block_in_place(|| self.pages.prepare(&view.entries)),
-            false => self.pages.prepare(&view.entries),
+        let used = self.used.clone();
+        let entries = AgentView { view, used };
+        let has_changes = match self.pages.is_large(&entries) {
+            true => block_in_place(|| self.pages.prepare(&entries)),
+            false => self.pages.prepare(&entries),
         };
         // An agent reports every config revision as applied, also one that changes nothing for it.
         let versions = |it: pb::Position| (it.config_revision, it.staged_version);

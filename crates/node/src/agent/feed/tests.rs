@@ -1,5 +1,7 @@
 //! The path from an image to the pages of one agent, without a network.
 
+mod samples;
+
 use std::collections::BTreeMap;
 
 use mesh_gossip::KeyRing;
@@ -8,6 +10,7 @@ use proxy_config::{ConfigSet, parse_documents, parse_value};
 use proxy_server::PrivateKeys;
 use store_mvcc::{Command, DeleteOp, KeyRange, Machine, Proposal, PutOp};
 
+use super::agent_view::AgentView;
 use super::*;
 use crate::agent::wire;
 use crate::base::state::records::Change;
@@ -29,6 +32,7 @@ struct Server {
 /// An agent's subscription, and what it has received.
 struct Agent {
     views: ViewStream,
+    used: Used,
     pages: Pages,
     keys: DataKeys,
     held: BTreeMap<String, bytes::Bytes>,
@@ -110,6 +114,7 @@ impl Server {
         };
         Agent {
             views: ViewStream::new(self.views.clone(), self.catalogs.subscribe(), target),
+            used: Used::All,
             pages: self.pages(&keys, BTreeMap::new()),
             keys,
             held: BTreeMap::new(),
@@ -130,7 +135,8 @@ impl Agent {
     /// Receives one update, and returns its changes as `+KIND/NAME` or `-KIND/NAME`.
     async fn update(&mut self) -> Vec<String> {
         let view = self.views.latest().await;
-        self.pages.prepare(&view.entries);
+        let used = self.used.clone();
+        self.pages.prepare(&AgentView { view, used });
         self.pages.start(pb::Position::default());
         let short = |key: &str| key.split_once("/default/").unwrap().1.to_owned();
         let mut changes = Vec::new();

@@ -1,15 +1,15 @@
-//! The entries that one class of agents receives. All agents of the class share the view.
+//! The entries that one class of agents receives, except for endpoints. All agents of the class
+//! share the view.
 
 use std::sync::Arc;
 
-use imbl::ordmap::DiffItem;
-use model::{ENDPOINT_PREFIX, INTERNAL_PREFIX, MODULE_PREFIX};
-use proxy_config::compiled::{ResourceName, TargetNode};
+use model::{INTERNAL_PREFIX, MODULE_PREFIX};
+use proxy_config::compiled::TargetNode;
 use proxy_config::{Compiled, Kind, NodeClass, Selection};
 
 use crate::acme;
 use crate::agent::feed::catalog::Catalog;
-use crate::agent::feed::entry::{Entries, Entry};
+use crate::agent::feed::entry::{Entries, Entry, below, changes, set};
 use crate::agent::wire::{self, CANARIES_KEY, EDITION_KEY, Section};
 use crate::tickets;
 
@@ -18,7 +18,7 @@ use crate::tickets;
 pub(super) struct View {
     pub(super) catalog: Arc<Catalog>,
     pub(super) entries: Entries,
-    selection: Selection,
+    pub(super) selection: Selection,
     /// The subset of `entries` that holds records.
     certificates: Entries,
     /// Kept only while the mesh has managed certificates.
@@ -51,7 +51,6 @@ impl View {
         };
         next.selection.advance(&next.catalog.config);
         next.update_config(self);
-        next.update_endpoints(self);
         if next.catalog.config_revision != self.catalog.config_revision
             || !next.catalog.certificates.ptr_eq(&self.catalog.certificates)
         {
@@ -102,25 +101,6 @@ impl View {
         }
     }
 
-    fn update_endpoints(&mut self, before: &Self) {
-        for service in self.selection.services_changed_since(&before.selection) {
-            let prefix = format!("{ENDPOINT_PREFIX}{}/{}/", service.namespace, service.name);
-            for (key, _) in below(&before.entries, &prefix) {
-                self.entries.remove(key);
-            }
-            if self.selection.uses_service(&service) {
-                for (key, entry) in below(&self.catalog.endpoints, &prefix) {
-                    self.entries.insert(key.clone(), entry.clone());
-                }
-            }
-        }
-        for (key, entry) in changes(&before.catalog.endpoints, &self.catalog.endpoints) {
-            if service_of(key).is_some_and(|service| self.selection.uses_service(&service)) {
-                set(&mut self.entries, key, entry.cloned());
-            }
-        }
-    }
-
     fn update_certificates(&mut self, agent: &TargetNode) {
         let catalog = &self.catalog;
         let previous = self.compiled.take();
@@ -154,41 +134,4 @@ impl View {
         }
         self.certificates = needed;
     }
-}
-
-/// The keys that differ, each with its entry in `after`.
-pub(super) fn changes<'a>(
-    before: &'a Entries,
-    after: &'a Entries,
-) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Entry>)> {
-    before.diff(after).map(|item| match item {
-        DiffItem::Add(key, entry)
-        | DiffItem::Update {
-            new: (key, entry), ..
-        } => (key, Some(entry)),
-        DiffItem::Remove(key, _) => (key, None),
-    })
-}
-
-fn below<'a>(
-    entries: &'a Entries,
-    prefix: &'a str,
-) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> {
-    let from = entries.range::<_, Arc<str>>(Arc::<str>::from(prefix)..);
-    from.take_while(move |(key, _)| key.starts_with(prefix))
-}
-
-fn set(entries: &mut Entries, key: &Arc<str>, entry: Option<Entry>) {
-    match entry {
-        Some(entry) => entries.insert(key.clone(), entry),
-        None => entries.remove(key),
-    };
-}
-
-fn service_of(key: &str) -> Option<ResourceName> {
-    let (namespace, rest) = key.strip_prefix(ENDPOINT_PREFIX)?.split_once('/')?;
-    Some(ResourceName {
-        namespace: namespace.into(),
-        name: rest.split_once('/')?.0.into(),
-    })
 }

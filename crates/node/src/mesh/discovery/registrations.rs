@@ -10,11 +10,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use imbl::OrdSet;
 use lifecycle::block_in_place;
 use model::{ENDPOINT_PREFIX, MeshId, NodeName};
-use proxy_config::compiled::{DiscoveryTarget, Endpoint, ResourceName};
+use proxy_config::compiled::{CompiledConfig, DiscoveryTarget, Endpoint, ResourceName};
 use proxy_config::{Change, Diagnostic, Registry};
-use proxy_server::ProxyServer;
+use proxy_server::{ProxyServer, UsedServices};
 use serde::{Deserialize, Serialize};
 use store_mvcc::{Image, KeyRange};
 use store_raft::Store;
@@ -63,6 +64,10 @@ struct State {
     revision: i64,
     /// The registry came from the disk or a corrupt state, so it cannot be updated incrementally.
     needs_reload: bool,
+    /// The Services of whose instances an agent has only a sample.
+    sampled: OrdSet<ResourceName>,
+    /// The Services that the previous run used.
+    used_before: Arc<[ResourceName]>,
 }
 
 /// The on-disk cache.
@@ -73,6 +78,12 @@ struct Saved {
     revision: i64,
     /// Each registration's key, value and modification revision.
     rows: Vec<(String, String, i64)>,
+    /// The namespace and name of each Service whose rows are only a sample.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sampled: Vec<(String, String)>,
+    /// The same of each Service that the node has used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    used: Vec<(String, String)>,
 }
 
 impl Registrations {
@@ -87,8 +98,14 @@ impl Registrations {
                 mod_revision: *mod_revision,
             });
         }
+        let service = |(namespace, name): (String, String)| ResourceName {
+            namespace: namespace.into(),
+            name: name.into(),
+        };
         Ok(Self::new(State {
             registry,
+            sampled: saved.sampled.into_iter().map(service).collect(),
+            used_before: saved.used.into_iter().map(service).collect(),
             mesh_id: saved.mesh_id,
             revision: saved.revision,
             needs_reload: true,
@@ -122,6 +139,33 @@ impl Registrations {
         services
             .map(|name| state.endpoints_of(name.clone()))
             .collect()
+    }
+
+    /// Passes what was loaded to a proxy that starts with `config`.
+    pub(crate) fn restore(&self, proxy: &ProxyServer, config: &CompiledConfig) {
+        proxy.set_discovered(self.endpoints());
+        proxy.set_sampled(self.sampled().into_iter().map(|it| (it, true)));
+        let used = std::mem::take(&mut self.state().used_before);
+        for service in used.iter().filter(|it| config.services.get(it).is_some()) {
+            proxy.used_services().insert(service);
+        }
+    }
+
+    /// The Services of whose instances this node has only a sample.
+    pub(crate) fn sampled(&self) -> OrdSet<ResourceName> {
+        self.state().sampled.clone()
+    }
+
+    /// Records whether an agent has only a sample of each of these Services.
+    pub(crate) fn set_sampled(&self, changes: &[(ResourceName, bool)]) {
+        let mut state = self.state();
+        for (service, is_sample) in changes {
+            match is_sample {
+                true => state.sampled.insert(service.clone()),
+                false => state.sampled.remove(service),
+            };
+        }
+        self.changed.send_modify(|count| *count += 1);
     }
 
     /// Advances to `image`, with work proportional to the changes. Only one task may call this.
@@ -227,15 +271,16 @@ impl Registrations {
         self.errors_changed.subscribe()
     }
 
-    fn saved(&self) -> Saved {
-        let (registry, mesh_id, revision) = {
-            let state = self.state();
-            (state.registry.clone(), state.mesh_id, state.revision)
-        };
+    fn saved(&self, used: &UsedServices) -> Saved {
+        let state = self.state().clone();
+        let pair = |it: &ResourceName| (it.namespace.to_string(), it.name.to_string());
+        let used = used.subscribe().borrow().keys().map(pair).collect();
         Saved {
-            mesh_id,
-            revision,
-            rows: registry.key_values().collect(),
+            mesh_id: state.mesh_id,
+            revision: state.revision,
+            rows: state.registry.key_values().collect(),
+            sampled: state.sampled.iter().map(pair).collect(),
+            used,
         }
     }
 }
@@ -351,11 +396,16 @@ async fn wait_for_saved_revision(registrations: &Registrations, info: &NodeInfo,
 }
 
 /// Keeps the cache on disk up to date; never returns.
-pub(crate) async fn persist(registrations: Arc<Registrations>, info: Arc<NodeInfo>) {
+pub(crate) async fn persist(
+    registrations: Arc<Registrations>,
+    used: UsedServices,
+    info: Arc<NodeInfo>,
+) {
     let mut changes = registrations.changed.subscribe();
     while changes.changed().await.is_ok() {
-        let registrations = Arc::clone(&registrations);
-        let save = move |dir: &Path| file::save(&dir.join(FILE), HEADER, &registrations.saved());
+        let (registrations, used) = (Arc::clone(&registrations), used.clone());
+        let save =
+            move |dir: &Path| file::save(&dir.join(FILE), HEADER, &registrations.saved(&used));
         if let Err(error) = info.with_data_dir(save).await {
             tracing::error!(
                 fault = %error,

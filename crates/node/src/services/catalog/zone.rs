@@ -1,7 +1,7 @@
 //! The catalog as DNS shows it, to a workload or to a client of the node's own server.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mesh_report::view::InstanceHealth;
@@ -24,7 +24,12 @@ static OPENING: Mutex<()> = Mutex::const_new(());
 impl Catalog {
     /// Looks up a name for a workload of `namespace`. This is cancel safe.
     pub(crate) async fn look_up(&self, namespace: &str, name: &str) -> Answer {
-        server::look_up_from(&self.zone(Client::Workload, true), namespace, name).await
+        let zone = self.zone(Client::Workload, true);
+        let answer = server::look_up_from(&zone, namespace, name).await;
+        let Some(zone) = zone.completed().await else {
+            return answer;
+        };
+        zone.qualify(server::look_up_from(&zone, namespace, name).await)
     }
 
     /// Looks up the name of a query to the node's own server.
@@ -36,8 +41,11 @@ impl Catalog {
         };
         loop {
             let has_config = self.active.borrow().has_config();
-            let answer =
-                server::look_up(&self.zone(client, query.wants_ipv4()), query.name()).await;
+            let zone = self.zone(client, query.wants_ipv4());
+            let mut answer = server::look_up(&zone, query.name()).await;
+            if let Some(zone) = zone.completed().await {
+                answer = zone.qualify(server::look_up(&zone, query.name()).await);
+            }
             if has_config || answer == Answer::Outside {
                 return answer;
             }
@@ -55,6 +63,7 @@ impl Catalog {
             config: self.config(),
             client,
             wants_addresses,
+            sampled: OnceLock::new(),
         }
     }
 }
@@ -74,9 +83,27 @@ struct ClientZone<'a> {
     config: Arc<CompiledConfig>,
     client: Client,
     wants_addresses: bool,
+    /// The Service and its cluster's key, if the look-up has seen only a sample of its instances.
+    sampled: OnceLock<(ResourceName, Arc<str>)>,
 }
 
 impl ClientZone<'_> {
+    /// After a look-up that saw a sample: waits briefly for the rest, and returns a zone for another.
+    async fn completed(&self) -> Option<Self> {
+        let ((service, key), proxy) = (self.sampled.get()?, &self.catalog.proxy);
+        let used = proxy.used_services();
+        used.wait(service, || proxy.has_sample(key)).await;
+        Some(self.catalog.zone(self.client, self.wants_addresses))
+    }
+
+    /// A sample cannot show that an instance does not exist.
+    fn qualify(&self, answer: Answer) -> Answer {
+        match answer {
+            Answer::Absent if self.sampled.get().is_some() => Answer::Unavailable,
+            answer => answer,
+        }
+    }
+
     fn find_port(&self, service: &ResourceName, name: Option<&str>) -> Option<&ServicePort> {
         let mut ports = self.config.services.get(service)?.all_ports.iter();
         ports.find(|port| name.is_none() || port.name.as_deref() == name)
@@ -145,6 +172,12 @@ impl Zone for ClientZone<'_> {
     /// As for calls, instances whose node seems down are the last resort: it may be restarting.
     fn instances(&self, service: &ResourceName, port: Option<&str>) -> Vec<InstanceRecord> {
         let port = self.find_port(service, port);
+        if let Some(key) = port.map(|it| &it.outbound.key) {
+            self.catalog.proxy.used_services().insert(service);
+            if self.catalog.proxy.has_sample(key) {
+                self.sampled.get_or_init(|| (service.clone(), key.clone()));
+            }
+        }
         let all = port.map_or_else(Vec::new, |it| self.catalog.instances_at(it));
         let has_eligible = all.iter().any(|it| it.condition.is_eligible());
         let is_usable = |it: &&Listed| match has_eligible {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointLookup};
+use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointLookup, ResourceName};
 
 /// The discovered endpoints, and the clusters that use them.
 #[derive(Debug, Default)]
@@ -14,6 +14,8 @@ pub(crate) struct Discovery {
     endpoints: BTreeMap<DiscoveryTarget, Arc<[Endpoint]>>,
     /// The keys of the clusters that use each origin.
     subscribers: BTreeMap<DiscoveryTarget, BTreeSet<Arc<str>>>,
+    /// The Services of whose instances this node has only a sample.
+    sampled: BTreeSet<ResourceName>,
 }
 
 impl Discovery {
@@ -29,6 +31,20 @@ impl Discovery {
             self.endpoints.insert(origin.clone(), endpoints);
         }
         true
+    }
+
+    /// Returns the keys of the clusters that this may affect.
+    pub(crate) fn set_sampled(&mut self, service: ResourceName, is_sample: bool) -> Vec<Arc<str>> {
+        match is_sample {
+            true => self.sampled.insert(service.clone()),
+            false => self.sampled.remove(&service),
+        };
+        self.subscribers(&DiscoveryTarget::Service(service))
+    }
+
+    pub(crate) fn is_sample(&self, cluster: &Cluster) -> bool {
+        let service = cluster.service.as_ref();
+        service.is_some_and(|it| self.sampled.contains(&it.name))
     }
 
     /// The configured cluster with its discovered endpoints added.

@@ -55,6 +55,7 @@ impl Upstream {
             return Some(self.with_endpoint_set(&endpoint_set, version));
         }
         self.version.set(version);
+        self.is_sample.set(endpoint_set.is_sample);
         *self.groups.borrow_mut() = endpoint_set.groups.clone();
         self.update_ages(&endpoint_set);
         None

@@ -93,6 +93,9 @@ impl Dialer<'_> {
         on_attempt: impl Fn(&Rc<Upstream>, usize),
     ) -> Result<(Link, Rc<Endpoint>), ResponseFlag> {
         let (mut upstream, mut wait) = (self.upstream.clone(), InstanceWait::default());
+        if upstream.is_sample.get() {
+            upstream = Box::pin(upstream.completed(self.worker)).await;
+        }
         loop {
             let dialer = Dialer {
                 upstream: &upstream,

@@ -14,6 +14,7 @@ use socket2::{Domain, Protocol, Socket};
 use tokio::sync::{oneshot, watch};
 
 use super::{Bound, ProxyServer};
+use crate::cluster::UsedServices;
 use crate::net::bind::{BindAddress, Owner, SharedPorts, retain_stored};
 use crate::outbound::callee::Callee;
 use crate::outbound::callers::{Identified, WorkloadCalls};
@@ -27,6 +28,24 @@ impl ProxyServer {
     /// The addresses for service calls. They are current when [`ProxyServer::apply`] returns.
     pub fn service_listeners(&self) -> watch::Receiver<Arc<ServiceListeners>> {
         self.service_listeners.subscribe()
+    }
+
+    /// The Services that this node has called. The caller adds those that it uses otherwise.
+    pub fn used_services(&self) -> &UsedServices {
+        &self.used_services
+    }
+
+    /// Sets whether the discovered endpoints of each of these Services are only a sample. This takes
+    /// effect no earlier than a preceding [`ProxyServer::set_discovered`].
+    pub fn set_sampled(&self, sampled: impl IntoIterator<Item = (ResourceName, bool)>) {
+        self.cluster_manager.set_sampled(sampled);
+    }
+
+    /// Whether the cluster with this key has only a sample of its Service's instances.
+    pub fn has_sample(&self, key: &str) -> bool {
+        let shared = self.metrics.sources().clusters.get(key).cloned();
+        let endpoint_set = shared.and_then(|it| it.endpoint_set.newest());
+        endpoint_set.is_some_and(|it| it.is_sample)
     }
 
     /// The addresses at which a caller in `network` can reach these instances of `service` now.

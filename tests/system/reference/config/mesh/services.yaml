@@ -22,3 +22,7 @@ probe: { steps: [{ send: "PING\r\n", expect: +PONG }], timeout: 5s }
 kind: Service
 name: worker
 keys: true
+---
+# No node uses it. Its endpoints make the mesh large, so the agent holds only a sample of them.
+kind: Service
+name: archive

@@ -123,7 +123,12 @@ fn a_restart_restores_the_saved_endpoints() {
     put(&mut machine, "/skein/endpoints/default/web/2", "garbage");
     advance(&registrations, &machine);
     let path = dir.path().join(FILE);
-    file::save(&path, HEADER, &registrations.saved()).unwrap();
+    file::save(
+        &path,
+        HEADER,
+        &registrations.saved(&UsedServices::default()),
+    )
+    .unwrap();
     let reloaded = load().unwrap();
     assert_eq!(reloaded.endpoints(), registrations.endpoints());
     assert_eq!(reloaded.endpoints()[0].0, service("web"));

@@ -211,6 +211,7 @@ mod tests {
             ("/skein.change.v1.Rollouts/Status", "tfsavm"),
             ("/skein.change.v1.Rollouts/Steer", "tfsa"),
             ("/skein.agent.v1.Feed/Subscribe", "g"),
+            ("/skein.agent.v1.SelectiveFeed/Follow", "g"),
             ("/skein.report.v1.Reporting/Attach", "g"),
             ("/skein.service.v1.Issuance/Issue", "sg"),
             ("/skein.service.v1.Instances/Register", "sg"),

@@ -46,6 +46,7 @@ fn publish_discovered(
     let before = shared.endpoint_set.newest();
     let now = std::time::Instant::now();
     shared.endpoint_set.publish(Arc::new(EndpointSet {
+        is_sample: false,
         configured: configured.clone(),
         cluster: cluster.clone(),
         eligible_since: eligible_since(cluster, &groups, before.as_deref(), now),
@@ -60,6 +61,7 @@ fn age(shared: &ClusterShared) {
     let long_ago = std::time::Instant::now().checked_sub(Duration::from_secs(60));
     let since = endpoint_set.eligible_since.iter();
     shared.endpoint_set.publish(Arc::new(EndpointSet {
+        is_sample: false,
         configured: endpoint_set.configured.clone(),
         cluster: endpoint_set.cluster.clone(),
         groups: endpoint_set.groups.clone(),
