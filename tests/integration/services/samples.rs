@@ -21,6 +21,9 @@ async fn register_other_endpoints(server: &Node) {
     let channel = endpoint.connect_with_connector_lazy(credentials.unwrap().dialer().unwrap());
     let mut puts = tokio::task::JoinSet::new();
     for index in 1..=1000 {
+        if puts.len() == 20 {
+            puts.join_next().await.unwrap().unwrap();
+        }
         let mut client = KvClient::new(channel.clone());
         let request = PutRequest {
             key: format!("/skein/endpoints/default/other/{index}").into(),
