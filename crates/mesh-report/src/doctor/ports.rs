@@ -8,6 +8,8 @@ use crate::view::Finding;
 
 /// The most nodes that dial one port, so that the work grows with the mesh, not with its square.
 const DIALERS_MAX: usize = 8;
+/// The most service ports that a server dials in an agent's place. A node dials 64 ports at most.
+const STAND_IN_MAX: usize = 40;
 
 /// The ports that each node should dial. Where more than eight nodes need a port, `rotation`
 /// selects among them.
@@ -15,15 +17,30 @@ pub fn plan_dials(nodes: &[NodeFacts], rotation: usize) -> BTreeMap<String, Vec<
     let mut plan: BTreeMap<String, Vec<DialTarget>> = BTreeMap::new();
     for port in [Port::Peer, Port::Client, Port::Service, Port::Gossip] {
         let mut next = rotation % nodes.len().max(1);
-        for to in nodes {
+        for to in nodes.iter().cycle().skip(next).take(nodes.len()) {
             let is_dialer = |from: &&NodeFacts| needs(from, to, port) && from.name != to.name;
             let dialers: Vec<_> = nodes.iter().filter(is_dialer).collect();
-            for _ in 0..dialers.len().min(DIALERS_MAX) {
-                let (from, node) = (dialers[next % dialers.len()], to.name.clone());
-                plan.entry(from.name.clone())
-                    .or_default()
-                    .push(DialTarget { port, node });
-                next += 1;
+            let turns = next..next + dialers.len().min(DIALERS_MAX);
+            next = turns.end;
+            let mut chosen = Vec::from_iter(turns.map(|turn| dialers[turn % dialers.len()]));
+            // In a large mesh, an agent knows only the hosts of the Services that it uses.
+            if port == Port::Service && chosen.iter().all(|it| it.role == NodeRole::Agent) {
+                let load = |it: &&NodeFacts| plan.get(&it.name).map_or(0, Vec::len);
+                let servers = dialers
+                    .iter()
+                    .copied()
+                    .filter(|it| it.role != NodeRole::Agent);
+                let server = servers
+                    .min_by_key(load)
+                    .filter(|it| load(it) < STAND_IN_MAX);
+                if let Some(server) = server {
+                    chosen[0] = server;
+                }
+            }
+            for from in chosen {
+                let node = to.name.clone();
+                let targets = plan.entry(from.name.clone()).or_default();
+                targets.push(DialTarget { port, node });
             }
         }
     }
@@ -58,7 +75,16 @@ pub(super) fn results(facts: &Facts) -> Results<'_> {
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let (mut check, mut passed) = (Check::new("ports"), 0);
-    for (target, dials) in results(facts) {
+    let results = results(facts);
+    let is_undialed = |it: &&NodeFacts| {
+        let (port, node) = (Port::Service, it.name.clone());
+        it.has_instances && !results.contains_key(&DialTarget { port, node })
+    };
+    let undialed = match facts.live_nodes().filter(is_undialed).count() {
+        0 => String::new(),
+        count => format!("; service ports that no node dialed: {count}"),
+    };
+    for (target, dials) in results {
         let Some(to) = facts.live_nodes().find(|node| node.name == target.node) else {
             continue;
         };
@@ -99,7 +125,10 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     }
     check.finish(match passed {
         0 => "there is no other node to dial".to_owned(),
-        _ => format!("{passed} paths between nodes are open{}", facts.coverage()),
+        _ => format!(
+            "{passed} paths between nodes are open{}{undialed}",
+            facts.coverage()
+        ),
     })
 }
 

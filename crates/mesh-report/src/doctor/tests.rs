@@ -175,6 +175,20 @@ fn a_blocked_port_is_named_with_its_direction_unless_its_node_is_down() {
 }
 
 #[test]
+fn a_service_port_that_no_node_dialed_is_counted() {
+    let mut facts = healthy();
+    facts.nodes[1].has_instances = true;
+    dial_n2(&mut facts, 0, Port::Peer, None);
+    assert!(
+        ports::check(&facts)[0]
+            .message
+            .ends_with("no node dialed: 1")
+    );
+    dial_n2(&mut facts, 0, Port::Service, None);
+    assert!(!ports::check(&facts)[0].message.contains("no node dialed"));
+}
+
+#[test]
 fn every_needed_port_is_dialed_and_the_work_of_each_node_is_bounded() {
     for size in [4, 9, 10, 300] {
         let node = |index: usize| NodeFacts {
@@ -192,6 +206,14 @@ fn every_needed_port_is_dialed_and_the_work_of_each_node_is_bounded() {
         let counts = [Port::Peer, Port::Client, Port::Service, Port::Gossip].map(count);
         let others = (size - 1).min(8);
         assert_eq!(counts, [6, 3 * (size - 3).min(8), others, size * others]);
+        let servers = plan
+            .iter()
+            .filter(|(from, _)| ["0", "1", "2"].contains(&from.as_str()));
+        assert!(
+            servers
+                .flat_map(|(_, it)| it)
+                .any(|it| it.port == Port::Service)
+        );
         for (from, targets) in &plan {
             assert!(targets.len() <= 16 && targets.iter().all(|it| it.node != *from));
             assert_eq!(BTreeSet::from_iter(targets).len(), targets.len());

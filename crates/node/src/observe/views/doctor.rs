@@ -17,6 +17,7 @@ use crate::observe::views::cache::Cached;
 use crate::observe::views::context::{Context, ViewSources};
 use crate::observe::views::parameters::Parameters;
 use crate::observe::views::{certificates, settings};
+use crate::services::catalog::Catalog;
 use crate::trust::secrets::names::certificate_names;
 
 /// The fastest of this many requests counts. The first may have to open a connection.
@@ -102,10 +103,7 @@ async fn fetch_checkups(
 ) -> Arc<Fetched> {
     let (context, services) = (Arc::clone(context), sources.services.clone());
     let plan = blocking::run(move || {
-        let (hosts, mut nodes) = (services.service_ports(), known_nodes(&context));
-        for node in &mut nodes {
-            node.has_instances = hosts.contains_key(&node.name);
-        }
+        let nodes = known_nodes(&context, &services);
         plan_dials(&nodes, rand::random::<u16>().into())
     });
     Arc::new(reporters.checkups(plan.await).await)
@@ -158,7 +156,7 @@ pub(super) fn build(
     let context = Context::new(sources);
     let (status, certificates) = (&context.status, &measured.vitals.certificates);
     let used = status.live_bytes.saturating_mul(100);
-    let mut nodes = known_nodes(&context);
+    let mut nodes = known_nodes(&context, &sources.services);
     add_measurements(&mut nodes, measured);
     let advice = |it| {
         format!(
@@ -219,7 +217,8 @@ fn uncovered_domains(context: &Context) -> Vec<String> {
 }
 
 /// The facts that the status has.
-fn known_nodes(context: &Context) -> Vec<NodeFacts> {
+fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
+    let hosts = services.service_ports();
     let facts = |node: &v1::NodeStatus| {
         let refused = node.refused.iter();
         let refused = refused.map(|it| format!("{}: {}", it.resource, it.fault));
@@ -240,6 +239,7 @@ fn known_nodes(context: &Context) -> Vec<NodeFacts> {
                 _ => NodeRole::Learner,
             },
             is_down,
+            has_instances: hosts.contains_key(&node.name),
             is_unseen: node.state() == v1::ConfigState::Unspecified,
             is_stale: node.state() == v1::ConfigState::Stale,
             voter_problem: control_api::voter_problem(node)
