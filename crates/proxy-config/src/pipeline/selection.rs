@@ -44,8 +44,8 @@ pub struct Selection {
     references: Counts<ResourceId>,
     /// The Services.
     services: Counts<ResourceName>,
-    /// The services of the selected clusters.
-    cluster_services: Counts<ResourceName>,
+    /// The services of the selected clusters, and those that the selected listeners route to.
+    upstreams: Counts<ResourceName>,
 }
 
 impl SelectorTerms {
@@ -123,7 +123,7 @@ impl Selection {
             http_listeners: BTreeSet::new(),
             references: Counts::default(),
             services: Counts::default(),
-            cluster_services: Counts::default(),
+            upstreams: Counts::default(),
         }
     }
 
@@ -134,12 +134,12 @@ impl Selection {
 
     /// Whether a Service or a selected cluster uses the endpoints that are registered for `service`.
     pub fn uses_service(&self, service: &ResourceName) -> bool {
-        self.services.contains(service) || self.has_cluster_of(service)
+        self.services.contains(service) || self.is_upstream(service)
     }
 
-    /// Whether a selected cluster uses them.
-    pub fn has_cluster_of(&self, service: &ResourceName) -> bool {
-        self.cluster_services.contains(service)
+    /// Whether a selected cluster or listener uses them.
+    pub fn is_upstream(&self, service: &ResourceName) -> bool {
+        self.upstreams.contains(service)
     }
 
     /// The services for which either of those may differ between the two selections.
@@ -147,8 +147,10 @@ impl Selection {
         &'a self,
         older: &'a Self,
     ) -> impl Iterator<Item = ResourceName> + 'a {
-        let clusters = self.cluster_services.toggled_since(&older.cluster_services);
-        self.services.toggled_since(&older.services).chain(clusters)
+        let upstreams = self.upstreams.toggled_since(&older.upstreams);
+        self.services
+            .toggled_since(&older.services)
+            .chain(upstreams)
     }
 
     /// Moves to `config`. The cost is proportional to the change, except that every virtual host is
@@ -260,12 +262,16 @@ impl Selection {
         };
         let references = resource.spec.references(resource.namespace());
         let targets = references.into_iter().map(|reference| reference.target);
-        let on_demand = targets.filter(|target| is_on_demand(target.kind));
+        let (on_demand, others): (Vec<_>, Vec<_>) = targets.partition(|it| is_on_demand(it.kind));
         self.references.count(on_demand, step);
+        if matches!(id.kind, Kind::Listener | Kind::VirtualHost) && !is_service_host(resource) {
+            let services = others.into_iter().filter(|it| it.kind == Kind::Service);
+            self.upstreams.count(services.map(|it| it.name), step);
+        }
         if let Spec::Cluster(cluster) = &resource.spec {
             let service = cluster.service.as_ref();
             let service = service.map(|service| service.resolve(resource.namespace()));
-            self.cluster_services.count(service, step);
+            self.upstreams.count(service, step);
         } else if id.kind == Kind::Service {
             self.services.count([id.name.clone()], step);
         }

@@ -56,4 +56,8 @@ async fn the_sample_serves_if_the_rest_does_not_arrive() {
     mesh.register("api", &[&api]).await;
     mark_as_sample(&mesh, "api").await;
     assert_eq!(get(&mut mesh.dial("api").await, "/").await.text(), "api");
+    let counts = mesh.caller.server.metrics().availability(&[]);
+    assert!(
+        !counts.contains_key("default/service:api") && counts.contains_key("default/service:db")
+    );
 }

@@ -3,18 +3,20 @@
 //! The endpoints are looked up in the catalog, so a server holds no copy of them for each agent.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use proxy_config::NodeClass;
 use proxy_config::compiled::ResourceName;
 use tonic::Status;
 
-use crate::agent::feed::entry::{Entries, Entry, below, changes};
+use crate::agent::feed::entry::{Entries, Entry, changes};
 use crate::agent::feed::view::View;
 use crate::agent::wire::{self, USED_SERVICES_MAX};
 
 /// Longer than any `NAMESPACE/SERVICE`.
 const NAME_BYTES_MAX: usize = 512;
+
+static NONE: LazyLock<Entries> = LazyLock::new(Entries::new);
 
 /// The Services of which an agent wants all instances. Cheap to clone.
 #[derive(Clone)]
@@ -29,13 +31,6 @@ pub(super) enum Used {
 pub(super) struct AgentView {
     pub(super) view: Arc<View>,
     pub(super) used: Used,
-}
-
-/// How many of a service's endpoints an agent receives.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Coverage {
-    Sample,
-    All,
 }
 
 impl Used {
@@ -69,63 +64,51 @@ impl AgentView {
 
     pub(super) fn get(&self, key: &str) -> Option<&Entry> {
         match wire::service_of(key) {
-            Some(service) => self.endpoints(self.coverage(&service)?).get(key),
+            Some(service) => self.endpoints_of(&service).get(key),
             None => self.view.entries.get(key),
         }
     }
 
-    /// The keys whose entries differ from those of `before`. A key may occur twice.
+    /// The keys whose entries differ from those of `before`.
     pub(super) fn changed_since<'a>(
         &'a self,
         before: &'a Self,
     ) -> impl Iterator<Item = &'a Arc<str>> {
-        let others = changes(&before.view.entries, &self.view.entries).map(|(key, _)| key);
-        let switched = self.switched_since(before).flat_map(move |service| {
-            [before, self].into_iter().flat_map(move |side| {
-                let prefix = wire::endpoint_prefix(&service);
-                let endpoints = side.coverage(&service).map(|it| side.endpoints(it));
-                let held = endpoints.map(|it| below(it, &prefix));
-                held.into_iter().flatten().map(|(key, _)| key)
-            })
-        });
-        // To an agent that has nothing, every service is new. It need not compare all endpoints.
-        let compared = [Coverage::Sample, Coverage::All].into_iter();
-        let compared = compared.filter(|_| before.view.catalog.sequence > 0);
-        let updated = compared.flat_map(|it| changes(before.endpoints(it), self.endpoints(it)));
-        let endpoints = switched.chain(updated.map(|(key, _)| key));
-        others.chain(endpoints.filter(|key| before.get(key) != self.get(key)))
+        let services = self.services_changed_since(before).into_iter();
+        let endpoints =
+            services.flat_map(|it| changes(before.endpoints_of(&it), self.endpoints_of(&it)));
+        let others = changes(&before.view.entries, &self.view.entries);
+        others.chain(endpoints).map(|(key, _)| key)
     }
 
-    /// The services whose coverage differs from that in `before`.
-    fn switched_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = ResourceName> {
-        let named = match (&before.used, &self.used) {
-            (Used::Only(old), Used::Only(new)) if !Arc::ptr_eq(old, new) => {
-                Some(old.symmetric_difference(new).cloned())
-            }
-            _ => None,
-        };
-        let selected = (self.view.selection).services_changed_since(&before.view.selection);
-        let candidates = selected.chain(named.into_iter().flatten());
-        candidates.filter(|it| before.coverage(it) != self.coverage(it))
-    }
-
-    fn coverage(&self, service: &ResourceName) -> Option<Coverage> {
-        let selection = &self.view.selection;
-        let is_used = match &self.used {
-            Used::All => true,
-            Used::Only(used) => used.contains(service) || selection.has_cluster_of(service),
-        };
-        let coverage = match is_used {
-            true => Coverage::All,
-            false => Coverage::Sample,
-        };
-        selection.uses_service(service).then_some(coverage)
-    }
-
-    fn endpoints(&self, coverage: Coverage) -> &Entries {
-        match coverage {
-            Coverage::Sample => &self.view.catalog.samples.entries,
-            Coverage::All => &self.view.catalog.endpoints,
+    /// The services whose endpoints may differ from those in `before`.
+    fn services_changed_since(&self, before: &Self) -> BTreeSet<ResourceName> {
+        let (old, new) = (&before.view, &self.view);
+        let mut services: BTreeSet<_> = new
+            .selection
+            .services_changed_since(&old.selection)
+            .collect();
+        let (old, new) = (&old.catalog, &new.catalog);
+        let updated = changes(&old.endpoints, &new.endpoints);
+        let resampled = changes(&old.samples.endpoints, &new.samples.endpoints);
+        services.extend(updated.chain(resampled).map(|(service, _)| service.clone()));
+        if let (Used::Only(old), Used::Only(new)) = (&before.used, &self.used)
+            && !Arc::ptr_eq(old, new)
+        {
+            services.extend(old.symmetric_difference(new).cloned());
         }
+        services
+    }
+
+    fn endpoints_of<'a>(&'a self, service: &ResourceName) -> &'a Entries {
+        let (catalog, selection) = (&self.view.catalog, &self.view.selection);
+        let endpoints = match &self.used {
+            _ if !selection.uses_service(service) => return &NONE,
+            Used::Only(used) if !used.contains(service) && !selection.is_upstream(service) => {
+                &catalog.samples.endpoints
+            }
+            Used::Only(_) | Used::All => &catalog.endpoints,
+        };
+        endpoints.get(service).unwrap_or(&NONE)
     }
 }

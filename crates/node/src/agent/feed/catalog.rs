@@ -8,8 +8,9 @@ use proxy_config::{ConfigSet, SelectorTerms, Validated};
 use store_mvcc::{Image, KeyRange, KeyValue};
 
 use crate::acme;
-use crate::agent::feed::entry::{Entries, Entry};
+use crate::agent::feed::entry::{Endpoints, Entries, Entry};
 use crate::agent::feed::samples::Samples;
+use crate::agent::wire;
 use crate::config::cache::CachedConfig;
 use crate::config::edition;
 use crate::config::staging::record::Current;
@@ -28,7 +29,7 @@ pub(super) struct Catalog {
     /// The last config that linked without errors.
     pub(super) linked: Validated,
     pub(super) terms: SelectorTerms,
-    pub(super) endpoints: Entries,
+    pub(super) endpoints: Endpoints,
     pub(super) samples: Samples,
     /// The chunks of the modules that Plugins name.
     pub(super) modules: Entries,
@@ -116,31 +117,27 @@ impl Catalog {
     /// Reads the endpoints and certificates.
     fn read_entries(&mut self, before: Option<&Image>, image: &Image) {
         let certificates = format!("{INTERNAL_PREFIX}{}", acme::PREFIX);
+        let changes = before.and_then(|it| image.changes_since(it.revision() + 1).ok());
+        if changes.is_none() {
+            self.endpoints.clear();
+            self.certificates.clear();
+        }
         let mut apply = |kv: &KeyValue| {
             if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
-                let entry = || Entry::plain(kv.value.clone(), kv.mod_revision);
-                set(&mut self.endpoints, kv, (!kv.is_tombstone()).then(entry));
+                set_endpoint(&mut self.endpoints, kv);
             } else if kv.key.starts_with(certificates.as_bytes()) {
                 let key = String::from_utf8_lossy(&kv.key[INTERNAL_PREFIX.len()..]);
                 let entry = records::get(image, &key).map(Entry::of_record);
                 set(&mut self.certificates, kv, entry);
             }
         };
-        if let Some(Ok(changes)) = before.map(|it| image.changes_since(it.revision() + 1)) {
+        if let Some(changes) = changes {
             let events = changes.flat_map(|changes| changes.events.iter());
             return events.for_each(|event| apply(&event.kv));
         }
         for prefix in [ENDPOINT_PREFIX, &certificates] {
             let range = KeyRange::prefix(prefix.to_owned());
             image.live(&range).for_each(|kv| apply(kv));
-        }
-        for entries in [&mut self.endpoints, &mut self.certificates] {
-            let gone = entries
-                .keys()
-                .filter(|key| image.get(key.as_bytes()).is_none());
-            for key in gone.cloned().collect::<Vec<_>>() {
-                entries.remove(&key);
-            }
         }
     }
 
@@ -155,6 +152,18 @@ impl Catalog {
                 set(&mut self.modules, chunk, Some(entry));
             }
         }
+    }
+}
+
+fn set_endpoint(endpoints: &mut Endpoints, kv: &KeyValue) {
+    let Some(service) = wire::service_of(&String::from_utf8_lossy(&kv.key)) else {
+        return;
+    };
+    let entries = endpoints.entry(service.clone()).or_default();
+    let entry = || Entry::plain(kv.value.clone(), kv.mod_revision);
+    set(entries, kv, (!kv.is_tombstone()).then(entry));
+    if entries.is_empty() {
+        endpoints.remove(&service);
     }
 }
 

@@ -18,6 +18,9 @@ use crate::trust::secrets::data_keys::{AgentKey, DataKeys};
 /// Entries by store key. Two versions of the map are compared in time proportional to the change.
 pub(super) type Entries = OrdMap<Arc<str>, Entry>;
 
+/// The endpoints of each service that has any. A comparison skips the unchanged services.
+pub(super) type Endpoints = OrdMap<ResourceName, Entries>;
+
 /// Cheap to clone.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Entry {
@@ -117,10 +120,10 @@ impl Resealer {
 }
 
 /// The keys that differ, each with its entry in `after`.
-pub(super) fn changes<'a>(
-    before: &'a Entries,
-    after: &'a Entries,
-) -> impl Iterator<Item = (&'a Arc<str>, Option<&'a Entry>)> {
+pub(super) fn changes<'a, K: Ord, V: PartialEq>(
+    before: &'a OrdMap<K, V>,
+    after: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = (&'a K, Option<&'a V>)> {
     before.diff(after).map(|item| match item {
         DiffItem::Add(key, entry)
         | DiffItem::Update {
@@ -132,11 +135,10 @@ pub(super) fn changes<'a>(
 
 pub(super) fn below<'a>(
     entries: &'a Entries,
-    prefix: &str,
-) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> + use<'a> {
-    let prefix = Arc::<str>::from(prefix);
-    let from = entries.range::<_, Arc<str>>(prefix.clone()..);
-    from.take_while(move |(key, _)| key.starts_with(&*prefix))
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a Arc<str>, &'a Entry)> {
+    let from = entries.range::<_, Arc<str>>(Arc::<str>::from(prefix)..);
+    from.take_while(move |(key, _)| key.starts_with(prefix))
 }
 
 pub(super) fn set(entries: &mut Entries, key: &Arc<str>, entry: Option<Entry>) {

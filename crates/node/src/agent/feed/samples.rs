@@ -1,16 +1,16 @@
 //! A few instances of each Service, for the agents that do not use it yet.
 //!
 //! They let a first call succeed while no server can be reached. So a sample has instances of every
-//! kind that a call can ask for. Every server picks the same ones.
+//! kind that a call can ask for, in every zone. The choice depends on the registrations alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proxy_config::Registration;
 use proxy_config::compiled::{Labels, Offer, ResourceName};
 
-use crate::agent::feed::entry::{Entries, Entry, below, changes};
+use crate::agent::feed::entry::{Endpoints, Entries, Entry, changes};
 use crate::agent::wire::{self, SAMPLE_MARK};
 
 /// Sampling starts above this many endpoints in the mesh, and ends at half as many.
@@ -21,8 +21,8 @@ pub(super) const SAMPLE_SIZE: usize = 4;
 /// Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Samples {
-    /// The sampled endpoints, and a mark for each service that has more. All, in a small mesh.
-    pub(super) entries: Entries,
+    /// The samples, with a mark in those of services that have more. All, in a small mesh.
+    pub(super) endpoints: Endpoints,
     is_active: bool,
 }
 
@@ -30,6 +30,7 @@ pub(super) struct Samples {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct InstanceKind {
     labels: Labels,
+    zone: Option<Arc<str>>,
     name: Option<Arc<str>>,
     /// Each port's name, or else its number if it is one of several. Empty if it is no instance.
     ports: Vec<(Option<Arc<str>>, u16)>,
@@ -38,45 +39,46 @@ struct InstanceKind {
 
 impl Samples {
     /// Follows a change of all endpoints. The cost is the size of the services that changed.
-    pub(super) fn advance(&mut self, before: &Entries, after: &Entries) {
+    pub(super) fn advance(&mut self, before: &Endpoints, after: &Endpoints) {
         let was_active = self.is_active;
-        self.is_active = after.len() > UNSAMPLED_MAX / if was_active { 2 } else { 1 };
+        let total: usize = after.values().map(Entries::len).sum();
+        self.is_active = total > UNSAMPLED_MAX / if was_active { 2 } else { 1 };
         if !(was_active && self.is_active) {
-            self.entries = after.clone();
+            self.endpoints = after.clone();
         }
         if !self.is_active {
             return;
         }
-        let none = Entries::new();
-        let changed = changes(if was_active { before } else { &none }, after);
-        let services = changed.filter_map(|(key, _)| wire::service_of(key));
-        for service in services.collect::<BTreeSet<_>>() {
-            self.resample(&service, after);
+        let none = Endpoints::new();
+        for (service, entries) in changes(if was_active { before } else { &none }, after) {
+            match entries {
+                Some(it) => self.endpoints.insert(service.clone(), sample(service, it)),
+                None => self.endpoints.remove(service),
+            };
         }
     }
+}
 
-    fn resample(&mut self, service: &ResourceName, endpoints: &Entries) {
-        let prefix = wire::endpoint_prefix(service);
-        for (key, _) in below(&self.entries.clone(), &prefix) {
-            self.entries.remove(key);
+fn sample(service: &ResourceName, endpoints: &Entries) -> Entries {
+    let prefix = wire::endpoint_prefix(service);
+    let mut kinds = BTreeMap::<_, Vec<_>>::new();
+    for (key, entry) in endpoints {
+        let kind = InstanceKind::of(&key[prefix.len()..], entry);
+        kinds.entry(kind).or_default().push((key, entry));
+    }
+    let mut sample = Entries::new();
+    for mut instances in kinds.into_values() {
+        if instances.len() > SAMPLE_SIZE {
+            // Key order would favour the same few machines in every Service.
+            instances.sort_by_cached_key(|(key, _)| wire::digest(key.as_bytes()));
+            let mark = Entry::plain(Bytes::from_static(SAMPLE_MARK), 0);
+            sample.insert(prefix.as_str().into(), mark);
         }
-        let mut kinds = BTreeMap::<_, Vec<_>>::new();
-        for (key, entry) in below(endpoints, &prefix) {
-            let kind = InstanceKind::of(&key[prefix.len()..], entry);
-            kinds.entry(kind).or_default().push((key, entry));
-        }
-        for mut instances in kinds.into_values() {
-            if instances.len() > SAMPLE_SIZE {
-                // Ids start with the node's name, so key order would favour a few machines.
-                instances.sort_by_cached_key(|(key, _)| wire::digest(key.as_bytes()));
-                let mark = Entry::plain(Bytes::from_static(SAMPLE_MARK), 0);
-                self.entries.insert(prefix.as_str().into(), mark);
-            }
-            for (key, entry) in instances.into_iter().take(SAMPLE_SIZE) {
-                self.entries.insert(key.clone(), entry.clone());
-            }
+        for (key, entry) in instances.into_iter().take(SAMPLE_SIZE) {
+            sample.insert(key.clone(), entry.clone());
         }
     }
+    sample
 }
 
 impl InstanceKind {
@@ -94,6 +96,7 @@ impl InstanceKind {
         };
         Some(Self {
             labels: endpoint.labels,
+            zone: endpoint.zone,
             name: instance.and_then(|it| it.details.name.clone()),
             ports: offers.iter().map(port).collect(),
             is_draining: draining,

@@ -402,7 +402,13 @@ pub(crate) async fn persist(
     info: Arc<NodeInfo>,
 ) {
     let mut changes = registrations.changed.subscribe();
-    while changes.changed().await.is_ok() {
+    let mut uses = used.subscribe();
+    loop {
+        // Both senders live as long as this task.
+        let _ = tokio::select! {
+            changed = changes.changed() => changed,
+            changed = uses.changed() => changed,
+        };
         let (registrations, used) = (Arc::clone(&registrations), used.clone());
         let save =
             move |dir: &Path| file::save(&dir.join(FILE), HEADER, &registrations.saved(&used));
@@ -415,7 +421,6 @@ pub(crate) async fn persist(
         }
         tokio::time::sleep(SAVE_INTERVAL).await;
     }
-    std::future::pending().await
 }
 
 #[cfg(test)]

@@ -46,7 +46,8 @@ impl ProxyMetrics {
             let Some(endpoint_set) = shared.endpoint_set.newest() else {
                 continue;
             };
-            if keys.is_empty() && endpoint_set.configured.is_local() {
+            // The counts of a sample cannot be compared with those of other nodes.
+            if endpoint_set.is_sample || (keys.is_empty() && endpoint_set.configured.is_local()) {
                 continue;
             }
             let (endpoints, ejected) = (&endpoint_set.cluster.endpoints, ejections(shared));

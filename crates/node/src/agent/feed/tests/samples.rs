@@ -87,6 +87,35 @@ async fn a_large_mesh_sends_all_instances_only_of_what_an_agent_uses() {
     assert_eq!(agent.holds("api"), (300, false));
 }
 
+#[tokio::test]
+async fn a_sample_spans_zones_and_a_listeners_services_are_complete() {
+    let mut server = Server::new();
+    server.register_many("api/", UNSAMPLED_MAX, "1");
+    server.register_many("shop/", 10, "1");
+    let value = r#"{"address": "10.0.0.1:80", "labels": {"v": "1"}, "zone": "b"}"#;
+    server.write(Command::Put(PutOp::new(format!("{PREFIX}api/far"), value)));
+    let host = |name: &str, domain: &str| {
+        format!(
+            "{{kind: VirtualHost, name: {name}, domains: [{domain}], routes: [{{to: {{service: {name}}}}}]}}"
+        )
+    };
+    let listener = "{kind: Listener, name: web, nodes: [a1], protocol: http, bind: ':1'}";
+    server.apply(&[
+        service("api"),
+        service("shop"),
+        host("api", "api.skein"),
+        host("shop", "shop.test"),
+        listener.to_owned(),
+    ]);
+    let (mut edge, mut inner) = (server.agent_using(&[]), server.agent("a2", "inner"));
+    inner.uses(&[]);
+    edge.update().await;
+    inner.update().await;
+    assert_eq!(edge.holds("api"), (SAMPLE_SIZE + 1, true));
+    assert_eq!(edge.holds("shop"), (10, false));
+    assert_eq!(inner.holds("shop"), (SAMPLE_SIZE, true));
+}
+
 /// Whatever happens, an agent that follows holds what a new one gets from a new server.
 #[tokio::test]
 async fn updates_lead_to_the_same_entries_as_a_fresh_start() {
