@@ -96,8 +96,7 @@ impl ProxyServer {
         let cluster_updates = ClusterUpdates::new(updates_receiver);
         let managed_certificates = ManagedCertificates::default();
         let liveness = WorkerLiveness::new(count);
-        let mut workers = Vec::with_capacity(count);
-        let mut runtime_metrics = Vec::with_capacity(count);
+        let (mut workers, mut runtime_metrics) = (Vec::new(), Vec::new());
         for index in 0..count {
             let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
             let thread = WorkerThread {
