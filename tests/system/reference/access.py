@@ -4,18 +4,34 @@ import json
 import ssl
 import uuid
 
+from clients import AGENT
 from deployment import Deployment
 from harness.checks import check, check_equal, confirm, eventually
 from harness.client import request
+
+
+def _monitor_tls(deployment: Deployment) -> ssl.SSLContext:
+    files = deployment.monitor.run("sh", "-ec", 'eval "$(skein env)"; printenv ETCDCTL_CERT ETCDCTL_KEY')
+    tls = ssl.create_default_context(cafile=deployment.laptop.home / "ca.pem")
+    tls.load_cert_chain(*files.splitlines())
+    return tls
+
+
+def check_sample(deployment: Deployment) -> None:
+    """The agent does not use `archive`, and the other Services are smaller than a sample."""
+
+    def samples() -> bool:
+        url = f"https://{deployment.nodes[AGENT].address('admin')}/metrics"
+        return "\nskein_agent_sampled_services 1\n" in request(url, tls=_monitor_tls(deployment)).text
+
+    eventually("the agent holds a sample of one Service", samples)
 
 
 def check_monitor(deployment: Deployment) -> None:
     """Scrapes as Prometheus does, with the files that `skein env` renews."""
 
     def scrapes() -> bool:
-        files = deployment.monitor.run("sh", "-ec", 'eval "$(skein env)"; printenv ETCDCTL_CERT ETCDCTL_KEY')
-        tls = ssl.create_default_context(cafile=deployment.laptop.home / "ca.pem")
-        tls.load_cert_chain(*files.splitlines())
+        tls = _monitor_tls(deployment)
         for node in deployment.nodes.values():
             response = request(f"https://{node.address('admin')}/metrics", tls=tls)
             check("skein_config_refused" in response.text, f"{node.name} responds with {response.text[:200]}")

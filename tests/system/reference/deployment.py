@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from string import Template
 
-import archive
 from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
 from harness.client import request
@@ -89,8 +88,7 @@ class Deployment:
             self.start_instances(place)
         self._add_user("shop", "/shop/")
         self._add_user("blog", "/skein/config/blog/")
-        self._add_user("archive", archive.PREFIX)
-        archive.register(self)
+        self._register_archive()
         laptop.write("site-root.pem", until("the internal root exists", lambda: laptop.skein("cert", "root")))
         dashboard = laptop.start("ui", "skein", "ui", "--no-open", "--timeout=60s", "-o", "json")
         dashboard.wait_for("}")
@@ -175,6 +173,16 @@ class Deployment:
         machine = Machine(self.bridge, number, name)
         flags = SERVER_FLAGS if place in SERVERS else ()
         return Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
+
+    def _register_archive(self) -> None:
+        """Registers so many endpoints with etcdctl that the agent receives only a sample."""
+        prefix = "/skein/endpoints/default/archive/"
+        self._add_user("archive", prefix)
+        flags = [f"--endpoints=https://{self.nodes[SERVERS[0]].address('client')}", "--cacert=ca.pem"]
+        flags += [f"--user=archive:{self.password}", "--dial-timeout=30s", "--command-timeout=30s"]
+        for first in range(1, 1101, 100):
+            puts = "".join(f"put {prefix}{it} 192.0.2.1:{it}\n" for it in range(first, first + 100))
+            self.laptop.run("etcdctl", *flags, "txn", stdin=f"\n{puts}\n\n")
 
     def _add_user(self, name: str, prefix: str) -> None:
         self.operate("user", "add", name, "--new-password-file", self.laptop.write(f"{name}.password", self.password))

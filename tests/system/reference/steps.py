@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 
 import access
-import archive
 import keys
 import portal
 import proposals
@@ -43,7 +42,7 @@ def run(steps: dict[str, Step], deployment: Deployment, judge: Judge) -> None:
         with judge.step(name):
             step(deployment, judge)
         _check_portal(deployment)
-        archive.check_sample(deployment)
+        access.check_sample(deployment)
 
 
 def set_up(deployment: Deployment, judge: Judge) -> None:
