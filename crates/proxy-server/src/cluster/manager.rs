@@ -7,7 +7,8 @@
 
 pub(crate) mod discovery;
 pub(crate) mod hold;
-pub(crate) mod queue;
+pub(crate) mod managed;
+mod queue;
 pub(crate) mod sweeps;
 pub(crate) mod updates;
 
@@ -19,7 +20,7 @@ use std::thread::{self, Thread};
 use std::time::Instant;
 
 use imbl::OrdMap;
-use mesh_health::{Health, HealthView};
+use mesh_health::HealthView;
 use proxy_balance::{Availability, EndpointGroups};
 use proxy_config::compiled::ResourceName;
 use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint};
@@ -27,13 +28,11 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tokio::sync::{oneshot, watch as channel};
 
-use crate::cluster::endpoint_set::{EndpointSet, eligible_since};
 use crate::cluster::outlier::counters::ManagerWaker;
 use crate::cluster::outlier::detector::OutlierDetector;
-use crate::cluster::outlier::ejections::Ejections;
 use crate::cluster::shared::ClusterShared;
 use discovery::Discovery;
-use hold::Hold;
+use managed::ManagedCluster;
 use queue::{Priority, RebuildQueue};
 use sweeps::SweepSchedule;
 pub use updates::ClusterUpdates;
@@ -151,18 +150,6 @@ struct ManagerThread {
     /// Signalled by a worker when an endpoint reaches a consecutive-failure threshold.
     waker: Arc<ManagerWaker>,
     rng: SmallRng,
-}
-
-/// The manager's state for one cluster.
-struct ManagedCluster {
-    /// The cluster as configured.
-    configured: Arc<Cluster>,
-    /// The cluster with its discovered endpoints.
-    cluster: Arc<Cluster>,
-    shared: Arc<ClusterShared>,
-    /// Present if outlier detection is enabled.
-    detector: Option<OutlierDetector>,
-    hold: Hold,
 }
 
 impl ManagerThread {
@@ -408,102 +395,6 @@ impl ManagerThread {
                     "building the endpoint set panicked; the previous one stays active"
                 );
             }
-        }
-    }
-}
-
-impl ManagedCluster {
-    /// Updates the outlier detector for the current endpoints. Those that remain keep their state.
-    fn update_detector(&mut self, waker: &Arc<ManagerWaker>) {
-        let before = self.detector.take();
-        let had_detector = before.is_some();
-        let workers = self.shared.workers.len();
-        self.detector = OutlierDetector::new(&self.cluster, before, workers, waker, Instant::now());
-        match &self.detector {
-            Some(detector) => detector.publish(&self.cluster, &self.shared.ejections),
-            None if had_detector => drop(self.shared.ejections.replace(Ejections::default())),
-            None => {}
-        }
-    }
-
-    fn priority(&self) -> Priority {
-        if self.cluster.balance.is_hashing() {
-            Priority::HashTable
-        } else {
-            Priority::Cheap
-        }
-    }
-
-    /// A Service's cluster has no probe, because each instance's own node runs that.
-    fn is_health_checked(&self) -> bool {
-        self.cluster.probe.is_some() || self.cluster.service.is_some()
-    }
-
-    fn fitness(&self, health: &HealthView) -> Availability {
-        let ejected = |address| {
-            let detector = self.detector.as_ref();
-            detector.is_some_and(|detector| detector.is_ejected(address))
-        };
-        // Ignore the verdicts of a health check that has been removed: nothing would update them.
-        let availability = match self.is_health_checked() {
-            true => Availability::new(&self.cluster, health, ejected),
-            false => Availability::new(&self.cluster, &HealthView::default(), ejected),
-        };
-        self.hold.apply(&self.cluster, availability)
-    }
-
-    /// Ends the ejection of endpoints that health checks saw go from unhealthy to healthy.
-    fn release_recovered(&mut self, before: &HealthView, after: &HealthView) {
-        let Some(detector) = &mut self.detector else {
-            return;
-        };
-        let mut released = false;
-        for endpoint in &self.cluster.endpoints {
-            let (key, address) = (&self.cluster.key, endpoint.address);
-            let was_unhealthy = before.health(key, address) == Health::Unhealthy;
-            if was_unhealthy && after.health(key, address) == Health::Healthy {
-                released |= detector.release(address);
-            }
-        }
-        if released {
-            detector.publish(&self.cluster, &self.shared.ejections);
-        }
-    }
-
-    /// Whether the published endpoint set was built from the current cluster.
-    fn is_published(&self, is_sample: bool) -> bool {
-        let newest = self.shared.endpoint_set.newest();
-        newest
-            .is_some_and(|it| Arc::ptr_eq(&it.cluster, &self.cluster) && it.is_sample == is_sample)
-    }
-
-    /// Whether the published endpoint set matches the current health and ejections.
-    fn is_up_to_date(&self, health: &HealthView) -> bool {
-        let newest = self.shared.endpoint_set.newest();
-        newest.is_some_and(|endpoint_set| endpoint_set.groups.is_current(&self.fitness(health)))
-    }
-
-    fn build_endpoint_set(
-        &self,
-        build_groups: &BuildGroups,
-        health: &HealthView,
-        zone: Option<&str>,
-        is_sample: bool,
-    ) -> EndpointSet {
-        let groups = build_groups(&self.cluster, &self.fitness(health), zone);
-        let before = self.shared.endpoint_set.newest();
-        let since = eligible_since(&self.cluster, &groups, before.as_deref(), Instant::now());
-        EndpointSet {
-            configured: self.configured.clone(),
-            cluster: self.cluster.clone(),
-            groups,
-            eligible_since: since,
-            is_sample,
-            outlier_counters: self
-                .detector
-                .as_ref()
-                .map(OutlierDetector::counters)
-                .unwrap_or_default(),
         }
     }
 }

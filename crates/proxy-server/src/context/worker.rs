@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::certificates::managed::ManagedCertificates;
+use crate::cluster::Upstream;
 use crate::context::in_flight::InFlightRequests;
 use crate::context::listener::WorkerListener;
 use crate::context::pacing::RequestPacer;
@@ -270,5 +271,17 @@ impl Worker {
     pub(crate) fn connection_permit(self: &Rc<Self>) -> ConnectionPermit {
         self.connections.set(self.connections.get() + 1);
         ConnectionPermit(self.clone())
+    }
+
+    /// Waits briefly for the instances that a sample lacks, and returns the latest upstream.
+    /// Callers box this, to keep the future of other requests small.
+    pub(crate) async fn complete_sample(&self, upstream: Rc<Upstream>) -> Rc<Upstream> {
+        let latest = || self.routing().upstream(&upstream.configured);
+        if let Some(service) = &upstream.cluster.service {
+            let is_sample = || latest().is_some_and(|it| it.is_sample.get());
+            let used = &upstream.shared.used_services;
+            used.wait(&service.name, is_sample).await;
+        }
+        latest().unwrap_or(upstream)
     }
 }

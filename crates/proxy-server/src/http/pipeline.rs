@@ -241,7 +241,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         Err(reason) => return reason.into(),
     };
     if upstream.is_sample.get() {
-        upstream = Box::pin(upstream.completed(context.worker())).await;
+        upstream = Box::pin(context.worker().complete_sample(upstream)).await;
         context.was_delayed = true;
     }
     record.upstream = Some(upstream.clone());

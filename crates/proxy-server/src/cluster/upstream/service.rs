@@ -29,7 +29,6 @@ use crate::cluster::pool::Endpoint;
 use crate::cluster::pool::service_link::{
     CallerIdentity, ServiceLink, caller_id, limit_outage, service_id,
 };
-use crate::context::Worker;
 use crate::net::io::{Alpn, HandshakeError, ReadSize, Stream, reunite};
 use crate::net::timer::Timer;
 
@@ -40,18 +39,6 @@ pub(crate) const REDELIVERIES_MAX: usize = 8;
 const CERTIFICATE_WAIT: Duration = Duration::from_secs(2);
 
 impl Upstream {
-    /// Waits briefly for the instances that a sample lacks, and returns the latest upstream.
-    /// Callers box this, to keep the future of other requests small.
-    pub(crate) async fn completed(self: Rc<Self>, worker: &Worker) -> Rc<Self> {
-        let latest = || worker.routing().upstream(&self.configured);
-        if let Some(service) = &self.cluster.service {
-            let is_sample = || latest().is_some_and(|it| it.is_sample.get());
-            let used = &self.shared.used_services;
-            used.wait(&service.name, is_sample).await;
-        }
-        latest().unwrap_or(self)
-    }
-
     /// The identity that `caller` presents, if this is a Service. `None` stands for the edge.
     pub(crate) fn identity_for<'a>(
         &self,

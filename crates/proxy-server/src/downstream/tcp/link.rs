@@ -94,7 +94,7 @@ impl Dialer<'_> {
     ) -> Result<(Link, Rc<Endpoint>), ResponseFlag> {
         let (mut upstream, mut wait) = (self.upstream.clone(), InstanceWait::default());
         if upstream.is_sample.get() {
-            upstream = Box::pin(upstream.completed(self.worker)).await;
+            upstream = Box::pin(self.worker.complete_sample(upstream)).await;
         }
         loop {
             let dialer = Dialer {
