@@ -32,7 +32,8 @@ struct InstanceKind {
     labels: Labels,
     zone: Option<Arc<str>>,
     name: Option<Arc<str>>,
-    /// Each port's name, or else its number if it is one of several. Empty if it is no instance.
+    /// Each port's name, or its number if it is unnamed and one of several. Empty for an endpoint
+    /// that is not a Service instance.
     ports: Vec<(Option<Arc<str>>, u16)>,
     is_draining: bool,
 }
