@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: compat
 # summary: The client programs of each release that are kept outside the repository still compile
 # needs: cargo rustc
 # timeout: 40m

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 # tier: long
+# area: compat
 # summary: A rolling upgrade from real binaries of the latest release, and back, with an agent and services
-# needs: root ip unshare nsenter openssl
+# needs: root ip unshare nsenter openssl cargo git
 # timeout: 40m
 """Follows Upgrade and Downgrade in docs/operate/operations.md, under traffic and writes.
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: compat
 # summary: The data directories, login and backup of a released mesh with the built-in CA still work
 # needs: root ip unshare nsenter curl openssl faketime
 """Starts this build on each tests/compat/*/mesh.tar.xz. With --record, writes that of the binary under test.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: compat
 # summary: Every command, flag, config field and metric of a release is still offered
 """Compares this build with each tests/compat/*/surface.txt. With --record, writes that of the binary under test.
 

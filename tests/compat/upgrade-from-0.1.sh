@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: compat
 # summary: A rolling upgrade from real 0.1 binaries through every release, and back
 # needs: cargo git
 # timeout: 60m

@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
 # tier: long
+# area: changes
 # summary: Bad changes are refused or stop at one node, and harmless ones complete, on real meshes under traffic
 # needs: root ip unshare openssl python:yaml socat=apt:socat wat2wasm=apt:wabt
 # timeout: 40m
+# alone: its meshes fill two cores, and it judges how long each roll-out takes
 """Runs the catalogue of changes. README.md describes it."""
 
 import argparse

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: proxy
 # summary: The same bytes through Envoy and Skein differ only as the manual lists
 # needs: cargo envoy
 # timeout: 40m

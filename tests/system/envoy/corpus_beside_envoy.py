@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: imports
 # summary: Imports from a collection of real configs behave as their originals do in Envoy
 # needs: ip unshare envoy openssl python:yaml
 """Makes the comparison of import-beside-envoy for a collection of Envoy bootstrap files.

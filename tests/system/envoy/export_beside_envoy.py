@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: proxy xds
 # summary: Envoy accepts every example, and behaves like Skein with an export and by xDS
 # needs: envoy openssl
 """Checks Skein's translation to Envoy's config against a real Envoy.

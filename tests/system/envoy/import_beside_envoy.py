@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: imports
 # summary: Imported configs behave as their originals do in Envoy
 # needs: envoy openssl
 """Serves Envoy configs with a real Envoy and, imported, with Skein, and fails if upstreams or clients see a difference.

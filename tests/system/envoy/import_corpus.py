@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: imports
 # summary: Each file in a collection of real configs imports to a valid config
 # needs: ip unshare envoy
 """Imports each file of a collection of real configs, and prints one line per file and the totals.

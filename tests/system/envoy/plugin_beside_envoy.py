@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: The example plugin behaves the same in Envoy and in Skein
 # needs: envoy
 """Gives a real Envoy and Skein the example plugin and the same requests, and fails if they behave differently."""

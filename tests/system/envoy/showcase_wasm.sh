@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: proxy
 # summary: The example plugin's committed module is what its source builds to
 # needs: cargo
 set -euo pipefail

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: xds
 # summary: Envoy and gRPC lose no request while the config changes and their xDS server is killed
 # needs: ip unshare curl envoy openssl python:grpc
 """Drives real Envoys and a proxyless gRPC client by xDS: tests/system/run xds-clients [guide] [plaintext] [secure]

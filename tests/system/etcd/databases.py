@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store proxy
 # summary: One mesh replaces etcd and HAProxy through a Patroni switchover, and probes Redis and memcached
 # needs: root ip unshare nsenter initdb=conda:postgresql redis-server redis-cli
 # needs: envoy memcached=apt:libevent-2.1-7,apt:libsasl2-2,deb:memcached

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: store
 # summary: The third-party crate etcd-client gets the responses that etcd would send
 # needs: cargo protoc /usr/include/google/protobuf/descriptor.proto=apt:libprotobuf-dev
 # timeout: 20m

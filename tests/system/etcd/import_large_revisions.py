@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store imports
 # summary: `skein import etcd` keeps the history through a very large delete and a silent watch
 # needs: etcd etcdctl
 """Imports a real etcd whose recent history has one delete of 150,000 keys.

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: store
 # summary: Fault injection for two minutes, 200 crash points, and failing disks
 # needs: cc ip unshare nsenter setpriv faketime
 # timeout: 30m

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: store
 # summary: Fault injection finds each of the bugs that are planted in a special build
 # needs: cargo cc ip unshare nsenter setpriv
 # timeout: 150m

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: ci
+# area: store
 # summary: Fault injection for one minute, and 50 crash points
 # needs: cc ip unshare nsenter setpriv
 set -euo pipefail

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store
 # summary: Kubernetes' API server on a mesh made by init, through a CA rotation and a leader failure
 # needs: kube-apiserver openssl etcdctl
 """Follows docs/store/kubernetes.md with three servers, rotates their CA, and kills their leader.

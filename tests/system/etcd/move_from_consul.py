@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store imports
 # summary: The guide to keys, and imports from a real Consul that are interrupted and lose their leader
 # needs: etcdctl consul=conda:consul
 """Moves keys from a real Consul to a mesh made by `skein init`, and reads them back with etcdctl."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: store imports
 # summary: The commands of the etcd migration guide, against a real etcd
 # needs: etcd etcdctl openssl
 """Runs the commands of docs/migrate/etcd.md against a real etcd.

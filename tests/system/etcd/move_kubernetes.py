@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store imports
 # summary: A running Kubernetes API server moves from etcd to Skein
 # needs: etcd kube-apiserver openssl
 """Moves a running kube-apiserver from etcd to Skein, while a client creates ConfigMaps and watches them."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store
 # summary: Patroni and PostgreSQL on a mesh made by init, through failures of the mesh's leader and of the primary
 # needs: root ip unshare nsenter initdb=conda:postgresql
 # needs: patroni=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*

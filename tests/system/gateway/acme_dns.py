@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: tls
 # summary: wildcard certificates by DNS-01, with BIND, Knot, a command, an agent and a leader failure
 # needs: ip unshare openssl pebble named knotd dig nsupdate
 """Checks DNS-01 against pebble.

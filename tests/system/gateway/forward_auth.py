@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: Signing in through oauth2-proxy and LemonLDAP::NG, with forward auth
 # needs: root ip unshare oauth2-proxy=conda:oauth2-proxy
 # needs: oidc-provider-mock=pip:oidc-provider-mock==0.3.*,pip:Authlib==1.6.*

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: imports
 # summary: Imported Gateways meet the traffic expectations of the Gateway API's core conformance tests
 # needs: ip unshare openssl python:yaml python:grpc
 """Imports the manifests of each conformance test, applies the output unchanged, and sends the test's traffic.

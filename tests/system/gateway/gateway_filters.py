@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: ETags and redirects of nginx, Apache and MinIO; hashes from htpasswd and OpenSSL; PyJWT and jose; dns_family
 # needs: root ip unshare curl openssl node nginx=deb:nginx apache2=apt:apache2-bin htpasswd=apt:apache2-utils
 # needs: minio=conda:minio-server python:jwt=pip:PyJWT==2.* python:cryptography=pip:cryptography node:jose=npm:jose@5

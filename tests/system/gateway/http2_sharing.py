@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: shared and recycled connections to nginx, Node and Hypercorn; 1,000 gRPC streams; buffering for gunicorn
 # needs: ip unshare nginx=deb:nginx node hypercorn=pip:hypercorn==0.17.* gunicorn=pip:gunicorn==23.* python:grpc
 """Checks that a request is harmed neither by other clients of its upstream nor by the end of a pooled connection."""

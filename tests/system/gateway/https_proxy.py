@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy tls
 # summary: A node's calls for ACME, discovery, key sets, authorization and spans, through tinyproxy and Squid
 # needs: root ip unshare openssl pebble-challtestsrv caddy=conda:caddy tinyproxy=apt:tinyproxy-bin
 # needs: squid=deb:squid,apt:squid-common,apt:libecap3,apt:libltdl7,apt:libnetfilter-conntrack3

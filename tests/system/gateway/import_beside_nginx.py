@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: imports
 # summary: An imported nginx config responds as nginx itself does
 # needs: root ip unshare openssl nginx=deb:nginx
 """Sends the same requests to nginx and to Skein with the imported config.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: Tokens from PyJWT and jose against HMAC secrets, PEM keys and certificates, on an agent
 # needs: root ip unshare openssl node python:jwt=pip:PyJWT==2.* python:cryptography=pip:cryptography
 # needs: node:jose=npm:jose@5

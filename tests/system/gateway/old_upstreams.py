@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: irregular HTTP/1 responses that HAProxy forwards are forwarded, unless their framing is ambiguous
 # needs: ip unshare haproxy=apt:haproxy
 """Sends each response through HAProxy with its defaults and through Skein, and compares what a client reads."""

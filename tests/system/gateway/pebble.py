@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: tls
 # summary: `tls: auto` against a real ACME CA, with both challenges, an agent and a leader failure
 # needs: ip unshare openssl pebble pebble-challtestsrv
 """Checks `tls: auto` against pebble, the test CA of Let's Encrypt."""

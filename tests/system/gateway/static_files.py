@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: Static files on a server and an agent, beside nginx and Caddy
 # needs: root ip unshare curl nginx=deb:nginx caddy=deb:caddy
 """Serves one site with Skein, nginx and Caddy, and compares the responses.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: tls
 # summary: `tls: auto` against step-ca, which leaves failed challenges pending
 # needs: ip unshare openssl pebble-challtestsrv socat=apt:socat caddy=conda:caddy
 """Checks `tls: auto` against step-ca, as Caddy's `acme_server` embeds it.

@@ -10,7 +10,8 @@ from pathlib import Path
 from .programs import Need
 
 TIERS = ("ci", "long")
-DECLARATION = re.compile(r"# (tier|summary|needs|timeout|part-of): (.+)")
+AREAS = ("store", "proxy", "tls", "services", "changes", "imports", "xds", "operations", "compat", "harness")
+DECLARATION = re.compile(r"# (tier|area|summary|needs|takes|timeout|alone|part-of): (.+)")
 BUILD_DIRECTORIES = {"target", "node_modules", "__pycache__"}
 
 
@@ -19,9 +20,16 @@ class Check:
     name: str
     path: Path
     tier: str
+    areas: list[str]
     summary: str
     needs: list[Need]
+    usual_seconds: int
     timeout_seconds: int
+    runs_alone: bool
+
+    @property
+    def runs_cargo(self) -> bool:
+        return any(need.name == "cargo" for need in self.needs)
 
 
 def discover(tests: Path) -> tuple[list[Check], list[str]]:
@@ -67,9 +75,23 @@ def _parse(path: Path, fields: dict[str, str]) -> Check:
         raise ValueError("it has no `# summary:`")
     if not os.access(path, os.X_OK):
         raise ValueError("it is not executable")
-    if not (timeout := re.fullmatch(r"(\d+)([sm])", fields.get("timeout", "10m"))):
-        raise ValueError("its timeout must look like 30s or 10m")
-    seconds = int(timeout[1]) * {"s": 1, "m": 60}[timeout[2]]
-    needs = [Need.parse(it) for it in fields.get("needs", "").split()]
-    name = path.parent.name if path.stem == "main" else path.stem
-    return Check(name.replace("_", "-"), path, fields["tier"], fields["summary"], needs, seconds)
+    areas = fields.get("area", "").split()
+    if not areas or not set(areas) <= set(AREAS):
+        raise ValueError(f"its `# area:` must name some of {', '.join(AREAS)}")
+    return Check(
+        name=(path.parent.name if path.stem == "main" else path.stem).replace("_", "-"),
+        path=path,
+        tier=fields["tier"],
+        areas=areas,
+        summary=fields["summary"],
+        needs=[Need.parse(it) for it in fields.get("needs", "").split()],
+        usual_seconds=_seconds(fields.get("takes", "30s")),
+        timeout_seconds=_seconds(fields.get("timeout", "10m")),
+        runs_alone="alone" in fields,
+    )
+
+
+def _seconds(text: str) -> int:
+    if not (found := re.fullmatch(r"(\d+)([sm])", text)):
+        raise ValueError(f"the duration {text!r} must look like 30s or 10m")
+    return int(found[1]) * {"s": 1, "m": 60}[found[2]]

@@ -1,18 +1,23 @@
 #!/usr/bin/env python3
 # tier: ci
-# summary: The runner reports every failure, timeout and skip, and every script without a tier
+# area: harness
+# summary: The runner selects, schedules, stops and resumes checks, and reports every failure, timeout and skip
 """Runs a copy of the runner on made-up checks."""
 
 import shutil
+import signal
+import subprocess
 import sys
+from pathlib import Path
 
-from harness.checks import check_equal, confirm
-from harness.paths import ROOT, SKEIN
+from harness.checks import check_equal, confirm, passed, until
+from harness.hosts import Host
+from harness.paths import ROOT
 from harness.sandbox import sandbox
 
-DECLARED = "# tier: ci\n# summary: Made up\n"
+DECLARED = "# tier: ci\n# area: store\n# summary: Made up\n"
 SCRIPTS = {
-    "fails": f"{DECLARED}exit 1",
+    "fails": f"{DECLARED}echo the cause >&2; exit 1",
     "hangs": f"{DECLARED}# timeout: 1s\nexec sleep 600",
     "lacks": f"{DECLARED}# needs: no-such-program\n",
     "orphan": "# part-of: nothing\n",
@@ -20,32 +25,147 @@ SCRIPTS = {
     "passes": f'{DECLARED}echo "got $*"',
     "silent": f"{DECLARED}exit 77",
     "skips": f'{DECLARED}echo "no data" >>"$SKEIN_SKIPPED"; exit 77',
-    "slow": "# tier: long\n# summary: Made up\nexit 1",
+    "slow": "# tier: long\n# area: store\n# summary: Made up\nexit 1",
     "stray": "",
     "tool": "# part-of: passes\nexit 1",
 }
 SKIPS = ["lacks (needs no-such-program)", "part of partial (no second build)", "skips (no data)"]
 
 
-def main() -> None:
-    with sandbox() as box:
-        copy = box.home / "tests/system"
-        shutil.copytree(ROOT / "tests/system/harness", copy / "harness", ignore=shutil.ignore_patterns("self_test.py"))
-        run = [sys.executable, shutil.copy(ROOT / "tests/system/run", copy), "--skein", SKEIN]
-        for name, text in SCRIPTS.items():
-            box.write(f"tests/{name}", f"#!/bin/sh\n{text}\n").chmod(0o755)
+class Repository(Host):
+    """The runner, a stand-in for the binary, and `scripts`."""
 
-        done = box.attempt(*run, "--tier=ci", env={"SKEIN_SKIPPED": "skips"})
+    def __init__(self, box: Host, name: str, scripts: dict[str, str]) -> None:
+        super().__init__(name, box.home / name, box.environment)
+        self.processes = box.processes
+        copy = self.home / "tests/system"
+        shutil.copytree(ROOT / "tests/system/harness", copy / "harness", ignore=shutil.ignore_patterns("self_test.py"))
+        self.command = [sys.executable, shutil.copy(ROOT / "tests/system/run", copy), "--skein=binary"]
+        self.write("binary", "first")
+        for script, text in scripts.items():
+            self.write(f"tests/{script}", f"#!/bin/sh\n{text}\n").chmod(0o755)
+
+    def runner(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+        return self.attempt(*self.command, *arguments, env=variables)
+
+    def events(self, *arguments: str, code: int = 0) -> list[str]:
+        """The words that the checks of one run append to the file `events`."""
+        events, done = self.write("events", ""), self.runner(*arguments)
+        check_equal(f"the exit code after\n{done.stdout}{done.stderr}", done.returncode, code)
+        return events.read_text().split()
+
+
+def check_reports(box: Host) -> None:
+    repository = Repository(box, "reports", SCRIPTS)
+    for flags in [], ["--jobs=3"], ["--jobs=3", "--resume"]:
+        skips = repository.write("skips", "")
+        done = repository.runner("--tier=ci", *flags, SKEIN_SKIPPED="skips")
         *_, totals, last = done.stdout.splitlines()
         check_equal("the outcome", (done.returncode, totals), (1, "2 passed, 5 failed, 2 skipped"))
         check_equal("the last line", last, f"skipped: {'; '.join(SKIPS)}")
-        check_equal("the recorded skips", (box.home / "skips").read_text().splitlines(), SKIPS)
+        check_equal("the recorded skips", skips.read_text().splitlines(), SKIPS)
         for text in ("hangs: timed out", "silent: exit code 77", "stray: it is in no tier", "orphan: no check"):
-            confirm(text in done.stdout, f"the results include {text!r}")
-        confirm(box.attempt(*run, "--list").returncode == 1, "--list fails for a script without a tier")
-        codes = [box.attempt(*run, "lacks", env={"CI": value}).returncode for value in ("", "true")]
-        confirm(codes == [0, 1], "a missing program is a failure only in CI")
-        confirm("got --list x" in box.run(*run, "passes", "--list", "x"), "a check gets its arguments")
+            confirm(text in done.stdout, f"the results of {flags} include {text!r}")
+    confirm(repository.runner("--list").returncode == 1, "--list fails for a script without a tier")
+    codes = [repository.runner("lacks", CI=value).returncode for value in ("", "true")]
+    confirm(codes == [0, 1], "a missing program is a failure only in CI")
+    output = repository.run(*repository.command, "passes", "--list", "x")
+    confirm("got --list x" in output, "a check gets its arguments")
+    output = repository.runner("--jobs=2", "passes,fails").stdout
+    confirm("the cause" in output and "got" not in output, "only the log of a failed check is printed")
+    check_equal("the other log", (repository.home / "target/system/logs/passes.log").read_text(), "got \n")
+
+
+def check_selection(box: Host) -> None:
+    areas = {"a": "store", "b": "proxy tls", "c": "tls"}
+    scripts = {name: f"{DECLARED.replace('store', it)}echo {name} >>events" for name, it in areas.items()}
+    repository = Repository(box, "selection", scripts)
+    for line, names in {"--area=tls": "bc", "--area=store,proxy": "ab", "a,c": "ac", "--area=tls c": "c"}.items():
+        confirm(repository.events(*line.split()) == list(names), f"`{line}` selects its checks")
+    for line in "a,typo", "--area=tls,typo", "--area=xds", "--area=tls a,b", "a,b x", "--resume a x", "--jobs=0":
+        confirm(not repository.events(*line.split(), code=2), f"`{line}` is refused")
+    for header in DECLARED.replace("store", "typo"), DECLARED.replace("# area: store\n", ""):
+        repository.write("tests/a", header)
+        confirm("tests/a: its `# area:`" in repository.runner("--list").stderr, "a check needs a known area")
+
+
+def check_schedule(box: Host) -> None:
+    def script(name: str, header: str, partner: str = "") -> str:
+        wait = f"until grep -q +{partner} events; do sleep 0.05; done; sleep 0.3"
+        return f"{DECLARED}# timeout: 30s\n# {header}\necho +{name} >>events; {wait}; echo -{name} >>events"
+
+    box.write("bin/cargo", "").chmod(0o755)
+    scripts = {
+        "alone": script("alone", "alone: made up\n# takes: 9m"),
+        "build1": script("build1", "needs: cargo", partner="slow"),
+        "build2": script("build2", "needs: cargo"),
+        "quick": script("quick", "takes: 1s"),
+        "slow": script("slow", "takes: 5m", partner="build1"),
+    }
+    repository = Repository(box, "schedule", scripts)
+    for jobs in 5, 2:
+        events = repository.events(f"--jobs={jobs}")
+        check_equal("the number of events", len(events), 2 * len(scripts))
+        moments: list[set[str]] = [set()]
+        for event in events:
+            moments.append(moments[-1] ^ {event[1:]})
+        confirm(2 <= max(map(len, moments)) <= jobs, f"up to {jobs} checks run side by side")
+        confirm(not any({"build1", "build2"} <= it for it in moments), "two checks never run cargo at once")
+        confirm(all(len(it) == 1 for it in moments if "alone" in it), "a check can have the machine to itself")
+    confirm(moments[2] == {"build1", "slow"}, "builds and long checks start first")
+
+
+def check_interruption(box: Host, how: signal.Signals) -> None:
+    # It exits with 0 when it is stopped, and has a child that ignores the signal.
+    waits = f"""{DECLARED}echo waits >>events; [ -e go ] && exit
+        trap 'sleep 0.3; echo cleaned >>events; exit 0' INT TERM
+        sh -c 'trap "" INT TERM; echo $$ >>pids; exec sleep 100' & wait"""
+    scripts = {"a": f"{DECLARED}echo a >>events", "b": waits, "c": waits, "d": f"{DECLARED}echo d >>events"}
+    repository = Repository(box, how.name, scripts)
+    pids, run = repository.write("pids", ""), repository.start("run", *repository.command, "--jobs=2")
+    until("two checks wait", lambda: len(pids.read_text().split()) == 2)
+    events = repository.write("events", "")
+    check_equal("the exit code", run.stop(how), 128 + how)
+    check_equal("the events after the signal", events.read_text().split(), ["cleaned"] * 2)
+    until("their children have ended", lambda: not any(map(is_running, pids.read_text().split())), 30)
+    repository.write("go", "")
+    check_equal("the resumed checks", repository.events("--resume"), ["waits", "waits", "d"])
+    passed(f"{how.name} stops all checks, and --resume continues")
+
+
+def is_running(pid: str) -> bool:
+    process = Path("/proc", pid)
+    return process.exists() and "zombie" not in (process / "status").read_text()
+
+
+def check_resume(box: Host) -> None:
+    scripts = {"a": f"{DECLARED}echo a >>events", "b": f"{DECLARED}echo b >>events; . ./ending"}
+    repository = Repository(box, "resume", scripts)
+
+    def resumed_after(ending: str, *arguments: str) -> list[str]:
+        repository.write("ending", ending)
+        repository.runner(*arguments)
+        repository.write("ending", "")
+        repository.write("binary", "first")
+        return repository.events("--resume")
+
+    confirm(resumed_after("", "b", "x") == ["a", "b"], "a pass with arguments is not kept")
+    confirm(resumed_after("") == [], "passes are kept")
+    confirm(resumed_after("exit 1", "b") == ["b"], "a failure replaces the pass of only that check")
+    confirm(resumed_after('echo why >>"$SKEIN_SKIPPED"; exit 77') == ["b"], "a skip is not kept")
+    confirm(resumed_after("echo rebuilt >binary") == ["b"], "a pass is not kept if the binary changed meanwhile")
+    repository.write("binary", "other")
+    confirm(repository.events("--resume") == ["a", "b"], "another binary starts from the beginning")
+
+
+def main() -> None:
+    with sandbox() as box:
+        check_reports(box)
+        check_selection(box)
+        check_schedule(box)
+        for how in signal.SIGINT, signal.SIGTERM:
+            check_interruption(box, how)
+        check_resume(box)
 
 
 if __name__ == "__main__":

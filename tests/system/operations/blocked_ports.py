@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: operations
 # summary: Status and doctor with dropped ports, full disks and an unwritable log
 # needs: root ip unshare nsenter nft=apt:nftables
 """Breaks one thing at a time in a mesh of three servers and an agent, and checks what the nodes report."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: services
 # summary: Real Docker, Compose and Podman in a virtual machine, whose containers join the book shop on other machines
 # needs: root ip nft unshare nsenter node javac /dev/net/tun dpkg-deb strip=apt:binutils debootstrap=apt:debootstrap
 # needs: mke2fs=apt:e2fsprogs qemu-system-x86_64=apt:qemu-system-x86 ssh=apt:openssh-client

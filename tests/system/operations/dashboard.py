@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: operations
 # summary: Every view of the built-in dashboard, in Chromium
 # needs: chromium chromedriver
 """Uses the dashboard of a real mesh in headless Chromium.

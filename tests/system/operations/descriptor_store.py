@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: proxy operations
 # summary: Restarts lose no connection or datagram, with a stand-in for systemd
 """Restarts a node under traffic, with a stand-in for systemd's descriptor store.
 

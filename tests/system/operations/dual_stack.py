@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: proxy operations
 # summary: A listener with only a port serves IPv4 and IPv6, as the mesh's edition specifies
 # needs: root ip unshare nsenter
 """Sends HTTP and UDP over both IP families to an agent, while its edition changes and while it restarts alone.

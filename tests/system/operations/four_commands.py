@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: tls operations
 # summary: init, join and login on five machines, with HTTPS through a server failure and a CA rotation
 # needs: root ip unshare nsenter curl
 """Sets up a mesh with one command per machine, and serves HTTPS through a failure and a CA rotation.

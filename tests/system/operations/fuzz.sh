@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: store proxy
 # summary: Every fuzz target, for ten seconds each
 # needs: cargo c++=apt:g++
 # timeout: 60m

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # tier: long
+# area: store tls
 # summary: The Rust tests marked #[ignore] that no other check runs
 # needs: cargo
 # timeout: 60m

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: operations
 # summary: The keepalived recipe moves an address after a stop, a crash and a power loss
 # needs: root ip unshare nsenter keepalived /usr/bin/curl=apt:curl
 """Runs packaging/keepalived.conf, unchanged, on three machines.

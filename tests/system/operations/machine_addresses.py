@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: operations
 # summary: Nodes detect their addresses: after a move, beside a NAT interface, and with IPv6
 # needs: root ip unshare nsenter
 """No node gets `--advertise`. After each change, every node must be listed at its address and serve a new config."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: operations
 # summary: Every dashboard query and alert of the examples, in a real Prometheus
 # needs: openssl prometheus promtool
 """Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh as a monitor.

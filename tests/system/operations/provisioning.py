@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: tls operations
 # summary: All machines start at once from `skein provision`, and a server that lost its disk gets no traffic
 # needs: root ip unshare nsenter
 """Each machine always runs the same command, as under cloud-init and systemd, even after it has lost its disk."""

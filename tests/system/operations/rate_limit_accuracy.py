@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: A mesh-wide rate limit on three nodes, under eight loads
+# alone: it must send 1,000 requests a second at an even pace
 """Measures a mesh-wide rate limit on three real nodes.
 
 Each scenario is a new client that sends for 10 s, so it starts with a full bucket. Fails if a client over the limit
-is not admitted within 10 % of it, or if a client below the limit is rejected. Needs an otherwise idle machine.
+is not admitted within 10 % of it, or if a client below the limit is rejected.
 """
 
 import argparse

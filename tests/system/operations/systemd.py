@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: operations
 # summary: The Debian package under a real systemd, in a virtual machine, from installation to purge
 # needs: root ip unshare /dev/net/tun dpkg-deb strip=apt:binutils debootstrap=apt:debootstrap mke2fs=apt:e2fsprogs
 # needs: qemu-system-x86_64=apt:qemu-system-x86 ssh=apt:openssh-client

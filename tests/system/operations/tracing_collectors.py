@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy operations
 # summary: Spans in a real Jaeger and a real OTLP collector
 # needs: jaeger-all-in-one python:rotel=pip:rotel==0.0.1a15
 """Runs a node against real trace collectors, and checks the spans that they report.

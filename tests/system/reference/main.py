@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: store proxy tls services changes operations
 # summary: All features together under steady clients, through restarts, failures, a rotation, a roll-out and a restore
 # needs: root ip nft unshare nsenter node etcdctl redis-server redis-cli node:etcd3=npm:etcd3@1.1
 # needs: python:redis=pip:redis==8.* patronictl=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*

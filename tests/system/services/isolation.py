@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services
 # summary: `skein run --isolate`: privileges, resolvers, a company proxy, the manual's unit, short commands and SIGKILL
 # needs: root ip nft unshare nsenter setpriv curl nginx=deb:nginx nscd=deb:nscd
 """Runs isolated commands on one machine, which has a private /etc, and a neighbour outside the mesh."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services
 # summary: Outside hosts, their names and the egress list, for an isolated command and for a container
 # needs: root ip nft unshare nsenter
 """The check is the outside host, on the bridge. It also plays the application, with sockets made in the workload."""

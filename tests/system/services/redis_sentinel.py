@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: services
 # summary: Redis Sentinel fails over between named instances, isolated and on the machines' own networks
 # needs: root ip unshare nsenter nft redis-server redis-cli
 """Runs a primary, a replica and three Sentinels on three machines, with the settings of docs/services/names.md.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services
 # summary: `skein run` under a shell's job control
 # needs: root ip nft
 """Checks job control through `skein run` in an interactive bash.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: store services
 # summary: Services use their keys with skein, etcdctl, curl and npm's etcd3, through kills, renewals and revocation
 # needs: root ip nft unshare nsenter etcdctl curl openssl node node:etcd3=npm:etcd3@1.1
 """Three servers and an agent, with certificates that last 30 s."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: tls services
 # summary: Calls between four machines: a packet capture, forged identities, and a failure during a CA rotation
 # needs: root ip unshare nsenter setpriv curl tcpdump redis-server redis-cli
 """Runs services on four machines, and checks their encryption, their identities and their availability.

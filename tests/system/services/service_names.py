@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services
 # summary: Look-ups across a node's restart, short names, and an isolated sender that exits at once
 # needs: root ip unshare nft curl dig dnsmasq=apt:dnsmasq-base
 """Checks the names of services with real resolvers, on the machine's network and in a workload."""

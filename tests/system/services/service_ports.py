@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services
 # summary: The services' addresses beside other servers on port 80
 # needs: root ip unshare curl dig
 """Checks that the services' loopback addresses share port 80 with an edge listener on 0.0.0.0.

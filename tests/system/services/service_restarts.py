@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: services
 # summary: Restarts of a server, an agent and an only instance fail no call and no look-up
 # needs: root ip nft unshare nsenter
 """Restarts nodes under dense calls: from the edge, from isolated workloads and from the machines' own network.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: services changes
 # summary: Restarts for new Settings under traffic, with --isolate, --user, --probe-command and a wrapper script
 # needs: root ip nft unshare nsenter setpriv curl
 """Each instance of one Service is started in a different way. All serve their directory of settings."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: services
 # summary: What `skein run` without --isolate fixes, and what it warns about
 # needs: root ip unshare setpriv nft curl
 """Runs applications that do not suit the machine's shared network.

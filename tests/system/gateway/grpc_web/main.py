@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: The grpc-web and Connect clients call a gRPC server from another origin, through Skein and through Envoy
 # needs: ip unshare openssl envoy chromium chromedriver python:grpc node:grpc-web=npm:grpc-web@2
 # needs: node:@connectrpc/connect-web=npm:@connectrpc/connect-web@2

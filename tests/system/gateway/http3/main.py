@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: HTTP/3 with Chromium, aioquic and ngtcp2: loss, rebinding, large bodies, config changes and restarts
 # needs: root ip unshare openssl chromium chromedriver gtlsclient=apt:ngtcp2-client python:aioquic=pip:aioquic==1.*
 """Serves files and an upstream on a wildcard address, to three independent QUIC implementations."""

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: The oidc filter in Chromium with two providers, through refreshes, a killed node and a lost quorum
 # needs: root ip unshare openssl node chromium chromedriver node:oidc-provider=npm:oidc-provider@9
 # needs: oidc-provider-mock=pip:oidc-provider-mock==0.3.*,pip:Authlib==1.6.*

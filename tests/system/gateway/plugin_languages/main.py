@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy
 # summary: Plugins in Go and AssemblyScript behave as in Envoy, with large bodies and garbage collections
 # needs: envoy openssl node go=conda:go-nocgo=1.24 node:assemblyscript=npm:assemblyscript@0.14 node:@solo-io/proxy-runtime=npm:@solo-io/proxy-runtime@0.1.8
 # timeout: 20m

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: xds
 # summary: The gRPC libraries of Node, Go and Python route alike with the bootstrap and the config of a mesh
 # needs: ip unshare node python:grpc grpcurl=conda:grpcurl node:@grpc/grpc-js-xds=npm:@grpc/grpc-js-xds@1.14
 """Proxyless gRPC from three implementations. grpcurl stands for grpc-go; xds-clients covers changes under load."""

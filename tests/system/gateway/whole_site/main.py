@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: long
+# area: proxy tls imports
 # summary: A site imported from nginx, in Chromium over HTTP/3 with a wildcard certificate and a login, as nodes die
 # needs: root ip unshare nsenter openssl pebble named node chromium chromedriver python:yaml
 # needs: certutil=apt:libnss3-tools node:oidc-provider=npm:oidc-provider@9

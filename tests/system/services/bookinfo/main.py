@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services imports
 # summary: Unchanged Python, Java and Node.js services share a port number, under imported Istio routes and policies
 # needs: root ip nft unshare nsenter curl node javac
 """Runs the book shop in isolation on a server and an agent, whose resolvers know nothing about Skein."""

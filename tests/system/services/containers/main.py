@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # tier: ci
+# area: services
 # summary: `skein docker` with a mock engine: labels, health, Settings, replacement, and restarts of each part
 # needs: root ip nft unshare nsenter
 """The container `web` on a server calls the container `api` on an agent. container-engines uses real engines."""
