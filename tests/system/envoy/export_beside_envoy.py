@@ -2,7 +2,7 @@
 # tier: ci
 # area: proxy xds
 # summary: Envoy accepts every example, and behaves like Skein with an export and by xDS
-# needs: envoy openssl
+# needs: ip unshare envoy openssl
 """Checks Skein's translation to Envoy's config against a real Envoy.
 
 Envoy must accept the export of every file in config-examples. Then fixtures/export.yaml is served by Skein, by an Envoy
@@ -386,7 +386,7 @@ def check_requests(box: Sandbox, keys: Keys) -> Iterator[str]:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         keys = Keys(box)
         problems = [*check_examples(box), *check_requests(box, keys)]
         check(not problems, "\n".join(problems))

@@ -2,7 +2,7 @@
 # tier: ci
 # area: imports
 # summary: Imported configs behave as their originals do in Envoy
-# needs: envoy openssl
+# needs: ip unshare envoy openssl
 """Serves Envoy configs with a real Envoy and, imported, with Skein, and fails if upstreams or clients see a difference.
 
 The configs and requests are in fixtures/import.
@@ -266,7 +266,7 @@ def fixture(path: Path, keys: Keys) -> Config:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         comparison = Comparison(box)
         comparison.run_all(fixture(path, comparison.keys) for path in sorted(FIXTURES.glob("*.yaml")))
 

@@ -2,7 +2,7 @@
 # tier: long
 # area: proxy
 # summary: The example plugin behaves the same in Envoy and in Skein
-# needs: envoy
+# needs: ip unshare envoy
 """Gives a real Envoy and Skein the example plugin and the same requests, and fails if they behave differently."""
 
 import http.client
@@ -205,7 +205,7 @@ def compare(box: Sandbox) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         compare(box)
 
 

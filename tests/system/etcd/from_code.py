@@ -2,7 +2,7 @@
 # tier: long
 # area: store
 # summary: The Rust, Python and Node programs of docs/store/from-code.md, through kills, expiry and a CA rotation
-# needs: openssl node node:etcd3=npm:etcd3@1.1 python:requests=pip:requests==2.*
+# needs: ip unshare openssl node node:etcd3=npm:etcd3@1.1 python:requests=pip:requests==2.*
 """Runs the guide's code blocks against a mesh made by `skein init`, while a writer changes the config without pause."""
 
 import contextlib
@@ -161,5 +161,5 @@ def main(box: Sandbox) -> None:
 
 
 if __name__ == "__main__":
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         main(box)

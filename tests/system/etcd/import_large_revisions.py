@@ -2,7 +2,7 @@
 # tier: long
 # area: store imports
 # summary: `skein import etcd` keeps the history through a very large delete and a silent watch
-# needs: etcd etcdctl
+# needs: ip unshare etcd etcdctl
 """Imports a real etcd whose recent history has one delete of 150,000 keys.
 
 A proxy in front of etcd holds back the watch, and nothing else, until the command reports that it is waiting.
@@ -39,7 +39,7 @@ def put_keys(first: int) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         print(box.run("etcd", "--version").splitlines()[0])
         start_etcd(box, "http", ETCD, f"--max-txn-ops={BATCH}")
         etcdctl = ["etcdctl", f"--endpoints={ETCD}:2379", "--command-timeout=60s"]

@@ -6,7 +6,7 @@
 set -euo pipefail
 jepsen=$(dirname "$0")/with_jepsen.sh
 # This run has no workload, and checks only the reported failure tolerance.
-"$jepsen" --time 1m --faults port --workloads none --seed "${JEPSEN_SEED:-1}" --out "jepsen-results/$(date +%s)-ports" &
+"$jepsen" --time 1m --faults port --workloads none --seed "${JEPSEN_SEED:-1}" &
 trap wait EXIT
 "$jepsen" --time 1m --faults kill,pause,partition,power --seed "${JEPSEN_SEED:-1}"
 wait $!

@@ -2,7 +2,7 @@
 # tier: long
 # area: store
 # summary: Kubernetes' API server on a mesh made by init, through a CA rotation and a leader failure
-# needs: kube-apiserver openssl etcdctl
+# needs: ip unshare kube-apiserver openssl etcdctl
 """Follows docs/store/kubernetes.md with three servers, rotates their CA, and kills their leader.
 
 Passes if the API server keeps every ConfigMap that it acknowledged, one watch delivers each of them exactly once, and
@@ -27,7 +27,7 @@ def check_other_clients(host: Host, mesh: Mesh) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         mesh = Mesh(loopback_nodes(box, 3, "--config=node.yaml"))
         examples = {f"m{n}:2379": it for n, it in enumerate(mesh.addresses("client"), 1)} | {"/etc/skein": box.home}
         certificates, node_config, user, limit_viewers, flags = code_blocks("store/kubernetes.md", examples)

@@ -2,7 +2,7 @@
 # tier: long
 # area: store imports
 # summary: The guide to keys, and imports from a real Consul that are interrupted and lose their leader
-# needs: etcdctl consul=conda:consul
+# needs: ip unshare etcdctl consul=conda:consul
 """Moves keys from a real Consul to a mesh made by `skein init`, and reads them back with etcdctl."""
 
 import base64
@@ -121,7 +121,7 @@ def interrupt_and_kill_the_leader(host: Host, mesh: Mesh) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         box.environment["SKEIN_TIMEOUT"] = "30s"
         start_consul(box)
         nodes = loopback_nodes(box, 3, "--service-dns=off")

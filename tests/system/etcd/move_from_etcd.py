@@ -2,7 +2,7 @@
 # tier: ci
 # area: store imports
 # summary: The commands of the etcd migration guide, against a real etcd
-# needs: etcd etcdctl openssl
+# needs: ip unshare etcd etcdctl openssl
 """Runs the commands of docs/migrate/etcd.md against a real etcd.
 
 The etcd has TLS, users and leases. The import is killed, aborted, overtaken by a compaction and cut over, and a
@@ -148,7 +148,7 @@ def follow_the_guide(shell: Shell) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         follow_the_guide(Shell(box))
 
 

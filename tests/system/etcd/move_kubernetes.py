@@ -2,7 +2,7 @@
 # tier: long
 # area: store imports
 # summary: A running Kubernetes API server moves from etcd to Skein
-# needs: etcd kube-apiserver openssl
+# needs: ip unshare etcd kube-apiserver openssl
 """Moves a running kube-apiserver from etcd to Skein, while a client creates ConfigMaps and watches them."""
 
 import contextlib
@@ -61,7 +61,7 @@ class Balancer:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         etcd = start_etcd(box, "http", ETCD)
         node = LoopbackNode(box, "n1", SKEIN, "--workers=1", "--watch-progress-notify-interval=1s", ports=DEFAULT_PORTS)
         Mesh([node]).bootstrap()

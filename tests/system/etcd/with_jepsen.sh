@@ -5,6 +5,8 @@
 set -euo pipefail
 jepsen=$(dirname "$SKEIN")/jepsen
 [[ -x $jepsen ]] || { echo "FAILED: $jepsen does not exist; run cargo build --workspace" >&2; exit 1; }
+# Inside its PID namespace, the default directory is the same for all runs that start in one second.
+[[ " $*" == *' --out'* ]] || set -- "$@" --out "jepsen-results/$(date +%s)-$$"
 "$jepsen" "$@" --program "$SKEIN" | while IFS= read -r line; do
   printf '%s\n' "$line"
   [[ $line != 'skipped: '* ]] || echo "${line#skipped: }" >>"$SKEIN_SKIPPED"

@@ -1,11 +1,11 @@
-"""Addresses for checks that share the machine's loopback interface."""
+"""Addresses on a check's loopback interface."""
 
 import random
 import socket
 
 
 def loopback_block() -> str:
-    """The first three bytes of a random /24, so that checks can run side by side."""
+    """The first three bytes of a random /24, whose ports are all free."""
     return f"127.{random.randrange(128, 255)}.{random.randrange(255)}"
 
 

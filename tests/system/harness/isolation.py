@@ -1,4 +1,4 @@
-"""Private network, PID and mount namespaces for a check."""
+"""Private network, IPC, PID and mount namespaces for a check."""
 
 import os
 import subprocess
@@ -19,7 +19,7 @@ def isolate() -> None:
     Every process ends with this one, which is the first of the PID namespace.
     """
     if MARKER not in os.environ:
-        unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+        unshare = ["unshare", "--net", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
         unshare += ["--map-root-user"] if os.geteuid() != 0 else []
         environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
         os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], {**environment, MARKER: "1"})

@@ -2,7 +2,7 @@
 # tier: ci
 # area: operations
 # summary: Every view of the built-in dashboard, in Chromium
-# needs: chromium chromedriver
+# needs: ip unshare chromium chromedriver
 """Uses the dashboard of a real mesh in headless Chromium.
 
 Three nodes carry traffic, revert a bad roll-out, get 2,000 clusters and lose a node, while the browser checks what each
@@ -468,7 +468,7 @@ def main() -> None:
     arguments = parser.parse_args()
     if arguments.screenshots:
         arguments.screenshots.mkdir(parents=True, exist_ok=True)
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         browser, shop = Browser(box, arguments.screenshots), Shop(box)
         # Each step starts from the state that the one before it left.
         for name, step in list(globals().items()):

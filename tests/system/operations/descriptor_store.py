@@ -2,6 +2,7 @@
 # tier: ci
 # area: proxy operations
 # summary: Restarts lose no connection or datagram, with a stand-in for systemd
+# needs: ip unshare
 """Restarts a node under traffic, with a stand-in for systemd's descriptor store.
 
 No connection or datagram may be lost in a restart, whatever the number of workers, and an address that the node gives
@@ -109,7 +110,7 @@ def main() -> None:
     upstream = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     upstream.bind((HOST, UPSTREAM))
     threading.Thread(target=echo, args=[upstream], daemon=True).start()
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         node = LoopbackNode(box, "n1", HOST, ports=DEFAULT_PORTS, supervised=True)
         start(node, 2)
         apply(node, WEB)

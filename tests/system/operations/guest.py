@@ -1,5 +1,6 @@
 """A Debian virtual machine with systemd. It is emulated, so it needs no KVM."""
 
+import fcntl
 import platform
 import shlex
 import shutil
@@ -46,13 +47,17 @@ def bootstrap(*packages: str) -> Path:
 def cached(key: str, script: str) -> Path:
     """Returns a directory that `script` has filled as $root."""
     root = CACHE / f"{SUITE}-{zlib.crc32(key.encode()):08x}"
-    if not root.exists():
-        partial = root.with_suffix(".partial")
-        shutil.rmtree(partial, ignore_errors=True)
-        partial.mkdir(parents=True)
-        # In its own mount namespace, an interrupted script leaves no /proc mounted.
-        subprocess.run(["unshare", "--mount", "env", f"root={partial}", "sh", "-ec", script], check=True)
-        partial.rename(root)
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with root.with_suffix(".lock").open("w") as lock:
+        # Two checks build on the same base.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not root.exists():
+            partial = root.with_suffix(".partial")
+            shutil.rmtree(partial, ignore_errors=True)
+            partial.mkdir(parents=True)
+            # In its own mount namespace, an interrupted script leaves no /proc mounted.
+            subprocess.run(["unshare", "--mount", "env", f"root={partial}", "sh", "-ec", script], check=True)
+            partial.rename(root)
     return root
 
 

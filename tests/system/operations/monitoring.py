@@ -2,7 +2,7 @@
 # tier: long
 # area: operations
 # summary: Every dashboard query and alert of the examples, in a real Prometheus
-# needs: openssl prometheus promtool
+# needs: ip unshare openssl prometheus promtool
 """Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh as a monitor.
 
 Fails if a query is invalid, if it names a metric, label or label value that the mesh does not export, or if a panel has
@@ -285,7 +285,7 @@ def run(box: Sandbox) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         run(box)
 
 

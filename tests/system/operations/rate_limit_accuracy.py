@@ -2,6 +2,7 @@
 # tier: long
 # area: proxy
 # summary: A mesh-wide rate limit on three nodes, under eight loads
+# needs: ip unshare
 # alone: it must send 1,000 requests a second at an even pace
 """Measures a mesh-wide rate limit on three real nodes.
 
@@ -79,7 +80,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rates", type=int, nargs="+", default=[80, 1000], help="requests per second to send")
     arguments = parser.parse_args()
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         demo = box.start("demo", "skein", "demo", "--dir", box.home / "demo")
         box.cleanup.callback(demo.stop)
         demo.wait_for("mesh is ready")

@@ -2,7 +2,7 @@
 # tier: long
 # area: proxy operations
 # summary: Spans in a real Jaeger and a real OTLP collector
-# needs: jaeger-all-in-one python:rotel=pip:rotel==0.0.1a15
+# needs: ip unshare jaeger-all-in-one python:rotel=pip:rotel==0.0.1a15
 """Runs a node against real trace collectors, and checks the spans that they report.
 
 Jaeger receives Zipkin's JSON and is asked through its query API. Rotel receives OTLP over HTTP and over gRPC, and
@@ -160,7 +160,7 @@ def check_trace(proxy: Proxy, collector: Jaeger | Rotel, tracing: str) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         jaeger, rotel, proxy = Jaeger(box), Rotel(box), Proxy(box)
         check_trace(proxy, jaeger, f'zipkin: "http://{jaeger.zipkin}"')
         check_trace(proxy, rotel, f'otlp: "http://{rotel.http}"')

@@ -2,7 +2,7 @@
 # tier: ci
 # area: services
 # summary: `skein run` under a shell's job control
-# needs: root ip nft
+# needs: root ip nft unshare
 """Checks job control through `skein run` in an interactive bash.
 
 A stand-in for the node accepts every session, and lets a drain finish when the test has seen it start.
@@ -121,7 +121,7 @@ def check_job_control(shell: Shell, node: FakeNode) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         path = str(box.home / "socket")
         variables = {"SKEIN_SERVICE_SOCKET": path, "PYTHON": sys.executable, "COMMAND": COMMAND}
         shell = Shell({**box.environment, **variables, "HISTFILE": "", "PS1": "<prompt $?>"})

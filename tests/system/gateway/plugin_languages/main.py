@@ -2,7 +2,8 @@
 # tier: long
 # area: proxy
 # summary: Plugins in Go and AssemblyScript behave as in Envoy, with large bodies and garbage collections
-# needs: envoy openssl node go=conda:go-nocgo=1.24 node:assemblyscript=npm:assemblyscript@0.14 node:@solo-io/proxy-runtime=npm:@solo-io/proxy-runtime@0.1.8
+# needs: ip unshare envoy openssl node go=conda:go-nocgo=1.24 node:assemblyscript=npm:assemblyscript@0.14
+# needs: node:@solo-io/proxy-runtime=npm:@solo-io/proxy-runtime@0.1.8
 # timeout: 20m
 # ruff: noqa: E501
 """Builds two plugins, and expects the same of them in Envoy and in Skein. Only Skein is asked to stop a loop."""
@@ -163,7 +164,7 @@ def check_loop(proxy: Proxy, node: Node) -> None:
 
 
 def main() -> None:
-    with sandbox() as box:
+    with sandbox(isolated=True) as box:
         modules = build(box)
         subject = f"-subj /CN={HOST} -addext subjectAltName=DNS:{HOST}"
         box.run(*f"openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out cert.pem {subject}".split())
