@@ -1,8 +1,11 @@
 //! Runs one call, from its request to the last frame of its response.
 
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
@@ -20,6 +23,10 @@ use crate::service::{Answering, Call, Handler};
 const ENTRY_BYTES: usize = 256;
 /// Larger metadata counts towards the port's memory limit while its call lasts.
 const COUNTED_METADATA_BYTES: usize = 16 << 10;
+/// A response waits for an unread request body of at most this declared length.
+const AWAITED_BYTES_MAX: u64 = 1 << 20;
+/// After this long, the response is sent without the rest of that body.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a call ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +52,14 @@ enum Step {
 impl RunningCall {
     pub(super) fn start(handler: &dyn Handler, request: Request, stream: Stream) -> Self {
         let _metadata = count_metadata(&request.headers);
-        let responding = match call_of(request, &stream) {
+        let awaited = request.content_length.filter(|it| *it <= AWAITED_BYTES_MAX);
+        let alive = awaited.map(|_| Arc::new(()));
+        let reader = alive.as_ref().map(Arc::downgrade);
+        let body = RequestBody {
+            stream: stream.clone(),
+            _alive: alive,
+        };
+        let responding = match call_of(request, body) {
             Ok(call) => catch_unwind(AssertUnwindSafe(|| handler.handle(call))),
             Err(status) => Ok(Box::pin(std::future::ready(rejection(status))) as Answering),
         };
@@ -53,6 +67,10 @@ impl RunningCall {
             fail_after_panic(&stream);
             Box::pin(std::future::pending())
         });
+        let responding = match reader {
+            Some(reader) => after_upload(responding, stream.clone(), reader),
+            None => responding,
+        };
         Self {
             stream,
             step: Step::Handling(responding),
@@ -93,6 +111,25 @@ impl Future for RunningCall {
     }
 }
 
+/// Delays a response until the request has ended, if the handler has dropped its body.
+///
+/// RFC 9113, 8.1 allows an earlier response. But if curl 7.88 gets one before it has sent the body,
+/// it reports the reset that follows instead, and hangs if none follows. gRPC clients declare no
+/// length, so their calls do not wait.
+fn after_upload(responding: Answering, stream: Stream, reader: Weak<()>) -> Answering {
+    let discarded = poll_fn(move |context| {
+        while let Some(Ok(_)) = ready!(body::poll_frame(&stream, context)) {}
+        Poll::Ready(())
+    });
+    Box::pin(async move {
+        let response = responding.await;
+        if reader.strong_count() == 0 {
+            let _ = tokio::time::timeout(UPLOAD_TIMEOUT, discarded).await;
+        }
+        response
+    })
+}
+
 /// A panic fails only its own call.
 fn fail_after_panic(stream: &Stream) {
     tracing::error!("a call panicked");
@@ -101,12 +138,12 @@ fn fail_after_panic(stream: &Stream) {
 
 /// The authority is left out, because no service uses it and not all clients send a valid one:
 /// etcdctl 3.4 sends a URL, and gRPC's C core a list of addresses.
-fn call_of(request: Request, stream: &Stream) -> Result<Call, StatusCode> {
+fn call_of(request: Request, body: RequestBody) -> Result<Call, StatusCode> {
     if request.flaw == Some(Flaw::TooLarge) {
         return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
     }
     let uri = Uri::from_maybe_shared(request.path).map_err(|_| StatusCode::BAD_REQUEST)?;
-    let body = TrackedRequestBody::new(RequestBody(stream.clone()));
+    let body = TrackedRequestBody::new(body);
     let mut call = Call::new(Body::new(body));
     *call.method_mut() = request.method;
     *call.uri_mut() = uri;
@@ -143,7 +180,11 @@ fn send_head(stream: &Stream, response: http::Response<Body>) -> Result<Option<B
 }
 
 /// A call may pass this to another task, which outlives the connection.
-struct RequestBody(Stream);
+struct RequestBody {
+    stream: Stream,
+    /// Keeps [`after_upload`] from discarding what the handler may still read.
+    _alive: Option<Arc<()>>,
+}
 
 impl http_body::Body for RequestBody {
     type Data = Bytes;
@@ -153,7 +194,7 @@ impl http_body::Body for RequestBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        body::poll_frame(&self.0, context).map_err(|error| match error {
+        body::poll_frame(&self.stream, context).map_err(|error| match error {
             StreamError::Reset(Reason::CANCEL) => {
                 Status::cancelled("the client cancelled the call")
             }
@@ -163,6 +204,6 @@ impl http_body::Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.stream.is_end_stream()
     }
 }
