@@ -2,7 +2,7 @@
 # tier: long
 # area: proxy tls
 # summary: A node's calls for ACME, discovery, key sets, authorization and spans, through tinyproxy and Squid
-# needs: root ip unshare openssl pebble-challtestsrv caddy=conda:caddy tinyproxy=apt:tinyproxy-bin
+# needs: root ip unshare openssl pebble-challtestsrv caddy tinyproxy=apt:tinyproxy-bin
 # needs: squid=deb:squid,apt:squid-common,apt:libecap3,apt:libltdl7,apt:libnetfilter-conntrack3
 """Checks --https-proxy and HTTPS_PROXY against two real proxies that require a password.
 

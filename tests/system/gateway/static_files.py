@@ -2,7 +2,7 @@
 # tier: long
 # area: proxy
 # summary: Static files on a server and an agent, beside nginx and Caddy
-# needs: root ip unshare curl nginx=deb:nginx caddy=deb:caddy
+# needs: root ip unshare curl nginx=deb:nginx caddy
 """Serves one site with Skein, nginx and Caddy, and compares the responses.
 
 Skein must agree with both, unless a case names the one that it follows. Then the site and its config are changed.

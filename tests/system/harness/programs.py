@@ -12,6 +12,7 @@ from .paths import NODE_MODULES, TOOLS
 
 # `deb` unpacks a Debian package whose installation would start a service.
 SOURCES = {
+    "caddy": "conda:caddy",
     "chromedriver": "apt:chromium-driver",
     "chromium": "apt:chromium",
     "curl": "apt:curl",
