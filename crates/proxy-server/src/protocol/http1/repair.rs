@@ -28,7 +28,7 @@ pub(super) fn response_head(head: &[u8]) -> Option<Bytes> {
 
 /// Unfolds lines (RFC 9112, 5.2), and replaces control characters in values by spaces (RFC 9110,
 /// 5.5). A bare CR stays invalid.
-pub(super) fn fields(section: &[u8]) -> Vec<u8> {
+fn fields(section: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(section.len());
     let mut is_framing = false;
     for line in section.split_inclusive(|byte| *byte == b'\n') {
@@ -54,6 +54,26 @@ pub(super) fn fields(section: &[u8]) -> Vec<u8> {
         }));
     }
     out
+}
+
+/// Like [`fields`], without those that have an invalid name. The body is complete by now, and a
+/// recipient may discard trailers (RFC 9112, 7.1.2). A line without a colon stays invalid, because
+/// it may be the start of another response.
+pub(super) fn trailers(section: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(section.len());
+    for line in fields(section).split_inclusive(|byte| *byte == b'\n') {
+        let is_misnamed = memchr::memchr(b':', line).is_some_and(|end| !is_token(&line[..end]));
+        if !is_misnamed || line.trim_ascii_end().contains(&b'\r') {
+            out.extend_from_slice(line);
+        }
+    }
+    out.into()
+}
+
+/// RFC 9110, 5.6.2.
+fn is_token(name: &[u8]) -> bool {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
+    !name.is_empty() && name.iter().all(is_allowed)
 }
 
 /// A decimal or hexadecimal number without its padding.

@@ -48,14 +48,14 @@ fn parse_fields(
     };
     let (bytes, fields_max) = match line_ends {
         LineEnds::Strict => (bytes, TRAILER_FIELDS_MAX),
-        LineEnds::Lenient => (repair::fields(&bytes).into(), RESPONSE_TRAILER_FIELDS_MAX),
+        LineEnds::Lenient => (repair::trailers(&bytes), RESPONSE_TRAILER_FIELDS_MAX),
     };
     let mut fields = [httparse::EMPTY_HEADER; RESPONSE_TRAILER_FIELDS_MAX];
     match httparse::parse_headers(&bytes, &mut fields[..fields_max]) {
         Ok(httparse::Status::Complete((len, fields))) if len == bytes.len() => {
             let mut map = HeaderMap::with_capacity(fields.len());
             fill_header_map(&mut map, &bytes, fields).map_err(|_| MALFORMED)?;
-            Ok(Some(Some(map)))
+            Ok(Some((!map.is_empty()).then_some(map)))
         }
         _ => Err(MALFORMED),
     }
@@ -93,6 +93,25 @@ mod tests {
         let mut out = Vec::new();
         write_trailers(&mut out, trailers.as_ref());
         assert_eq!(out, b"0\r\nx-sum: 1\r\nx_sum: 2\r\n\r\n");
+    }
+
+    #[test]
+    fn only_a_response_survives_a_trailer_with_an_invalid_name() {
+        let parse = |lines: &str, line_ends| {
+            let mut buffer = BytesMut::from(format!("{lines}\r\n\r\n").as_str());
+            parse_trailers(&mut buffer, line_ends).map(Option::unwrap)
+        };
+        for line in ["x a: b", "x\"a: b", "é: b", "a : b", " a: b", ": b\r\n c"] {
+            assert!(parse(line, LineEnds::Strict).is_err(), "{line:?}");
+            assert_eq!(parse(line, LineEnds::Lenient).unwrap(), None, "{line:?}");
+            let trailers = parse(&format!("{line}\r\nx-sum: 1"), LineEnds::Lenient).unwrap();
+            let mut out = Vec::new();
+            write_trailers(&mut out, trailers.as_ref());
+            assert_eq!(out, b"0\r\nx-sum: 1\r\n\r\n", "{line:?}");
+        }
+        for line in ["HTTP/1.1 200 OK", "x a: b\rc: d"] {
+            assert!(parse(line, LineEnds::Lenient).is_err(), "{line:?}");
+        }
     }
 
     #[test]
