@@ -107,10 +107,10 @@ def check_changes(node: Node) -> None:
 
 
 def main() -> None:
-    upstream = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-    upstream.bind((HOST, UPSTREAM))
-    threading.Thread(target=echo, args=[upstream], daemon=True).start()
     with sandbox(isolated=True) as box:
+        upstream = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        upstream.bind((HOST, UPSTREAM))
+        threading.Thread(target=echo, args=[upstream], daemon=True).start()
         node = LoopbackNode(box, "n1", HOST, ports=DEFAULT_PORTS, supervised=True)
         start(node, 2)
         apply(node, WEB)
