@@ -24,9 +24,9 @@ from harness.sandbox import sandbox
 from harness.traffic import Traffic
 from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
-RELEASE = "0.2"
+RELEASE = "0.3"
 PAUSE_SECONDS = 0.1
-# So small that the agent gets a cell of its own. The release does not have the flag.
+# So small that the agent gets a cell of its own.
 SMALL_CELLS = "--gossip-cell-size=2"
 
 
@@ -108,8 +108,10 @@ class Upgrade:
             self.writer.check_copy(server)
         eventually(f"the cluster version is {version}", lambda: self.is_at(version))
         for agent in self.mesh.agents:
-            check_equal("cells before the agent is replaced", self.cells(), 0)
             self.replace(agent, program, version)
+
+    def wait_for_cell(self) -> None:
+        until("the agent has a gossip cell", lambda: self.cells() == 1)
 
     def cells(self) -> int:
         """The gossip cells that the leader knows."""
@@ -131,10 +133,10 @@ class Upgrade:
         calls.wait_for_successes(6)
         self.writer.writes.wait_for_successes(3)
         node.program = program
-        node.flags = [it for it in node.flags if it != SMALL_CELLS] + ([] if version == RELEASE else [SMALL_CELLS])
         node.start().wait_until_ready()
         until(f"{node.name} reports {version}", lambda: self.versions()[node.name].startswith(f"{version}."))
         self.mesh.wait_until_synced()
+        self.wait_for_cell()
         self.wait_for_services()
         edition = f"{node.name} runs {version}"
         self.shop.publish(edition)
@@ -158,19 +160,18 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         version = ".".join(box.skein("--version").split()[1].split(".")[:2])
         check(version != RELEASE, f"this build is {RELEASE} too")
-        shop = Shop(box, program=previous, supervised=True)
+        shop = Shop(box, SMALL_CELLS, program=previous, supervised=True)
         # Short enough for certificates to be renewed while the versions are mixed.
         shop.found("--certificate-ttl=60s")
         upgrade = Upgrade(shop)
         shop.mesh.wait_until_synced()
+        upgrade.wait_for_cell()
         upgrade.replace_all("skein", version, downgrade=False)
-        eventually("the agent has a gossip cell", lambda: upgrade.cells() == 1)
-        upgrade.wait_for_services()
 
         shop.skein("downgrade", "validate", RELEASE)
         shop.skein("downgrade", "enable", RELEASE)
         eventually("the downgrade has begun", lambda: upgrade.is_at(RELEASE, downgrade=True))
-        eventually("the cell is dissolved", lambda: upgrade.cells() == 0)
+        confirm(upgrade.cells() == 1, "the agent keeps its cell")
         upgrade.replace_all(previous, RELEASE, downgrade=True)
         upgrade.finish()
 

@@ -21,7 +21,7 @@ fn reexports() {
     let _: Option<store_api::mvccpb::Event> = None::<store_client::mvccpb::Event>;
     let _: Option<tls::Dialer> = None::<store_client::Dialer>;
     let _: Option<tonic::Code> = None::<store_client::Code>;
-    let _: Option<store_client::tonic::Status> = None::<store_client::Status>;
+    let _: Option<tonic::Status> = None::<store_client::Status>;
 }
 
 fn invalid_variable() -> Option<&'static str> {
