@@ -3,6 +3,7 @@
 # area: compat
 # summary: A rolling upgrade from real binaries of the latest release, and back, with an agent and services
 # needs: root ip unshare nsenter openssl cargo git
+# takes: 4m
 # timeout: 40m
 """Follows Upgrade and Downgrade in docs/operate/operations.md, under traffic and writes.
 

@@ -3,6 +3,7 @@
 # area: compat
 # summary: The data directories, login and backup of a released mesh with the built-in CA still work
 # needs: root ip unshare nsenter curl openssl faketime
+# takes: 1m
 """Starts this build on each tests/compat/*/mesh.tar.xz. With --record, writes that of the binary under test.
 
 The machines' clocks are set to a fixed time after the recording, so the result does not depend on today's date.

@@ -3,6 +3,7 @@
 # area: compat
 # summary: A rolling upgrade from real 0.1 binaries through every release, and back
 # needs: cargo git
+# takes: 25m
 # timeout: 60m
 # Upgrades a mesh of real Skein 0.1 nodes through every release to this build, node by node under traffic, and
 # downgrades it the same way. The mesh is set up manually, since 0.1 has no built-in CA.

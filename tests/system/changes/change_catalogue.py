@@ -3,6 +3,7 @@
 # area: changes
 # summary: Bad changes are refused or stop at one node, and harmless ones complete, on real meshes under traffic
 # needs: root ip unshare openssl python:yaml socat=apt:socat wat2wasm=apt:wabt
+# takes: 20m
 # timeout: 40m
 # alone: its meshes fill two cores, and it judges how long each roll-out takes
 """Runs the catalogue of changes. README.md describes it."""

@@ -3,6 +3,7 @@
 # area: proxy
 # summary: The same bytes through Envoy and Skein differ only as the manual lists
 # needs: cargo envoy
+# takes: 2m
 # timeout: 40m
 #
 # Fails on every difference that docs/internals/envoy-cases.md does not list. Cargo builds the binary that it tests.

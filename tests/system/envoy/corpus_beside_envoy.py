@@ -3,6 +3,7 @@
 # area: imports
 # summary: Imports from a collection of real configs behave as their originals do in Envoy
 # needs: ip unshare envoy openssl python:yaml
+# takes: 1m
 """Makes the comparison of import-beside-envoy for a collection of Envoy bootstrap files.
 
 It takes those that import with exit code 0, and sends requests for each of their routes. Their addresses are first

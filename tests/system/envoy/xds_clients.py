@@ -3,6 +3,7 @@
 # area: xds
 # summary: Envoy and gRPC lose no request while the config changes and their xDS server is killed
 # needs: ip unshare curl envoy openssl python:grpc
+# takes: 1m
 """Drives real Envoys and a proxyless gRPC client by xDS: tests/system/run xds-clients [guide] [plaintext] [secure]
 
 `guide` runs the commands of docs/migrate/xds.md as printed. `plaintext` and `secure` each start three servers, an Envoy

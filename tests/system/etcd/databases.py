@@ -5,6 +5,7 @@
 # needs: root ip unshare nsenter initdb=conda:postgresql redis-server redis-cli
 # needs: envoy memcached=apt:libevent-2.1-7,apt:libsasl2-2,deb:memcached
 # needs: patroni=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*
+# takes: 2m
 # timeout: 20m
 """Follows docs/traffic/databases.md with three servers, an agent and three database machines.
 

@@ -3,6 +3,7 @@
 # area: store
 # summary: The Rust, Python and Node programs of docs/store/from-code.md, through kills, expiry and a CA rotation
 # needs: ip unshare openssl node node:etcd3=npm:etcd3@1.1 python:requests=pip:requests==2.*
+# takes: 1m
 """Runs the guide's code blocks against a mesh made by `skein init`, while a writer changes the config without pause."""
 
 import contextlib

@@ -3,6 +3,7 @@
 # area: store imports
 # summary: `skein import etcd` keeps the history through a very large delete and a silent watch
 # needs: ip unshare etcd etcdctl
+# takes: 1m
 """Imports a real etcd whose recent history has one delete of 150,000 keys.
 
 A proxy in front of etcd holds back the watch, and nothing else, until the command reports that it is waiting.

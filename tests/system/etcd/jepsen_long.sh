@@ -3,6 +3,7 @@
 # area: store
 # summary: Fault injection for two minutes, 200 crash points, and failing disks
 # needs: cc ip unshare nsenter setpriv faketime
+# takes: 6m
 # timeout: 30m
 set -euo pipefail
 jepsen=$(dirname "$0")/with_jepsen.sh

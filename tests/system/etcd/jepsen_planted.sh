@@ -3,6 +3,7 @@
 # area: store
 # summary: Fault injection finds each of the bugs that are planted in a special build
 # needs: cargo cc ip unshare nsenter setpriv
+# takes: 45m
 # timeout: 150m
 set -euo pipefail
 # A directory of its own keeps the bugs out of every other binary.

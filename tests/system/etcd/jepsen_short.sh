@@ -3,6 +3,7 @@
 # area: store
 # summary: Fault injection for one minute, and 50 crash points
 # needs: cc ip unshare nsenter setpriv
+# takes: 2m
 set -euo pipefail
 jepsen=$(dirname "$0")/with_jepsen.sh
 # This run has no workload, and checks only the reported failure tolerance.

@@ -3,6 +3,7 @@
 # area: store
 # summary: Kubernetes' API server on a mesh made by init, through a CA rotation and a leader failure
 # needs: ip unshare kube-apiserver openssl etcdctl
+# takes: 1m
 """Follows docs/store/kubernetes.md with three servers, rotates their CA, and kills their leader.
 
 Passes if the API server keeps every ConfigMap that it acknowledged, one watch delivers each of them exactly once, and

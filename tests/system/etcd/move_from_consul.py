@@ -3,6 +3,7 @@
 # area: store imports
 # summary: The guide to keys, and imports from a real Consul that are interrupted and lose their leader
 # needs: ip unshare etcdctl consul=conda:consul
+# takes: 1m
 """Moves keys from a real Consul to a mesh made by `skein init`, and reads them back with etcdctl."""
 
 import base64

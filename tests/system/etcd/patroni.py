@@ -4,6 +4,7 @@
 # summary: Patroni and PostgreSQL on a mesh made by init, through failures of the mesh's leader and of the primary
 # needs: root ip unshare nsenter initdb=conda:postgresql
 # needs: patroni=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*
+# takes: 2m
 """Follows docs/store/patroni.md with three servers and two database machines, at Patroni's default timeouts.
 
 The primary must keep its lock and accept every write while the mesh loses its leader. When the primary itself fails,

@@ -3,6 +3,7 @@
 # area: tls
 # summary: `tls: auto` against a real ACME CA, with both challenges, an agent and a leader failure
 # needs: ip unshare openssl pebble pebble-challtestsrv
+# takes: 1m
 """Checks `tls: auto` against pebble, the test CA of Let's Encrypt."""
 
 from acme_mesh import check_issuance, start_dns

@@ -3,6 +3,7 @@
 # area: tls
 # summary: `tls: auto` against step-ca, which leaves failed challenges pending
 # needs: ip unshare openssl pebble-challtestsrv socat=apt:socat caddy
+# takes: 1m
 """Checks `tls: auto` against step-ca, as Caddy's `acme_server` embeds it.
 
 After the scenarios that pebble passes too, hosts refuse or ignore the CA's connections on one port or on both.

@@ -3,6 +3,7 @@
 # area: tls
 # summary: OpenSSL, GnuTLS and aioquic resume TLS sessions across servers and an agent, through rotations and a removal
 # needs: root ip unshare openssl faketime gnutls-cli=apt:gnutls-bin python:aioquic=pip:aioquic==1.*
+# takes: 1m
 """Checks the shared session ticket keys. Time passes by restarting the servers with a later clock."""
 
 import asyncio

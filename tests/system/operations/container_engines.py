@@ -4,6 +4,7 @@
 # summary: Real Docker, Compose and Podman in a virtual machine, whose containers join the book shop on other machines
 # needs: root ip nft unshare nsenter node javac /dev/net/tun dpkg-deb strip=apt:binutils debootstrap=apt:debootstrap
 # needs: mke2fs=apt:e2fsprogs qemu-system-x86_64=apt:qemu-system-x86 ssh=apt:openssh-client
+# takes: 20m
 # timeout: 60m
 """Follows docs/services/containers.md with the packaged units and the image. A container stands in for `ratings`."""
 

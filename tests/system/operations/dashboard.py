@@ -3,6 +3,7 @@
 # area: operations
 # summary: Every view of the built-in dashboard, in Chromium
 # needs: ip unshare chromium chromedriver
+# takes: 2m
 """Uses the dashboard of a real mesh in headless Chromium.
 
 Three nodes carry traffic, revert a bad roll-out, get 2,000 clusters and lose a node, while the browser checks what each

@@ -3,5 +3,6 @@
 # area: store proxy
 # summary: Every fuzz target, for ten seconds each
 # needs: cargo c++=apt:g++
+# takes: 25m
 # timeout: 60m
 exec fuzz/run --seconds 10 "$@"

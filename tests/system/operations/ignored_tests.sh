@@ -3,6 +3,7 @@
 # area: store tls
 # summary: The Rust tests marked #[ignore] that no other check runs
 # needs: cargo
+# takes: 6m
 # timeout: 60m
 #
 # A check runs a test if it has the test's full name outside a comment. Cargo builds the binary that they test.

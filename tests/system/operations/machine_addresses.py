@@ -3,6 +3,7 @@
 # area: operations
 # summary: Nodes detect their addresses: after a move, beside a NAT interface, and with IPv6
 # needs: root ip unshare nsenter
+# takes: 1m
 """No node gets `--advertise`. After each change, every node must be listed at its address and serve a new config."""
 
 from collections.abc import Mapping

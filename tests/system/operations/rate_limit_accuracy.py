@@ -3,6 +3,7 @@
 # area: proxy
 # summary: A mesh-wide rate limit on three nodes, under eight loads
 # needs: ip unshare
+# takes: 90s
 # alone: it must send 1,000 requests a second at an even pace
 """Measures a mesh-wide rate limit on three real nodes.
 

@@ -4,6 +4,7 @@
 # summary: The Debian package under a real systemd, in a virtual machine, from installation to purge
 # needs: root ip unshare /dev/net/tun dpkg-deb strip=apt:binutils debootstrap=apt:debootstrap mke2fs=apt:e2fsprogs
 # needs: qemu-system-x86_64=apt:qemu-system-x86 ssh=apt:openssh-client
+# takes: 10m
 # timeout: 45m
 """Follows docs/start/install.md, and checks what it says about the package and the unit.
 

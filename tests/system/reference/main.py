@@ -5,6 +5,7 @@
 # needs: root ip nft unshare nsenter node etcdctl redis-server redis-cli node:etcd3=npm:etcd3@1.1
 # needs: python:redis=pip:redis==8.* patronictl=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*
 # needs: openssl pebble named python:aioquic=pip:aioquic==1.*
+# takes: 4m
 # timeout: 15m
 """Runs the reference deployment. README.md describes it."""
 

@@ -3,6 +3,7 @@
 # area: services
 # summary: `skein run --isolate`: privileges, resolvers, a company proxy, the manual's unit, short commands and SIGKILL
 # needs: root ip nft unshare nsenter setpriv curl nginx=deb:nginx nscd=deb:nscd
+# takes: 1m
 """Runs isolated commands on one machine, which has a private /etc, and a neighbour outside the mesh."""
 
 import configparser

@@ -3,6 +3,7 @@
 # area: services
 # summary: Redis Sentinel fails over between named instances, isolated and on the machines' own networks
 # needs: root ip unshare nsenter nft redis-server redis-cli
+# takes: 1m
 """Runs a primary, a replica and three Sentinels on three machines, with the settings of docs/services/names.md.
 
 The primary is killed. The replica must take over with its data, and the primary must return on another machine as a

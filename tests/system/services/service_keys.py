@@ -3,6 +3,7 @@
 # area: store services
 # summary: Services use their keys with skein, etcdctl, curl and npm's etcd3, through kills, renewals and revocation
 # needs: root ip nft unshare nsenter etcdctl curl openssl node node:etcd3=npm:etcd3@1.1
+# takes: 1m
 """Three servers and an agent, with certificates that last 30 s."""
 
 import json

@@ -3,6 +3,7 @@
 # area: services
 # summary: Calls stay local behind NAT, and sessions outlast an outage in which their node's registration expires
 # needs: root ip nft unshare nsenter curl
+# takes: 2m
 """An agent behind 1:1 NAT without hairpinning runs instances, and is then cut off for over two minutes."""
 
 import subprocess

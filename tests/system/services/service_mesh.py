@@ -3,6 +3,7 @@
 # area: tls services
 # summary: Calls between four machines: a packet capture, forged identities, and a failure during a CA rotation
 # needs: root ip unshare nsenter setpriv curl tcpdump redis-server redis-cli
+# takes: 1m
 """Runs services on four machines, and checks their encryption, their identities and their availability.
 
 Three servers and an agent each get a network namespace on one bridge. Fails if a capture of the bridge holds plain

@@ -3,6 +3,7 @@
 # area: services
 # summary: Restarts of a server, an agent and an only instance fail no call and no look-up
 # needs: root ip nft unshare nsenter
+# takes: 1m
 """Restarts nodes under dense calls: from the edge, from isolated workloads and from the machines' own network.
 
 Every call depends on a single instance, so none can be saved by another node.

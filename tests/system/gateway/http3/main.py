@@ -3,6 +3,7 @@
 # area: proxy
 # summary: HTTP/3 with Chromium, aioquic and ngtcp2: loss, rebinding, large bodies, config changes and restarts
 # needs: root ip unshare openssl chromium chromedriver gtlsclient=apt:ngtcp2-client python:aioquic=pip:aioquic==1.*
+# takes: 1m
 """Serves files and an upstream on a wildcard address, to three independent QUIC implementations."""
 
 import asyncio

@@ -4,6 +4,7 @@
 # summary: The oidc filter in Chromium with two providers, through refreshes, a killed node and a lost quorum
 # needs: root ip unshare openssl node chromium chromedriver node:oidc-provider=npm:oidc-provider@9
 # needs: oidc-provider-mock=pip:oidc-provider-mock==0.3.*,pip:Authlib==1.6.*
+# takes: 2m
 """Follows docs/traffic/filters/oidc.md on three servers and an agent, behind a TCP load balancer."""
 
 import contextlib

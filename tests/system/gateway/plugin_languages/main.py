@@ -4,6 +4,7 @@
 # summary: Plugins in Go and AssemblyScript behave as in Envoy, with large bodies and garbage collections
 # needs: ip unshare envoy openssl node go=conda:go-nocgo=1.24 node:assemblyscript=npm:assemblyscript@0.14
 # needs: node:@solo-io/proxy-runtime=npm:@solo-io/proxy-runtime@0.1.8
+# takes: 4m
 # timeout: 20m
 # ruff: noqa: E501
 """Builds two plugins, and expects the same of them in Envoy and in Skein. Only Skein is asked to stop a loop."""

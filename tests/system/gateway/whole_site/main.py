@@ -4,6 +4,7 @@
 # summary: A site imported from nginx, in Chromium over HTTP/3 with a wildcard certificate and a login, as nodes die
 # needs: root ip unshare nsenter openssl pebble named node chromium chromedriver python:yaml
 # needs: certutil=apt:libnss3-tools node:oidc-provider=npm:oidc-provider@9
+# takes: 1m
 """Follows docs/migrate/whole-site.md on three machines. The check moves the public address, as keepalived would."""
 
 import itertools

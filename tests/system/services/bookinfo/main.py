@@ -3,6 +3,7 @@
 # area: services imports
 # summary: Unchanged Python, Java and Node.js services share a port number, under imported Istio routes and policies
 # needs: root ip nft unshare nsenter curl node javac
+# takes: 1m
 """Runs the book shop in isolation on a server and an agent, whose resolvers know nothing about Skein."""
 
 import ipaddress

@@ -3,6 +3,7 @@
 # area: services
 # summary: `skein docker` with a mock engine: labels, health, Settings, replacement, and restarts of each part
 # needs: root ip nft unshare nsenter
+# takes: 1m
 """The container `web` on a server calls the container `api` on an agent. container-engines uses real engines."""
 
 import signal
