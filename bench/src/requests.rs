@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use rustix::buffer::spare_capacity;
-use rustix::event::{Timespec, epoll};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 use serde_json::{Value, json};
 
 use crate::origin::Origin;
@@ -86,7 +86,14 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<Value> {
         };
         let pause = Timespec::try_from(next.saturating_duration_since(Instant::now()))?;
         ready.clear();
-        epoll::wait(&poll, spare_capacity(&mut ready), Some(&pause))?;
+        // `epoll_wait` would round the pause up to a millisecond.
+        if rustix::event::poll(&mut [PollFd::new(&poll, PollFlags::IN)], Some(&pause))? > 0 {
+            epoll::wait(
+                &poll,
+                spare_capacity(&mut ready),
+                Some(&Timespec::default()),
+            )?;
+        }
         anyhow::ensure!(
             sent < total || !ready.is_empty(),
             "no response within {TIMEOUT:?}"
