@@ -7,6 +7,7 @@ mod egress;
 mod ids;
 mod reserved;
 mod resource_name;
+mod service_range;
 mod version;
 
 pub use address::{Host, HostPort, ParseAddressError};
@@ -18,4 +19,5 @@ pub use reserved::{
     SERVICE_KEYS_PREFIX,
 };
 pub use resource_name::ResourceName;
+pub use service_range::{ParseRangeError, ServiceRange};
 pub use version::{ParseVersionError, Version};

@@ -1,68 +1,76 @@
-//! A Skein node: the only crate that connects the store, gossip and the proxy.
+//! Starts, wires and stops a node. This is the only crate that sees all of its parts.
 //!
-//! Each module uses only those above it:
-//!
-//! | module | responsibility |
-//! |---|---|
-//! | `audit` | The audit log |
-//! | `base` | Options, sockets, shared state and the files for booting without the store |
-//! | `trust` | Secrets, the node's own replicated records, and the built-in CA |
-//! | `mesh` | Membership, endpoint discovery, rate limit shares, reports and scheduled snapshots |
-//! | `config` | Admission, history, staging and activation of the config |
-//! | `acme` | Obtaining, renewing and serving managed certificates |
-//! | `tickets` | The shared keys of TLS session tickets |
-//! | `services` | Instances, certificates and names of services |
-//! | `oidc` | Storing the sessions of `oidc` filters |
-//! | `cells` | Assigning agents to gossip cells, and the relay between those |
-//! | `agent` | The feed from servers to agents, at both ends |
-//! | `xds` | Serving the config to Envoys and gRPC clients |
-//! | `observe` | Status, metrics, events and the views of the dashboard and the CLI |
-//! | `rollouts` | Advancing, steering and reverting roll-outs |
-//! | `api` | The client, peer and admin ports |
-//! | `runtime` | Startup, wiring, restarts and shutdown |
+//! Startup order: the proxy, from the last-known-good config; then the ports; then the store. So
+//! traffic never waits for Raft or gossip, and continues if the store fails to open. At shutdown
+//! the proxy drains before the store stops.
 
-mod acme;
 mod agent;
-mod api;
-mod audit;
-mod base;
-mod cells;
-mod config;
-#[cfg(any(test, fuzzing))]
-pub mod fuzz;
-mod mesh;
-mod observe;
-mod oidc;
-mod rollouts;
-mod runtime;
-mod services;
-mod tickets;
-mod trust;
+mod control_plane;
+mod data_dir;
+mod data_plane;
+pub(crate) mod error;
+mod events;
+mod file_limit;
+mod identity;
+mod node;
+mod restart;
+mod shutdown;
+mod store;
+mod tasks;
 mod xds;
 
-pub use base::net::routes::{default_route_ip, ip_towards, is_local_ip, is_on_default_route};
-pub use base::options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
-pub use base::options::fleet::{AdvertisedHost, FleetOptions};
-pub use base::options::services::{ServiceAddresses, ServiceDns};
-pub use base::options::{NodeOptions, OptionsError, SnapshotSchedule, TlsFiles};
-pub use config::safety::local::{
-    LocalChange, LocalConfigError, LocalConfigs, LocalVersion, Unpinned, unpin,
-};
-pub use config::staging::record::rollout_after_restore;
-pub use proxy_server::ServiceRange;
-pub use runtime::error::RunError;
-pub use runtime::{check, run};
-pub use store_server::{HistoryLimits, Limits, PasswordError, hash_password};
-pub use trust::identity::founding::{
-    FoundingError, FoundingOptions, found_mesh, found_planned_mesh,
-};
-pub use trust::identity::local::IdentityError;
-pub use trust::identity::restore::new_ca::{Losses, NewCa};
-pub use trust::identity::restore::{
-    IdentityRestoreError, RestoreOptions, RestoredServer, has_builtin_ca, remove_other_servers,
-};
-pub use trust::secrets::data_keys::{DataKeyError, DataKeyFile};
-pub use trust::secrets::envelope::{EnvelopeError, KeyEnvelope};
-pub use trust::secrets::missing::Undecryptable;
-pub use trust::secrets::names::certificate_names;
-pub use trust::secrets::seal::{secret_warning, validate_secret};
+use std::time::Duration;
+
+use lifecycle::supervisor;
+use mesh_identity::CredentialsDir;
+use node_base::audit::AuditLog;
+use node_base::net::certificates::Certificates;
+use node_base::options::NodeOptions;
+use tokio::runtime::Runtime;
+
+use crate::error::RunError;
+
+/// How long the process waits at exit for blocking work, such as a write to a slow disk.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs a node until SIGTERM, SIGINT or SIGQUIT, and returns once it has drained.
+///
+/// # Errors
+/// The node failed to start, or could not continue.
+pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
+    options.has_builtin_ca |= CredentialsDir::of_node(&options.data_dir).is_set_up();
+    agent::adjust_options(&mut options);
+    file_limit::raise();
+    let runtime = control_runtime(options.control_threads)?;
+    runtime.spawn(supervisor::feed_watchdog());
+    let audit = AuditLog::start(options.audit_log.as_deref(), options.name.as_str())?;
+    let result = runtime.block_on(async {
+        lifecycle::ignore_reload_signals()?;
+        Box::pin(restart::run(options, &audit)).await
+    });
+    runtime.shutdown_timeout(EXIT_TIMEOUT);
+    // Last, so that it includes the calls that the shutdown has cut off.
+    audit.close();
+    result
+}
+
+/// Loads the certificate files that `options` name, without starting anything.
+///
+/// # Errors
+/// The node would fail to start.
+pub fn check(options: &NodeOptions) -> Result<(), RunError> {
+    Certificates::load(options)?;
+    Ok(())
+}
+
+/// The runtime for Raft and the store's ports.
+fn control_runtime(threads: usize) -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name("control")
+        .enable_all()
+        .build()
+}
+
+#[cfg(test)]
+mod tests;

@@ -54,7 +54,7 @@ pub use grpc_web::is_grpc_web_call;
 pub use headers::list_items;
 pub use jwks::KeySets;
 pub use key_counts::{CountPermit, KeyCounts, client_network};
-pub use node::{DialPolicy, NodeContext, SecretOpener};
+pub use node::{DialPolicy, NodeContext};
 pub use password_checks::PasswordChecks;
 
 /// Creates the node-wide state of a built-in filter. Returns `None` for a plugin. It may read

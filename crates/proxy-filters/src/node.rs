@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use proxy_client::Permits;
-use proxy_config::ValueError;
 use proxy_config::secret::SecretValueSource;
+use proxy_secrets::SecretOpener;
 
 use crate::api::factory::StartError;
 use crate::jwks::KeySets;
@@ -36,12 +36,6 @@ pub struct NodeContext {
     pub realms: Arc<Realms>,
     /// `None` can use only values that are not sealed.
     pub secrets: Option<Arc<dyn SecretOpener>>,
-}
-
-/// Decrypts the values of Secrets.
-pub trait SecretOpener: Debug + Send + Sync {
-    /// The plain value, unless this node lacks its data key.
-    fn open_secret(&self, source: &SecretValueSource) -> Result<Vec<u8>, ValueError>;
 }
 
 /// Keeps the filters of one namespace from the instances of another.

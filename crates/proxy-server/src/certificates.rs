@@ -5,22 +5,20 @@
 //! fails, the previous certificates stay active.
 
 pub(crate) mod managed;
-pub(crate) mod private_keys;
 pub(crate) mod settings;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use proxy_config::compiled::{ClusterTls, CompiledConfig, Listener, ResourceName};
+use proxy_secrets::PrivateKeys;
 use tls::{
     ClientContext, Expiry, LoadError, ServerContext, ServerSettings, SharedTickets, TicketKeys,
 };
 use tokio::sync::watch;
 
-use crate::certificates::private_keys::PrivateKeys;
 use crate::certificates::settings::{acceptor_settings, connector_settings};
 use crate::cluster::{ClusterShared, SharedClusters};
 

@@ -18,11 +18,11 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use proxy_config::compiled::{HealthCheck, ResourceName};
+use proxy_secrets::{PlaintextKeys, PrivateKeys};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 use crate::cluster::{Dialer, LocalDialer};
 
 pub(crate) mod check;

@@ -46,7 +46,6 @@ mod stats;
 
 pub use certificates::ClusterError;
 pub use certificates::managed::{Challenge, ManagedCertificates};
-pub use certificates::private_keys::{PlaintextKeys, PrivateKeys};
 pub use cluster::{
     AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, SocketSource,
     UsedServices,
@@ -56,8 +55,9 @@ pub use net::bind::BindError;
 pub use net::clock::timestamp;
 pub use outbound::callers::{Callers, Identified, WORKLOAD_KEYS_ADDRESS, WorkloadCalls};
 pub use outbound::egress::{Egress, EgressError};
+pub use outbound::network::CallerNetwork;
 pub use outbound::options::ServiceOptions;
-pub use outbound::range::{CallerNetwork, RangeError, ServiceRange};
+pub use proxy_secrets::{PlaintextKeys, PrivateKeys};
 pub use runtime::change_checks::{ChangeChecker, NodeNetwork};
 pub use runtime::listener_plan::ListenerOutcome;
 pub use runtime::liveness::{WorkerLiveness, WorkerState};

@@ -7,5 +7,5 @@ pub(crate) mod addresses;
 pub(crate) mod callee;
 pub(crate) mod callers;
 pub(crate) mod egress;
+pub(crate) mod network;
 pub(crate) mod options;
-pub(crate) mod range;

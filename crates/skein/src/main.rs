@@ -3,19 +3,16 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-mod allocator;
 mod cli;
-mod client;
-mod cmd;
-mod demo;
-mod error;
-mod output;
-mod parent;
-mod prompt;
+mod completions;
+mod man;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    cmd::run::dispatch(&arguments)
-        .or_else(|| cmd::lock::guard::dispatch(&arguments))
+    cli_workload::run::dispatch(&arguments)
+        .or_else(|| cli_workload::lock::guard::dispatch(&arguments))
         .unwrap_or_else(|| cli::run(&arguments))
 }

@@ -1,5 +1,8 @@
 //! Founding a mesh with the built-in CA, and removing its servers and logins.
 
+use node_base::options::NodeOptions;
+use node_base::options::addresses::{Addresses, PortAddresses};
+use node_trust::identity::founding::{FoundingOptions, found_mesh};
 use serde_json::Value;
 
 use crate::harness::{Lines, Node, SecureMesh, https_get, until};
@@ -140,20 +143,20 @@ fn an_interrupted_init_is_finished_by_the_next_start() {
     founder.kill();
     std::fs::remove_dir_all(&founder.data).unwrap();
     // All that `init` does before it runs the node.
-    let mut options = node::NodeOptions::new(founder.name.parse().unwrap());
+    let mut options = NodeOptions::new(founder.name.parse().unwrap());
     options.data_dir = founder.data.clone();
-    options.addresses = node::Addresses {
-        client: node::PortAddresses::at(founder.address(2379)),
-        peer: node::PortAddresses::at(founder.address(2380)),
-        gossip: node::PortAddresses::at(founder.address(7946)),
-        admin: node::PortAddresses::at(founder.address(9901)),
+    options.addresses = Addresses {
+        client: PortAddresses::at(founder.address(2379)),
+        peer: PortAddresses::at(founder.address(2380)),
+        gossip: PortAddresses::at(founder.address(7946)),
+        admin: PortAddresses::at(founder.address(9901)),
     };
-    let settings = node::FoundingOptions {
+    let settings = FoundingOptions {
         trust_domain: None,
         certificate_ttl: std::time::Duration::from_secs(3600),
     };
-    let token = node::found_mesh(&options, &settings).unwrap();
-    assert!(node::found_mesh(&options, &settings).is_err());
+    let token = found_mesh(&options, &settings).unwrap();
+    assert!(found_mesh(&options, &settings).is_err());
 
     founder.start();
     until("the CA's key is only in the store", || {

@@ -1,9 +1,8 @@
 //! Translates the TLS config of listeners and clusters into settings for the `tls` crate.
 
 use proxy_config::compiled::{CaSource, CertificateSource, ClusterTls, ListenerTls, TlsVersion};
+use proxy_secrets::PrivateKeys;
 use tls::{ClientAuth, ClientSettings, LoadError, PemSource, ServerSettings, Version};
-
-use crate::certificates::private_keys::PrivateKeys;
 
 /// Resolves a listener's TLS config, decrypting its private keys.
 pub(crate) fn acceptor_settings(

@@ -26,7 +26,7 @@ use crate::downstream::report::Opening;
 use crate::http::request::local_client::{DialledService, LocalClient};
 use crate::net::io::{Stream, reset};
 use crate::outbound::callers::{Identified, WORKLOAD_KEYS_ADDRESS};
-use crate::outbound::range::from_workload;
+use crate::outbound::network::from_workload;
 
 /// How long the node may take to identify a caller.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use proxy_config::compiled::ClusterTls;
+use proxy_secrets::{PlaintextKeys, PrivateKeys};
 use tls::{ClientContext, LoadError, RELOAD_INTERVAL};
 use tokio::sync::Mutex as Turn;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 use crate::certificates::settings::connector_settings;
 
 /// The TLS connectors of the clusters that this node checks.

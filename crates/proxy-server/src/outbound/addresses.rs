@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use model::ServiceRange;
 use proxy_config::compiled::ResourceName;
 use sha1::{Digest as _, Sha1};
 
 use super::callee::Callee;
-use super::range::ServiceRange;
 
 /// Ends the line of an address that is open.
 const OPEN_MARK: &str = " open";

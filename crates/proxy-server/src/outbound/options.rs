@@ -4,9 +4,10 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use model::ServiceRange;
+
 use super::callers::Callers;
 use super::egress::{Egress, SystemEgress};
-use super::range::ServiceRange;
 
 /// Where a node listens for service calls, while the config has a Service.
 #[derive(Clone)]

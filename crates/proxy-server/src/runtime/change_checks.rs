@@ -17,18 +17,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use check::{Check, Choice, Expected, Failure, Test};
 use futures_util::{StreamExt, stream};
 use mesh_report::report::{ChangeChecks, CheckFinding};
 use proxy_config::DnsName;
 use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint, TargetNode};
+use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::certificates::private_keys::PrivateKeys;
 use crate::health_check::connectors::Connectors;
 use crate::runtime::server::ProxyServer;
-use check::{Check, Choice, Expected, Failure, Test};
 
 /// Further checks are reported as unverified. Those that can fail the change come first.
 const CHECKS_MAX: usize = 1024;

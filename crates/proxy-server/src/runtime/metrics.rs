@@ -328,8 +328,9 @@ fn encode_histogram<T>(
 
 #[cfg(test)]
 mod tests {
+    use proxy_secrets::PlaintextKeys;
+
     use super::*;
-    use crate::certificates::private_keys::PlaintextKeys;
 
     #[test]
     fn sums_the_counters_of_all_workers() {

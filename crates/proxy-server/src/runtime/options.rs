@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proxy_filters::NodeContext;
+use proxy_secrets::{PlaintextKeys, PrivateKeys};
 use proxy_wasm::{ModuleSource, NoModules};
 use tls::service::ServiceCertificates;
 
-use crate::certificates::private_keys::{PlaintextKeys, PrivateKeys};
 use crate::outbound::options::ServiceOptions;
 
 /// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.

@@ -1,8 +1,8 @@
 //! Opens the header values that come from Secrets, before the workers get a config.
 
 use proxy_config::compiled::CompiledConfig;
+use proxy_secrets::PrivateKeys;
 
-use crate::certificates::private_keys::PrivateKeys;
 use crate::filters::FilterError;
 
 /// Whether any value of `config` has yet to be opened.

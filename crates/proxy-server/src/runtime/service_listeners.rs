@@ -8,7 +8,7 @@ use proxy_config::compiled::ResourceName;
 
 use crate::outbound::addresses::ServiceAddresses;
 use crate::outbound::callee::Callee;
-use crate::outbound::range::{CallerNetwork, to_workload};
+use crate::outbound::network::{CallerNetwork, to_workload};
 
 /// The bound addresses for service calls. Empty while the config has no Service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -28,8 +28,8 @@ use crate::net::bind::{
 use crate::outbound::addresses::ServiceAddresses;
 use crate::outbound::callee::Callee;
 use crate::outbound::callers::Identified;
+use crate::outbound::network::CallerNetwork;
 use crate::outbound::options::ServiceOptions;
-use crate::outbound::range::CallerNetwork;
 use crate::runtime::listener_plan::{BoundListener, NewSockets};
 use crate::runtime::service_listeners::{ServiceListenerError, ServiceListeners};
 

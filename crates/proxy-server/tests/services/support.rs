@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
+use model::ServiceRange;
 use proxy_config::compiled::{
     DiscoveryTarget, Endpoint, Instance, InstanceDetails, Labels, ResourceName,
 };
 use proxy_config::{Address, Registration};
 use proxy_server::{
     CallerNetwork, Callers, HostedInstance, Identified, ProxyOptions, ServiceListeners,
-    ServiceOptions, ServiceRange,
+    ServiceOptions,
 };
 use tls::service::ServiceId;
 use tls::service::testing::TestCa;

@@ -3,8 +3,7 @@
 use std::ffi::{OsStr, OsString};
 
 use clap::{Args, Command};
-
-use crate::client::options::{Options, duration};
+use cli_base::client::options::{Options, duration};
 
 /// Moves connection flags from before the command's name to just after it.
 ///

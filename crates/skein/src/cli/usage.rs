@@ -4,9 +4,8 @@ use std::ffi::{OsStr, OsString};
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
-
-use crate::error::CommandError;
-use crate::output::{Format, Output};
+use cli_base::error::CommandError;
+use cli_base::output::{Format, Output};
 
 /// Points from `skein rollback` to `skein config rollback`, instead of to a similar spelling.
 pub(super) fn suggest_nested_commands(

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use mesh_report::report::CheckFinding;
 use proxy_config::Domain;
 use proxy_config::compiled::{CompiledConfig, Listener, Protocol};
+use proxy_secrets::PrivateKeys;
 use tls::{LoadError, ServedChain, ServerContext};
 
 use super::check::{Check, Expected, Failure, Handshake, Test, TlsServer};
 use super::uses::{ANY_LABEL, example_host, predecessor};
 use crate::certificates::managed::ManagedCertificates;
-use crate::certificates::private_keys::PrivateKeys;
 use crate::certificates::settings::acceptor_settings;
 
 /// Reads certificate files.

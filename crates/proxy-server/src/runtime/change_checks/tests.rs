@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use model::ConfigRevision;
 use proxy_config::{ConfigSet, parse_documents, validate_config};
+use proxy_secrets::PlaintextKeys;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     date_time_ymd,
@@ -13,7 +14,6 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
-use crate::certificates::private_keys::PlaintextKeys;
 use crate::net::io::Stream;
 use crate::runtime::options::ProxyOptions;
 

@@ -1,0 +1,14 @@
+//! Connecting to a mesh: the connection options, credentials, the session and the command runner.
+
+pub mod changes;
+pub mod enrollment;
+pub mod history;
+pub mod identity;
+pub mod options;
+pub mod queue;
+pub mod recovery_key;
+pub mod runner;
+pub mod server_address;
+pub mod session;
+pub mod token_source;
+pub mod views;

@@ -1,0 +1,125 @@
+//! Queries a view of the mesh, as the dashboard does.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use clap::builder::RangedI64ValueParser;
+use control_api::MESSAGE_BYTES_MAX;
+use control_api::report::views_client::ViewsClient;
+use control_api::report::{Parameter, QueryRequest};
+use mesh_report::view::{Origin, ViewName};
+use serde::de::DeserializeOwned;
+use store_client::{CallChannel, ClientError};
+use tonic::{Code, Status};
+
+use crate::client::session::Session;
+use crate::error::CommandError;
+use crate::output::Output;
+
+/// Part of the error of a server whose version of a view takes no parameters.
+const NO_PARAMETERS: &str = "has no parameters";
+/// Why such a server is skipped.
+const TOO_OLD: &str = "it runs a version without this view";
+
+/// A view with its parameters.
+#[derive(Debug, Clone)]
+pub struct ViewQuery(QueryRequest);
+
+impl ViewQuery {
+    pub fn new(view: ViewName) -> Self {
+        Self(QueryRequest {
+            view: view.to_string(),
+            parameters: Vec::new(),
+        })
+    }
+
+    /// Adds the parameter, if it has a value.
+    pub fn with(mut self, name: &str, value: Option<impl ToString>) -> Self {
+        self.0.parameters.extend(value.map(|value| Parameter {
+            name: name.to_owned(),
+            value: value.to_string(),
+        }));
+        self
+    }
+
+    /// Fetches the view from the first server that responds.
+    pub async fn send<T: DeserializeOwned>(&self, session: &Session) -> Result<T, CommandError> {
+        let json = fetch(session, &self.0).await.map_err(query_error)?;
+        serde_json::from_slice(&json).map_err(|error| {
+            CommandError::failed(format!(
+                "failed to decode the response: {error}; check that the node runs the same release"
+            ))
+        })
+    }
+}
+
+/// Fetches a view's JSON. A server that is too old for the view or its parameters is skipped like
+/// one that is down, until every endpoint has had its turn.
+pub async fn fetch(session: &Session, request: &QueryRequest) -> Result<Bytes, ClientError> {
+    let (endpoints, skipped) = (session.endpoints().len(), &AtomicUsize::new(0));
+    let call = |channel: CallChannel| {
+        let request = request.clone();
+        async move {
+            let mut client = ViewsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            match client.query(request).await {
+                Ok(response) => Ok(response.into_inner().json),
+                Err(status)
+                    if (status.code() == Code::Unimplemented
+                        || status.message().contains(NO_PARAMETERS))
+                        && skipped.fetch_add(1, Ordering::Relaxed) + 1 < endpoints =>
+                {
+                    Err(Status::unavailable(TOO_OLD))
+                }
+                Err(status) => Err(status),
+            }
+        }
+    };
+    session.store().read(call).await
+}
+
+/// Whether a query failed because the servers that responded are too old for it.
+pub fn is_too_new(error: &CommandError) -> bool {
+    error.message.contains(NO_PARAMETERS) || error.message.contains(TOO_OLD)
+}
+
+/// One line for each node whose report a view lacks.
+pub fn missing_nodes(origin: &Origin) -> impl Iterator<Item = String> {
+    let missing = origin.missing.iter();
+    missing.map(|it| format!("not included: {} {}", it.node, it.reason))
+}
+
+/// Writes [`missing_nodes`] to standard error.
+pub fn note_missing_nodes(origin: &Origin, output: &mut Output<'_>) {
+    missing_nodes(origin).for_each(|line| output.note(&line));
+}
+
+/// The parser of `--limit`.
+pub fn parse_limit() -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..)
+}
+
+/// Puts a resource name without a namespace into that of `--namespace`.
+pub fn qualified(name: String, session: &Session) -> String {
+    match session.namespace() {
+        Some(namespace) if !name.contains('/') => format!("{namespace}/{name}"),
+        _ => name,
+    }
+}
+
+/// A resource name without the default namespace.
+pub fn short_name(name: &str) -> &str {
+    name.strip_prefix("default/").unwrap_or(name)
+}
+
+fn query_error(error: ClientError) -> CommandError {
+    let bare = |message: &str| message.trim_start_matches("skein: ").to_owned();
+    match error {
+        ClientError::NotFound { message } => CommandError::not_found(bare(&message)),
+        // etcd's errors about a missing user have this code too, and another prefix.
+        ClientError::Answered {
+            code: Code::InvalidArgument,
+            message,
+        } if !message.starts_with("etcdserver:") => CommandError::usage(bare(&message)),
+        other => other.into(),
+    }
+}

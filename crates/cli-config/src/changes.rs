@@ -1,0 +1,266 @@
+//! The effect of a config change on each resource, as a line, a YAML diff or JSON.
+
+use std::io::{self, Write};
+
+use cli_base::error::CommandError;
+use cli_base::output::line_diff::changed_lines;
+use control_api::v1;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::manifest;
+
+/// The effect of a change on one resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Action {
+    Created,
+    Changed,
+    Unchanged,
+    Deleted,
+}
+
+impl From<v1::Action> for Action {
+    fn from(action: v1::Action) -> Self {
+        match action {
+            v1::Action::Created => Self::Created,
+            v1::Action::Changed => Self::Changed,
+            v1::Action::Deleted => Self::Deleted,
+            v1::Action::Unchanged | v1::Action::Unspecified => Self::Unchanged,
+        }
+    }
+}
+
+impl Action {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Changed => "changed",
+            Self::Unchanged => "unchanged",
+            Self::Deleted => "deleted",
+        }
+    }
+}
+
+/// The change to one resource.
+#[derive(Debug, Serialize)]
+pub(crate) struct Change {
+    kind: String,
+    namespace: String,
+    name: String,
+    action: Action,
+    before: Option<Value>,
+    after: Option<Value>,
+}
+
+/// The number of resources per action.
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Summary {
+    created: usize,
+    changed: usize,
+    unchanged: usize,
+    deleted: usize,
+}
+
+impl Change {
+    /// The resource before and after, as far as it exists.
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &Value> + Clone {
+        self.before.iter().chain(&self.after)
+    }
+
+    /// Compares two versions in canonical JSON; `None` means that the resource does not exist.
+    pub(crate) fn between(
+        resource: v1::ResourceRef,
+        before: Option<&[u8]>,
+        after: Option<&[u8]>,
+    ) -> Result<Self, CommandError> {
+        let action = match (before, after) {
+            (None, _) => Action::Created,
+            (Some(_), None) => Action::Deleted,
+            (Some(before), Some(after)) if before == after => Action::Unchanged,
+            (Some(_), Some(_)) => Action::Changed,
+        };
+        Ok(Self {
+            before: before.map(manifest::parse).transpose()?,
+            after: after.map(manifest::parse).transpose()?,
+            kind: resource.kind,
+            namespace: resource.namespace,
+            name: resource.name,
+            action,
+        })
+    }
+
+    /// Converts a change reported by the leader.
+    fn from_proto(change: v1::Change) -> Result<Self, CommandError> {
+        let present = |bytes: &bytes::Bytes| {
+            (!bytes.is_empty())
+                .then(|| manifest::parse(bytes))
+                .transpose()
+        };
+        let action = change.action().into();
+        let resource = change.resource.unwrap_or_default();
+        Ok(Self {
+            before: present(&change.before)?,
+            after: present(&change.after)?,
+            kind: resource.kind,
+            namespace: resource.namespace,
+            name: resource.name,
+            action,
+        })
+    }
+
+    /// Converts all changes of a response.
+    pub(crate) fn all_from_proto(changes: Vec<v1::Change>) -> Result<Vec<Self>, CommandError> {
+        changes.into_iter().map(Self::from_proto).collect()
+    }
+
+    /// Whether the resource is created, changed or deleted.
+    pub(crate) fn has_effect(&self) -> bool {
+        self.action != Action::Unchanged
+    }
+
+    fn label(&self) -> String {
+        manifest::label(&self.kind, &self.namespace, &self.name)
+    }
+
+    /// Writes the action and the resource on one line.
+    pub(crate) fn write_line(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{:9}  {}", self.action.as_str(), self.label())
+    }
+
+    /// Writes that line, followed by a diff of the resource's YAML.
+    pub(crate) fn write_diff(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.write_line(out)?;
+        let by_line = |mut value: Value| {
+            proxy_config::settings::split_escaped_lines(&mut value);
+            manifest::yaml(&value)
+        };
+        let yaml = |value: &Option<Value>| value.clone().map(by_line).unwrap_or_default();
+        for line in changed_lines(&yaml(&self.before), &yaml(&self.after)) {
+            writeln!(out, "    {line}")?;
+        }
+        Ok(())
+    }
+}
+
+impl Summary {
+    /// Counts `changes`.
+    pub(crate) fn count(changes: &[Change]) -> Self {
+        let mut summary = Self::default();
+        for change in changes {
+            *match change.action {
+                Action::Created => &mut summary.created,
+                Action::Changed => &mut summary.changed,
+                Action::Unchanged => &mut summary.unchanged,
+                Action::Deleted => &mut summary.deleted,
+            } += 1;
+        }
+        summary
+    }
+
+    /// Formats the nonzero counts: `1 created, 2 changed`.
+    pub(crate) fn line(&self) -> String {
+        let counts = [
+            (self.created, Action::Created),
+            (self.changed, Action::Changed),
+            (self.unchanged, Action::Unchanged),
+            (self.deleted, Action::Deleted),
+        ];
+        let parts = counts.iter().filter(|(count, _)| *count > 0);
+        let parts: Vec<_> = parts
+            .map(|(count, action)| format!("{count} {}", action.as_str()))
+            .collect();
+        if parts.is_empty() {
+            "nothing to change".to_owned()
+        } else {
+            parts.join(", ")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn resource(namespace: &str) -> v1::ResourceRef {
+        v1::ResourceRef {
+            kind: "Cluster".into(),
+            namespace: namespace.into(),
+            name: "api".into(),
+        }
+    }
+
+    const OLD: &[u8] =
+        br#"{"schema":1,"kind":"Cluster","namespace":"default","name":"api","balance":"random"}"#;
+    const NEW: &[u8] =
+        br#"{"schema":1,"kind":"Cluster","namespace":"default","name":"api","balance":"ip_hash"}"#;
+
+    fn diff_text(change: &Change) -> String {
+        let mut out = Vec::new();
+        change.write_diff(&mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn a_changed_resource_shows_its_changed_lines() {
+        let change = Change::between(resource("default"), Some(OLD), Some(NEW)).unwrap();
+        let expected = "changed    Cluster/api
+      kind: Cluster
+      name: api
+    - balance: random
+    + balance: ip_hash
+";
+        assert_eq!(diff_text(&change), expected);
+        let fields = serde_json::to_value(&change).unwrap();
+        assert_eq!(fields["action"], "changed");
+        assert_eq!(
+            (&fields["namespace"], &fields["name"]),
+            (&json!("default"), &json!("api"))
+        );
+        assert_eq!(
+            (&fields["before"]["balance"], &fields["after"]["balance"]),
+            (&json!("random"), &json!("ip_hash"))
+        );
+    }
+
+    #[test]
+    fn the_action_follows_from_before_and_after() {
+        let action = |before, after| {
+            Change::between(resource("default"), before, after)
+                .unwrap()
+                .action
+        };
+        assert_eq!(action(None, Some(NEW)), Action::Created);
+        assert_eq!(action(Some(OLD), Some(OLD)), Action::Unchanged);
+        assert_eq!(action(Some(OLD), None), Action::Deleted);
+    }
+
+    #[test]
+    fn a_change_reported_by_the_leader_renders_the_same() {
+        let proto = v1::Change {
+            resource: Some(resource("team")),
+            action: v1::Action::Deleted.into(),
+            before: OLD.into(),
+            after: bytes::Bytes::new(),
+        };
+        let change = Change::from_proto(proto).unwrap();
+        assert!(
+            diff_text(&change).starts_with("deleted    Cluster/team/api\n    - kind: Cluster\n")
+        );
+        assert_eq!(serde_json::to_value(&change).unwrap()["after"], json!(null));
+    }
+
+    #[test]
+    fn the_summary_omits_zero_counts() {
+        let change = |before, after| Change::between(resource("default"), before, after).unwrap();
+        let changes = [
+            change(None, Some(NEW)),
+            change(Some(OLD), Some(NEW)),
+            change(Some(OLD), Some(NEW)),
+        ];
+        assert_eq!(Summary::count(&changes).line(), "1 created, 2 changed");
+        assert_eq!(Summary::default().line(), "nothing to change");
+    }
+}

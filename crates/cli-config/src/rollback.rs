@@ -1,0 +1,103 @@
+//! `skein config rollback`: restores an earlier config as a new version.
+
+use std::process::ExitCode;
+
+use cli_base::client::runner::{Remote, run_local};
+use cli_base::client::session::{MeshCommand, Session};
+use cli_base::client::{history, queue};
+use cli_base::error::CommandError;
+use cli_base::output::Output;
+use cli_base::prompt;
+use control_api::change;
+
+use crate::report::{ApplyReport, Mode};
+use crate::wait::WaitFlag;
+use crate::{local, submit};
+
+/// Undo the last change, or restore the config of an earlier version
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein config rollback              # undo the last change
+  skein config rollback 7 -m 'Checkout fails since version 8'
+  skein config rollback 7 --dry-run
+  skein config rollback --namespace shop
+  skein config rollback --local --data-dir /var/lib/skein
+
+A rollback is a new version, so a second `skein config rollback` undoes the first. It goes to all
+nodes at once, and aborts an active roll-out that it undoes. It covers only the namespaces that you
+may write, or --namespace. On a terminal, it shows its plan and asks.")]
+pub struct Rollback {
+    /// The version whose config to restore [default: the one before the last change]
+    #[arg(id = "number", value_name = "VERSION")]
+    version: Option<u64>,
+    /// The reason for the rollback, for `skein config history`
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+    /// Validate on the leader and show the changes without applying them
+    #[arg(long, conflicts_with = "wait")]
+    dry_run: bool,
+    /// Roll back without showing the plan and asking
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    wait: WaitFlag,
+    /// Pin only the node with this data directory, until `skein config unpin`; needs no quorum
+    #[arg(long, conflicts_with_all = ["message", "dry_run", "wait", "context", "namespace"])]
+    local: bool,
+}
+
+/// Runs the command against the mesh, or with `--local` on a data directory.
+pub(crate) fn dispatch(remote: Remote<Rollback>) -> ExitCode {
+    if !remote.command.local {
+        return remote.run();
+    }
+    let Rollback { version, yes, .. } = remote.command;
+    let data_dir = remote.options.data_dir.as_deref();
+    run_local(remote.options.output, |output| {
+        local::rollback(data_dir, version, yes, output)
+    })
+}
+
+impl MeshCommand for Rollback {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        if self.dry_run {
+            return output.show(&self.send(session, Mode::DryRun, None).await?);
+        }
+        let mut expected = None;
+        if !self.yes && prompt::is_interactive() {
+            let plan = self.send(session, Mode::DryRun, None).await?;
+            expected = Some(submit::approve(plan, "Roll back?").await?);
+        }
+        let send = async || self.send(session, Mode::Applied, expected).await;
+        let report = queue::when_free(session, output, send).await?;
+        if report.staged {
+            let flags = submit::ChangeFlags::following(self.wait);
+            return flags.finish(report, session, output).await;
+        }
+        submit::wait_and_show(report, self.wait, session, output).await
+    }
+}
+
+impl Rollback {
+    async fn send(
+        &self,
+        session: &Session,
+        mode: Mode,
+        expected_config_revision: Option<u64>,
+    ) -> Result<ApplyReport, CommandError> {
+        let request = change::RollbackRequest {
+            version: self.version,
+            options: Some(change::ChangeOptions {
+                dry_run: mode == Mode::DryRun,
+                expected_config_revision,
+                ..submit::options(self.message.as_deref())
+            }),
+        };
+        let response = history::rollback(session, &request).await?;
+        let restored = response.restored_version;
+        let mut report = ApplyReport::new(response, mode, session.store().preferred_endpoint())?;
+        report.restored_version = Some(restored);
+        Ok(report)
+    }
+}

@@ -1,0 +1,262 @@
+//! What all commands that change the config share: their options, approving a plan, and following
+//! the change to the nodes.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use cli_base::client::options::duration;
+use cli_base::client::session::Session;
+use cli_base::client::{changes, queue};
+use cli_base::error::CommandError;
+use cli_base::output::{Format, Output, Report};
+use cli_base::prompt;
+use cli_observe::rollout::follow::follow;
+use cli_observe::rollout::report::{Rollout, confirmation_reminder};
+use control_api::change::{self, Staging};
+use serde::Serialize;
+
+use crate::report::{ApplyReport, Mode};
+use crate::wait::{self, WaitFlag};
+
+/// How a change is recorded and delivered.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct ChangeFlags {
+    /// The reason for the change, for `skein config history`
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+    /// Send the change to the nodes in stages, show the progress, and revert if a stage fails
+    #[arg(long)]
+    rollout: bool,
+    /// Stage the change even if it fails or redirects traffic that succeeds today, and do not
+    /// revert it for that
+    #[arg(long)]
+    accept_impact: bool,
+    /// Return as soon as the roll-out has started
+    #[arg(long, requires = "rollout", conflicts_with = "wait")]
+    detach: bool,
+    /// Send the change to all nodes at once, whatever the RolloutPolicy says; ends and undoes an
+    /// active roll-out
+    #[arg(long, conflicts_with = "rollout")]
+    all_now: bool,
+    /// Revert the change unless `skein config confirm` follows within DURATION
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with = "all_now")]
+    confirm_within: Option<Duration>,
+    #[command(flatten)]
+    wait: WaitFlag,
+}
+
+impl ChangeFlags {
+    /// The flags of a command that follows its change if that is staged.
+    pub(crate) fn following(wait: WaitFlag) -> Self {
+        Self {
+            rollout: true,
+            wait,
+            ..Self::default()
+        }
+    }
+
+    /// A request with these options and no resources.
+    pub(crate) fn request(&self) -> change::ApplyRequest {
+        let staging = match (self.rollout, self.all_now) {
+            (true, _) => Staging::Staged,
+            (_, true) => Staging::AllNow,
+            _ => Staging::Unspecified,
+        };
+        let confirm_within = self.confirm_within.unwrap_or_default();
+        change::ApplyRequest {
+            options: Some(options(self.message.as_deref())),
+            staging: staging.into(),
+            confirm_within_ms: confirm_within.as_millis().try_into().unwrap_or(u64::MAX),
+            ..Default::default()
+        }
+    }
+
+    /// Adds the options that concern the assessment.
+    pub(crate) fn submission(&self, change: change::ApplyRequest) -> change::SubmitRequest {
+        change::SubmitRequest {
+            change: Some(change),
+            accept_impact: self.accept_impact,
+            if_revision: None,
+        }
+    }
+
+    /// Shows a change. If it was committed, follows it to the nodes on request.
+    pub(crate) async fn finish(
+        &self,
+        mut report: ApplyReport,
+        session: &Session,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        for line in report.impact_warning(self.accept_impact) {
+            output.note(&line);
+        }
+        if !report.is_committed() {
+            let shown = output.show(&report);
+            // A closed output must not hide a refusal from the exit code.
+            return report.verdict().and(shown);
+        }
+        let version = report.config_revision;
+        let follows = (self.rollout && !self.detach) || self.wait.timeout.is_some();
+        // A repeated command must not report plain success for a change that may still be reverted.
+        let active = match report.has_effect() {
+            true => None,
+            false => active_rollout(session).await,
+        };
+        if follows && (report.staged || active.is_some()) {
+            report.staged = true;
+            let version = active.map_or(version, |it| it.version);
+            return self.follow(report, version, session, output).await;
+        }
+        let reminder = match self.confirm_within {
+            _ if active.is_some() => active.as_ref().map(Rollout::summary),
+            _ if report.staged => Some(format!(
+                "version {version} is rolling out in stages; follow it with `skein rollout status \
+                 --watch`"
+            )),
+            Some(time) if report.has_effect() => {
+                Some(confirmation_reminder(version, time.as_secs()))
+            }
+            _ => None,
+        };
+        let shown = wait_and_show(report, self.wait, session, output).await;
+        if let Some(reminder) = reminder {
+            output.note(&reminder);
+        }
+        shown
+    }
+
+    async fn follow(
+        &self,
+        mut report: ApplyReport,
+        version: u64,
+        session: &Session,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        // Text shows the change before its progress; JSON is one value, at the end.
+        let is_text = output.format() == Format::Text;
+        let shown = if is_text {
+            output.show(&report)
+        } else {
+            Ok(())
+        };
+        output.note(&format!(
+            "rolling out version {version}; it continues if you interrupt this command"
+        ));
+        let rollout = follow(session, version, output).await?;
+        let outcome = rollout.outcome();
+        if outcome.is_ok() {
+            output.note(&rollout.summary());
+            if let Some(timeout) = self.wait.timeout {
+                let applied =
+                    wait::wait(session, version, &report.changes, timeout, output).await?;
+                output.note(&applied.to_string());
+                report.set_applied(applied);
+            }
+        }
+        report.rollout = Some(rollout);
+        let shown = if is_text { shown } else { output.show(&report) };
+        // A closed output must not hide a revert from the exit code.
+        outcome.and(shown)
+    }
+}
+
+/// The options of a write by this user.
+pub(crate) fn options(message: Option<&str>) -> change::ChangeOptions {
+    change::ChangeOptions {
+        message: message.unwrap_or_default().to_owned(),
+        claimed_author: changes::claimed_author(),
+        ..Default::default()
+    }
+}
+
+/// Commits a change, unless it is refused for its impact, which [`ChangeFlags::finish`] reports.
+pub(crate) async fn send(
+    session: &Session,
+    request: &change::SubmitRequest,
+    output: &mut Output<'_>,
+) -> Result<ApplyReport, CommandError> {
+    let submit = async || changes::submit(session, request).await;
+    let response = queue::when_free(session, output, submit).await?;
+    ApplyReport::assessed(
+        response,
+        Mode::Applied,
+        session.store().preferred_endpoint(),
+    )
+}
+
+/// Validates a change, and reports the effect that it would have on the config and the traffic.
+pub(crate) async fn plan(
+    session: &Session,
+    request: &change::SubmitRequest,
+) -> Result<ApplyReport, CommandError> {
+    let mut request = request.clone();
+    options_of(&mut request).dry_run = true;
+    let response = changes::submit(session, &request).await?;
+    ApplyReport::assessed(response, Mode::DryRun, session.store().preferred_endpoint())
+}
+
+pub(crate) fn options_of(request: &mut change::SubmitRequest) -> &mut change::ChangeOptions {
+    let change = request.change.get_or_insert_default();
+    change.options.get_or_insert_default()
+}
+
+/// Shows a plan that has an effect, and asks for approval. Returns the config revision for which
+/// the plan holds.
+pub(crate) async fn approve(
+    plan: ApplyReport,
+    question: &'static str,
+) -> Result<u64, CommandError> {
+    let revision = plan.config_revision;
+    if plan.has_effect() {
+        // Standard output is for the result alone.
+        let shown = Output::new(Format::Text, io::stderr(), io::sink()).show(&Plan(plan));
+        shown.map_err(|error| CommandError::failed(error.message))?;
+        // The session keeps its connection and its certificate fresh while the user reads.
+        let answer = tokio::task::spawn_blocking(|| prompt::confirm(question)).await;
+        answer.map_err(|error| CommandError::failed(error.to_string()))??;
+    }
+    Ok(revision)
+}
+
+/// Shows a change that goes to all nodes at once; with `--wait`, after they have applied it.
+pub(crate) async fn wait_and_show(
+    mut report: ApplyReport,
+    flag: WaitFlag,
+    session: &Session,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    if let Some(timeout) = flag.timeout {
+        let applied = wait::wait(
+            session,
+            report.config_revision,
+            &report.changes,
+            timeout,
+            output,
+        )
+        .await?;
+        report.set_applied(applied);
+    }
+    output.show(&report)
+}
+
+/// `None` also if the mesh does not report roll-outs, as 0.1 does not.
+async fn active_rollout(session: &Session) -> Option<Rollout> {
+    let newest = change::StatusRequest {
+        version: 0,
+        limit: 1,
+    };
+    let rollouts = changes::rollouts(session, newest).await.ok()?.rollouts;
+    rollouts
+        .into_iter()
+        .map(Rollout::from)
+        .find(Rollout::is_active)
+}
+
+#[derive(Serialize)]
+struct Plan(ApplyReport);
+
+impl Report for Plan {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.write_plan(out)
+    }
+}

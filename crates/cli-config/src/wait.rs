@@ -1,0 +1,273 @@
+//! `skein apply --wait`: waits until every live node has applied a committed config.
+//!
+//! A timeout does not roll the config back.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use cli_base::client::options::duration;
+use cli_base::client::queue;
+use cli_base::client::session::Session;
+use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
+use cli_base::output::Output;
+use cli_observe::status::state_label;
+use control_api::v1;
+use serde::Serialize;
+
+use crate::changes::Change;
+use crate::instances::InstanceWait;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a node names as the refused resource when it is pinned or has quarantined a version.
+const WHOLE_CONFIG: &str = "config";
+
+/// The `--wait` option.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(crate) struct WaitFlag {
+    /// Wait up to DURATION until every live node is SYNCED, and as long for each instance to take
+    /// its Settings [default: 30s]
+    #[arg(
+        id = "wait",
+        long = "wait",
+        value_name = "DURATION",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "30s",
+        value_parser = duration
+    )]
+    pub(crate) timeout: Option<Duration>,
+}
+
+/// The outcome of a successful wait.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Applied {
+    /// The names of the live nodes.
+    pub(crate) nodes: Vec<String>,
+    /// Time since the change was acknowledged.
+    pub(crate) waited_ms: u64,
+}
+
+impl fmt::Display for Applied {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (nodes, ms) = (self.nodes.join(", "), self.waited_ms);
+        write!(f, "applied on {nodes} after {ms} ms")
+    }
+}
+
+/// How far the nodes are in applying a config revision.
+#[derive(Debug, PartialEq, Eq)]
+enum Progress {
+    /// All live nodes, listed by name, have applied it.
+    Applied(Vec<String>),
+    /// Some nodes have not applied it yet; `behind` describes each.
+    Waiting { behind: Vec<String>, live: usize },
+    /// Some nodes rejected a resource and kept its previous version.
+    Rejected(Vec<DiagnosticLine>),
+}
+
+/// Waits until all live nodes are SYNCED at `config_revision` or later, and then for the instances
+/// whose Settings are among `changes`.
+pub(crate) async fn wait(
+    session: &Session,
+    config_revision: u64,
+    changes: &[Change],
+    timeout: Duration,
+    output: &mut Output<'_>,
+) -> Result<Applied, CommandError> {
+    let started = Instant::now();
+    let mut last_note = String::new();
+    loop {
+        let missing = match queue::status_for(session, config_revision)
+            .await
+            .map(|status| progress(&status, config_revision))
+        {
+            Ok(Progress::Applied(nodes)) => {
+                let instances = InstanceWait {
+                    session,
+                    config_revision,
+                    live_nodes: &nodes,
+                    timeout,
+                };
+                instances.run(changes, output).await?;
+                let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                return Ok(Applied { nodes, waited_ms });
+            }
+            Ok(Progress::Rejected(diagnostics)) => {
+                let message = format!(
+                    "config revision {config_revision} was committed, but not every node could \
+                     apply it"
+                );
+                return Err(CommandError {
+                    kind: ErrorKind::NotApplied,
+                    message,
+                    diagnostics,
+                });
+            }
+            Ok(Progress::Waiting { behind, live }) => {
+                let note = format!("applied on {} of {live} nodes", live - behind.len());
+                if note != last_note {
+                    output.note(&note);
+                    last_note = note;
+                }
+                behind.join(", ")
+            }
+            Err(error) => error.message,
+        };
+        if started.elapsed() + POLL_INTERVAL > timeout {
+            let seconds = timeout.as_secs_f32();
+            return Err(CommandError::new(
+                ErrorKind::NotApplied,
+                format!(
+                    "config revision {config_revision} was committed, but is not applied on \
+                     every node after {seconds} s ({missing}); follow the progress with `skein \
+                     status`"
+                ),
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
+    // A node's progress is known only from its gossip.
+    let is_seen = |node: &&v1::NodeStatus| {
+        !matches!(
+            node.state(),
+            v1::ConfigState::Down | v1::ConfigState::Unspecified
+        )
+    };
+    let live = || status.nodes.iter().filter(is_seen);
+    // A node at an older revision may still report REFUSED for a problem that this change fixes.
+    let arrived = |node: &&v1::NodeStatus| node.config_revision >= config_revision;
+    let rejected: Vec<_> = live()
+        .filter(arrived)
+        .filter(|node| node.state() == v1::ConfigState::Refused)
+        .flat_map(refusals)
+        .collect();
+    if !rejected.is_empty() {
+        return Progress::Rejected(rejected);
+    }
+    let synced = |node: &&v1::NodeStatus| arrived(node) && node.state() == v1::ConfigState::Synced;
+    let behind: Vec<_> = live()
+        .filter(|node| !synced(node))
+        .map(why_behind)
+        .collect();
+    match live().count() {
+        0 => Progress::Waiting {
+            behind: vec!["no node is known to be live".to_owned()],
+            live: 1,
+        },
+        _ if behind.is_empty() => Progress::Applied(live().map(|node| node.name.clone()).collect()),
+        live => Progress::Waiting { behind, live },
+    }
+}
+
+fn why_behind(node: &v1::NodeStatus) -> String {
+    let (name, state) = (&node.name, state_label(node.state()));
+    let position = format!("{name} is {state} at {}", node.config_revision);
+    match node.refused.iter().find(|it| it.resource == WHOLE_CONFIG) {
+        Some(refusal) => format!("{position}: {}", refusal.fault),
+        None => position,
+    }
+}
+
+fn refusals(node: &v1::NodeStatus) -> Vec<DiagnosticLine> {
+    let line = |text: String| DiagnosticLine {
+        text: format!("{}: {text}", node.name),
+        ..Default::default()
+    };
+    let refused = node
+        .refused
+        .iter()
+        .map(|refusal| format!("{}: {}", refusal.resource, refusal.fault));
+    let listeners = node
+        .listeners
+        .iter()
+        .filter(|listener| !listener.fault.is_empty());
+    let listeners =
+        listeners.map(|listener| format!("Listener {}: {}", listener.name, listener.fault));
+    let diagnostics: Vec<_> = refused.chain(listeners).map(line).collect();
+    if diagnostics.is_empty() {
+        vec![line("kept the previous version of a resource".to_owned())]
+    } else {
+        diagnostics
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(name: &str, state: v1::ConfigState, config_revision: u64) -> v1::NodeStatus {
+        v1::NodeStatus {
+            name: name.into(),
+            state: state.into(),
+            config_revision,
+            ..Default::default()
+        }
+    }
+
+    fn progress_of(nodes: Vec<v1::NodeStatus>) -> Progress {
+        progress(
+            &v1::StatusResponse {
+                nodes,
+                ..Default::default()
+            },
+            5,
+        )
+    }
+
+    #[test]
+    fn does_not_wait_for_nodes_that_are_down() {
+        let nodes = vec![
+            node("a", v1::ConfigState::Synced, 5),
+            node("b", v1::ConfigState::Down, 4),
+            node("c", v1::ConfigState::Synced, 6),
+        ];
+        assert_eq!(
+            progress_of(nodes),
+            Progress::Applied(vec!["a".into(), "c".into()])
+        );
+    }
+
+    #[test]
+    fn a_node_at_an_older_revision_is_behind_in_any_state() {
+        let nodes = vec![
+            node("a", v1::ConfigState::Synced, 4),
+            node("b", v1::ConfigState::Refused, 4),
+            node("c", v1::ConfigState::Synced, 5),
+        ];
+        let behind = vec!["a is SYNCED at 4".into(), "b is REFUSED at 4".into()];
+        assert_eq!(progress_of(nodes), Progress::Waiting { behind, live: 3 });
+        assert!(matches!(progress_of(Vec::new()), Progress::Waiting { .. }));
+    }
+
+    #[test]
+    fn a_pinned_node_is_named_with_the_reason() {
+        let mut pinned = node("a", v1::ConfigState::Refused, 3);
+        pinned.refused.push(v1::Refusal {
+            resource: "config".into(),
+            fault: "pinned".into(),
+        });
+        assert_eq!(why_behind(&pinned), "a is REFUSED at 3: pinned");
+    }
+
+    #[test]
+    fn a_refusal_of_this_revision_ends_the_wait() {
+        let refusal = v1::Refusal {
+            resource: "Cluster/a".into(),
+            fault: "bad; fix it".into(),
+        };
+        let refusing = v1::NodeStatus {
+            refused: vec![refusal],
+            ..node("b", v1::ConfigState::Refused, 5)
+        };
+        let Progress::Rejected(diagnostics) =
+            progress_of(vec![node("a", v1::ConfigState::Stale, 4), refusing])
+        else {
+            panic!("expected a rejection")
+        };
+        assert_eq!(diagnostics[0].text, "b: Cluster/a: bad; fix it");
+    }
+}

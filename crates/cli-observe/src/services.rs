@@ -1,0 +1,207 @@
+//! `skein services`: the services of the mesh, and the health of their instances.
+
+use std::io::{self, Write};
+
+use cli_base::client::session::{MeshCommand, Session};
+use cli_base::client::views::{ViewQuery, note_missing_nodes, parse_limit, qualified, short_name};
+use cli_base::error::CommandError;
+use cli_base::output::table::Table;
+use cli_base::output::{Output, Report};
+use mesh_report::report::SettingsState;
+use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, ServiceSettings, ViewName};
+use serde::Serialize;
+
+/// List the services, or the instances of one
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein services
+  skein services api
+  skein services shop/cart -o json")]
+pub struct ServicesCommand {
+    /// List the instances of this service: NAME or NAMESPACE/NAME
+    service: Option<String>,
+    /// Maximum number of services
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = parse_limit())]
+    limit: u32,
+}
+
+impl MeshCommand for ServicesCommand {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let lists_instances = self.service.is_some();
+        let service = self.service.map(|it| qualified(it, session));
+        let query = || {
+            ViewQuery::new(ViewName::Instances)
+                .with("service", service.clone())
+                .with("limit", Some(self.limit))
+        };
+        let mut view: Instances = query().send(session).await?;
+        // This query calls every node. An instance may run Settings that the server does not have.
+        if lists_instances || has_settings(&view.services) {
+            match query()
+                .with("settings", Some(true))
+                .send::<Instances>(session)
+                .await
+            {
+                Ok(full) if has_settings(&full.services) => view = full,
+                // A server of version 0.2 refuses the parameter.
+                Err(error) if has_settings(&view.services) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        let report = ServicesReport {
+            view,
+            lists_instances,
+        };
+        output.show(&report)?;
+        note_missing_nodes(&report.view.origin, output);
+        let omitted = report.view.omitted;
+        if omitted > 0 {
+            output.note(&format!("{omitted} more are not shown; raise --limit"));
+        }
+        Ok(())
+    }
+}
+
+/// The result of `services`.
+#[derive(Serialize)]
+struct ServicesReport {
+    #[serde(flatten)]
+    view: Instances,
+    #[serde(skip)]
+    lists_instances: bool,
+}
+
+impl Report for ServicesReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let services = &self.view.services;
+        match self.lists_instances {
+            true => instance_table(services).write(out)?,
+            false => service_table(services).write(out)?,
+        }
+        if !has_settings(services) {
+            return Ok(());
+        }
+        writeln!(out)?;
+        match &services[0].settings {
+            Some(settings) if self.lists_instances && !settings.instances.is_empty() => {
+                version_table(&services[0], settings).write(out)
+            }
+            _ => settings_table(services).write(out),
+        }
+    }
+}
+
+fn service_table(services: &[ServiceInstances]) -> Table {
+    let mut table = Table::new(&["SERVICE", "HOST", "PROTOCOL", "ADDRESS", "PORTS", "HEALTHY"]);
+    for service in services {
+        let instances = service.instances.iter();
+        let healthy = instances.filter(|it| it.state == InstanceHealth::Healthy);
+        table.row([
+            short_name(&service.name).to_owned(),
+            service.host.clone(),
+            service.protocol.clone(),
+            service.address.map(|it| it.to_string()).unwrap_or_default(),
+            ports(service),
+            format!("{}/{}", healthy.count(), service.instances.len()),
+        ]);
+    }
+    table
+}
+
+/// The view lists the plain numbers first.
+fn ports(service: &ServiceInstances) -> String {
+    let plain = service
+        .ports
+        .len()
+        .saturating_sub(service.named_ports.len());
+    let plain = service.ports[..plain].iter().map(u16::to_string);
+    Vec::from_iter(plain.chain(service.named_ports.iter().cloned())).join(",")
+}
+
+fn instance_table(services: &[ServiceInstances]) -> Table {
+    let mut table = Table::new(&[
+        "NODE", "ADDRESS", "ZONE", "STATE", "WEIGHT", "LABELS", "NAME", "PORTS",
+    ]);
+    for instance in services.iter().flat_map(|service| &service.instances) {
+        let state = match instance.state {
+            InstanceHealth::Healthy => "HEALTHY",
+            InstanceHealth::Unhealthy => "UNHEALTHY",
+            InstanceHealth::NodeDown => "NODE DOWN",
+            InstanceHealth::Unknown => "UNKNOWN",
+        };
+        let labels = instance.labels.iter();
+        let labels = labels.map(|(name, value)| format!("{name}={value}"));
+        table.row([
+            instance.node.clone(),
+            instance.address.clone(),
+            instance.zone.clone(),
+            state.to_owned(),
+            instance.weight.to_string(),
+            Vec::from_iter(labels).join(","),
+            instance.name.clone(),
+            instance.ports.join(","),
+        ]);
+    }
+    table
+}
+
+fn has_settings(services: &[ServiceInstances]) -> bool {
+    services.iter().any(|it| it.settings.is_some())
+}
+
+fn settings_table(services: &[ServiceInstances]) -> Table {
+    let mut table = Table::new(&["SERVICE", "SETTINGS", "CURRENT", "FAILED"]);
+    for service in services {
+        let Some(settings) = &service.settings else {
+            continue;
+        };
+        let count = |state| settings.in_state(state).count();
+        table.row([
+            short_name(&service.name).to_owned(),
+            settings.version.clone().unwrap_or_default(),
+            format!(
+                "{}/{}",
+                count(SettingsState::Current),
+                settings.instances.len()
+            ),
+            count(SettingsState::Failed).to_string(),
+        ]);
+    }
+    table
+}
+
+/// An instance has no address while it restarts, or if it has no port.
+fn version_table(service: &ServiceInstances, settings: &ServiceSettings) -> Table {
+    let mut table = Table::new(&[
+        "NODE", "ADDRESS", "HOLDER", "SETTINGS", "WANTED", "STATE", "REASON",
+    ]);
+    for row in &settings.instances {
+        let report = row.report.clone();
+        let registered = service
+            .instances
+            .iter()
+            .find(|it| Some(&it.id) == report.instance.as_ref());
+        let state = match report.state {
+            SettingsState::Current => "CURRENT",
+            SettingsState::Waiting => "WAITING",
+            SettingsState::Restarting => "RESTARTING",
+            SettingsState::AwaitsStart => "AWAITS START",
+            SettingsState::Failed => "FAILED",
+            SettingsState::Unknown => "UNKNOWN",
+        };
+        table.row([
+            row.node.clone(),
+            registered.map(|it| it.address.clone()).unwrap_or_default(),
+            report.id,
+            report
+                .running
+                .filter(|_| !report.has_exited)
+                .unwrap_or_default(),
+            report.wanted.unwrap_or_default(),
+            state.to_owned(),
+            report.reason.unwrap_or_default(),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,142 @@
+//! `skein ui`: serves the dashboard on loopback, and queries the mesh with the user's credentials.
+
+mod browser;
+mod keys;
+mod listing;
+mod server;
+
+use std::io::{self, Write};
+use std::net::Ipv4Addr;
+
+use bytes::Bytes;
+use cli_base::client::session::{MeshCommand, Session};
+use cli_base::client::views::fetch;
+use cli_base::error::CommandError;
+use cli_base::output::{Output, Report};
+use control_api::report::{Parameter, QueryRequest};
+use dashboard::routes::{self, ViewError, ViewQuery};
+use serde::Serialize;
+use store_client::ClientError;
+use tokio::net::TcpListener;
+use tonic::Code;
+
+/// Open the dashboard in a browser, with your login
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein ui
+  skein ui --keys app/
+  skein ui --no-open --port 8900")]
+pub struct Ui {
+    /// Loopback port to serve the dashboard on [default: any free port]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Only print the URL
+    #[arg(long)]
+    no_open: bool,
+    /// Start at the page of keys; needs only read permission on PREFIX [default: all keys]
+    #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = "")]
+    keys: Option<String>,
+}
+
+impl MeshCommand for Ui {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let mut first = ViewQuery {
+            view: "overview".to_owned(),
+            parameters: Vec::new(),
+        };
+        let mut page = String::new();
+        if let Some(prefix) = &self.keys {
+            first.view = routes::KEYS.to_owned();
+            first.parameters.push(("prefix".to_owned(), prefix.clone()));
+            page = format!("{}?prefix=", routes::KEYS);
+            page.extend(form_urlencoded::byte_serialize(prefix.as_bytes()));
+        }
+        // A missing login or an unreachable mesh is reported here, not in the browser.
+        query(session, first).await?;
+
+        let port = self.port.unwrap_or(0);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            .await
+            .map_err(|error| {
+                CommandError::failed(format!(
+                    "failed to listen on 127.0.0.1:{port}: {error}; choose another --port"
+                ))
+            })?;
+        let token = format!("{:032x}", rand::random::<u128>());
+        let url = format!("http://{}/{token}/ui/{page}", listener.local_addr()?);
+
+        let serving = async {
+            output.stream(&Address { url: &url })?;
+            output.note(
+                "anyone on this machine with this URL can read the mesh and its keys; \
+                 Ctrl-C stops it",
+            );
+            let opened = (!self.no_open).then(|| browser::open(&url));
+            if let Some(Err(error)) = &opened {
+                output.note(&format!("failed to start a browser: {error}; open the URL"));
+            }
+            let view = async |request| response(query(session, request).await);
+            server::serve(listener, &token, view).await;
+            Ok(())
+        };
+        tokio::select! {
+            // The signal handlers must be in place before the URL is printed.
+            biased;
+            signal = lifecycle::terminate_signal() => Ok(signal.map(drop)?),
+            result = serving => result,
+        }
+    }
+}
+
+/// Fetches a view's JSON from the first server that responds.
+async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError> {
+    if query.view == routes::KEYS {
+        return Box::pin(keys::view(session.store(), query.parameters)).await;
+    }
+    let request = QueryRequest {
+        view: query.view,
+        parameters: (query.parameters.into_iter())
+            .map(|(name, value)| Parameter { name, value })
+            .collect(),
+    };
+    fetch(session, &request).await
+}
+
+fn response(result: Result<Bytes, ClientError>) -> hyper::Response<Bytes> {
+    match result {
+        Err(ClientError::Answered {
+            code: Code::PermissionDenied,
+            message,
+        }) => routes::denied("/ui/api/", &unprefixed(&message)),
+        result => routes::view_response(result.map_err(view_error)),
+    }
+}
+
+fn unprefixed(message: &str) -> String {
+    message.trim_start_matches("skein: ").to_owned()
+}
+
+fn view_error(error: ClientError) -> ViewError {
+    match error {
+        ClientError::NotFound { message } => ViewError::NotFound(unprefixed(&message)),
+        ClientError::Refused { message }
+        | ClientError::Answered {
+            code: Code::InvalidArgument,
+            message,
+        } => ViewError::Invalid(unprefixed(&message)),
+        other => ViewError::Unavailable(CommandError::from(other).message),
+    }
+}
+
+/// The result of `ui`.
+#[derive(Serialize)]
+struct Address<'a> {
+    url: &'a str,
+}
+
+impl Report for Address<'_> {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        writeln!(out, "{}", self.url)
+    }
+}

@@ -1,0 +1,207 @@
+//! The export formats of Skein and Consul. Each is one JSON value, so a truncated file is invalid.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use cli_base::output::escape;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+
+/// An import holds the whole file in memory, to validate it before the first write.
+pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    /// Consul's number for applications, which etcd's data model lacks.
+    pub(super) flags: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Document {
+    #[serde(rename = "format")]
+    _format: Version,
+    #[serde(rename = "revision", default)]
+    _revision: IgnoredAny,
+    #[serde(rename = "skipped_leased", default)]
+    _skipped_leased: IgnoredAny,
+    keys: Vec<Row>,
+}
+
+#[derive(Deserialize)]
+enum Version {
+    #[serde(rename = "skein-kv-1")]
+    One,
+}
+
+/// No field is named `value`, so that text is never mistaken for Consul's base64.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
+struct Row {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_text: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object with a key and a value")]
+struct ConsulRow {
+    key: String,
+    #[serde(default)]
+    flags: u64,
+    value: Option<String>,
+    #[serde(rename = "namespace", default)]
+    _namespace: IgnoredAny,
+    #[serde(rename = "partition", default)]
+    _partition: IgnoredAny,
+}
+
+/// The text before the first [`row`].
+pub(super) fn header(revision: i64) -> String {
+    format!(r#"{{"format":"skein-kv-1","revision":{revision},"keys":["#)
+}
+
+/// One key on a line of printable text. `index` counts the rows before it.
+pub(super) fn row(index: usize, key: &[u8], value: &[u8]) -> String {
+    // JSON takes six bytes for a NUL.
+    let text = |bytes: &[u8]| escape::text(bytes).filter(|text| !text.contains('\0'));
+    let (key_text, value_text) = (text(key), text(value));
+    let row = Row {
+        key_base64: key_text.is_none().then(|| escape::base64(key)),
+        value_base64: value_text.is_none().then(|| escape::base64(value)),
+        key: key_text,
+        value_text,
+    };
+    let json = serde_json::to_string(&row).expect("strings are serializable");
+    let separator = if index == 0 { "" } else { "," };
+    format!("{separator}\n{}", escape::json(&json))
+}
+
+/// The text after the last [`row`].
+pub(super) fn footer(skipped_leased: usize) -> String {
+    format!("\n],\"skipped_leased\":{skipped_leased}}}\n")
+}
+
+/// Reads either format.
+pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Entry>, String> {
+    match bytes {
+        // Windows PowerShell redirects output as UTF-16.
+        [0xff, 0xfe, rest @ ..] => parse_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => parse_utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => parse_utf8(rest),
+    }
+}
+
+fn parse_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<Entry>, String> {
+    let units = bytes.as_chunks().0.iter().copied().map(unit);
+    let text: Result<String, _> = char::decode_utf16(units).collect();
+    parse_utf8(
+        text.map_err(|error| format!("invalid UTF-16: {error}"))?
+            .as_bytes(),
+    )
+}
+
+fn parse_utf8(bytes: &[u8]) -> Result<Vec<Entry>, String> {
+    match bytes.trim_ascii_start().first() {
+        None => Err("it is empty; check that the export succeeded".to_owned()),
+        Some(b'[') => entries(json(bytes)?, |row: ConsulRow| {
+            Ok(Entry {
+                key: row.key.into(),
+                value: decode("value", &row.value.unwrap_or_default())?,
+                flags: row.flags,
+            })
+        }),
+        Some(_) => entries(json::<Document>(bytes)?.keys, |row| {
+            Ok(Entry {
+                key: either(["key", "key_base64"], row.key, row.key_base64)?,
+                value: either(
+                    ["value_text", "value_base64"],
+                    row.value_text,
+                    row.value_base64,
+                )?,
+                flags: 0,
+            })
+        }),
+    }
+}
+
+fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(bytes).map_err(|error| match error.is_eof() {
+        true => format!("it is truncated at line {}; export it again", error.line()),
+        false => format!("{error}; expected the JSON of `skein kv export` or `consul kv export`"),
+    })
+}
+
+fn entries<T>(rows: Vec<T>, convert: fn(T) -> Result<Entry, String>) -> Result<Vec<Entry>, String> {
+    (1_usize..)
+        .zip(rows)
+        .map(|(number, row)| convert(row).map_err(|error| format!("entry {number}: {error}")))
+        .collect()
+}
+
+fn either(
+    fields: [&str; 2],
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Bytes, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into()),
+        (None, Some(base64)) => decode(fields[1], &base64),
+        _ => Err(format!(
+            "expected exactly one of `{}`",
+            fields.join("` and `")
+        )),
+    }
+}
+
+fn decode(field: &str, base64: &str) -> Result<Bytes, String> {
+    // The `base64` command wraps its lines.
+    let bytes = STANDARD.decode(base64.replace(['\r', '\n'], ""));
+    bytes
+        .map(Bytes::from)
+        .map_err(|_| format!("`{field}` is not valid base64"))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn bytes() -> impl Strategy<Value = Bytes> {
+        prop_oneof![
+            vec(any::<u8>(), 0..8).prop_map(Bytes::from),
+            vec(any::<char>(), 0..8).prop_map(|it| Bytes::from(String::from_iter(it))),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn an_export_is_printable_and_parses_only_when_whole(
+            pairs in vec((bytes(), bytes()), 0..4),
+            cut: prop::sample::Index,
+        ) {
+            let (mut text, mut entries) = (header(7), Vec::new());
+            for (key, value) in pairs {
+                text += &row(entries.len(), &key, &value);
+                entries.push(Entry { key, value, flags: 0 });
+            }
+            text += &footer(0);
+            prop_assert!(!text.replace('\n', "").contains(escape::is_unprintable));
+            prop_assert!(parse(&text.as_bytes()[..cut.index(text.len() - 1)]).is_err());
+            let windows = format!("\u{feff}{}", text.trim_end().replace('\n', "\r\n"));
+            let wide = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for file in [text.into_bytes(), windows.into_bytes(), wide] {
+                prop_assert_eq!(&parse(&file).unwrap(), &entries);
+            }
+        }
+    }
+}

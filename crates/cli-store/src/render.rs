@@ -1,0 +1,188 @@
+//! `skein render`: writes a file from a template, and reloads the program that reads it.
+
+mod destination;
+mod endpoints;
+mod inputs;
+mod template;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cli_base::client::options::duration;
+use cli_base::client::session::{MeshCommand, Session};
+use cli_base::error::CommandError;
+use cli_base::output::{Output, Report, escape};
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use self::destination::Destination;
+use self::inputs::Inputs;
+use self::template::Template;
+use crate::hook::Hook;
+
+/// The first pause after a failure. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The longest time between renders. No watch reports an edited file or a restored store.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Write a file from a template with keys and healthy endpoints
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein render app.toml.j2                 # print the result
+  skein render web.conf.j2 --to /etc/nginx/conf.d/web.conf --watch -- nginx -s reload
+
+Templates use Jinja syntax, with key(NAME), key(NAME, DEFAULT), keys(PREFIX), endpoints(CLUSTER),
+service(NAME) and the filter fromjson. An error or a missing key leaves the old file.")]
+pub struct Render {
+    /// Template file
+    template: PathBuf,
+    /// File to replace atomically [default: print the result]
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Permissions of FILE if it is new; an existing file keeps its own
+    #[arg(long, value_name = "OCTAL", default_value = "600", value_parser = mode, requires = "to")]
+    mode: u32,
+    /// Keep running, and render again when a key or an endpoint changes
+    #[arg(long, requires = "to")]
+    watch: bool,
+    /// Time to collect further changes before rendering again
+    #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = duration)]
+    #[arg(requires = "watch")]
+    delay: Duration,
+    /// Time after which RELOAD is killed and counts as failed
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    #[arg(requires = "reload")]
+    reload_timeout: Duration,
+    /// Command to run after the content of FILE has changed
+    #[arg(last = true, requires = "to")]
+    reload: Vec<OsString>,
+}
+
+fn mode(text: &str) -> Result<u32, &'static str> {
+    let mode = u32::from_str_radix(text, 8).ok().filter(|it| *it <= 0o777);
+    mode.ok_or("expected octal permissions, such as 644")
+}
+
+impl MeshCommand for Render {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let template = Template::load(&self.template)?;
+        let mut inputs = Inputs::new(session);
+        let Some(path) = &self.to else {
+            let text = template.render(&mut inputs).await?;
+            return match output.is_terminal() {
+                true => output.raw(escape::multiline(&text).as_bytes()),
+                false => output.raw(text.as_bytes()),
+            };
+        };
+        let file = Destination::new(path, self.mode, &self.template)?;
+        if self.watch {
+            return Box::pin(self.follow(&template, inputs, &file, output)).await;
+        }
+        let text = template.render(&mut inputs).await?;
+        output.show(&RenderReport {
+            file: file.name(),
+            revision: inputs.revision(),
+            changed: file.update(&text, !self.reload.is_empty())?,
+            reloaded: self.reload_if_pending(&file).await?,
+        })
+    }
+}
+
+impl Render {
+    /// Keeps the file current until SIGTERM, which lets a running reload finish.
+    async fn follow(
+        &self,
+        template: &Template,
+        mut inputs: Inputs<'_>,
+        file: &Destination,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        let mut terminate = signal(SignalKind::terminate())
+            .map_err(|error| CommandError::failed(format!("failed to handle SIGTERM: {error}")))?;
+        let (mut backoff, mut was_current, mut reported) = (BACKOFF_MIN, false, Vec::new());
+        loop {
+            let text = tokio::select! {
+                text = template.render(&mut inputs) => text,
+                _ = terminate.recv() => return Ok(()),
+            };
+            let changed = text.and_then(|text| file.update(&text, !self.reload.is_empty()));
+            // The reload of an earlier change does not depend on this render.
+            let reloaded = self.reload_if_pending(file).await;
+            if let (&Ok(changed), &Ok(reloaded)) = (&changed, &reloaded)
+                && (changed || reloaded || !was_current)
+            {
+                // A closed or full log must not stop the updates.
+                let _ = output.stream(&RenderReport {
+                    file: file.name(),
+                    revision: inputs.revision(),
+                    changed,
+                    reloaded,
+                });
+            }
+            let errors = Vec::from_iter(changed.err().into_iter().chain(reloaded.err()));
+            for error in errors.iter().filter(|error| !reported.contains(*error)) {
+                output.finish(Err(CommandError::new(
+                    error.kind,
+                    format!("{error}; retrying"),
+                )));
+            }
+            (was_current, reported) = (errors.is_empty(), errors);
+            let pause;
+            (pause, backoff) = match was_current {
+                true => (RESYNC_INTERVAL, BACKOFF_MIN),
+                false => (backoff, (backoff * 2).min(BACKOFF_MAX)),
+            };
+            let next_render = async {
+                if timeout(pause, inputs.changed()).await.is_ok() {
+                    sleep(self.delay).await;
+                }
+            };
+            tokio::select! {
+                () = next_render => {}
+                _ = terminate.recv() => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns whether the command ran.
+    async fn reload_if_pending(&self, file: &Destination) -> Result<bool, CommandError> {
+        let Some(hook) = Hook::new(&self.reload).filter(|_| file.is_reload_pending()) else {
+            return Ok(false);
+        };
+        hook.run_within(self.reload_timeout)
+            .await
+            .map_err(|error| {
+                CommandError::failed(format!(
+                    "{} was written, but not reloaded: {error}",
+                    file.name()
+                ))
+            })?;
+        file.mark_reloaded()?;
+        Ok(true)
+    }
+}
+
+/// The result of one render.
+#[derive(Debug, Serialize)]
+struct RenderReport {
+    file: String,
+    /// `None` if the template read no key.
+    revision: Option<i64>,
+    changed: bool,
+    reloaded: bool,
+}
+
+impl Report for RenderReport {
+    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
+        let state = if self.changed { "written" } else { "unchanged" };
+        let revision = self.revision.map(|it| format!(" at revision {it}"));
+        let revision = revision.unwrap_or_default();
+        let reloaded = if self.reloaded { ", reloaded" } else { "" };
+        writeln!(out, "{} {state}{revision}{reloaded}", self.file)
+    }
+}

@@ -1,0 +1,6 @@
+//! Commands that manage authentication, users and roles.
+
+mod report;
+pub mod role;
+pub mod toggle;
+pub mod user;

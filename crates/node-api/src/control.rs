@@ -1,0 +1,13 @@
+//! The `skein.v1` control services on the client port, which the CLI calls.
+
+mod assessor;
+pub(crate) mod changes;
+pub(crate) mod config;
+pub(crate) mod keys;
+pub mod mesh;
+mod plan;
+mod precondition;
+mod proposals;
+mod verdict;
+mod warnings;
+mod writer;

@@ -1,0 +1,232 @@
+//! Assesses a validated change before it is committed: its warnings, and its impact on traffic.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use control_api::v1;
+use mesh_identity::Role;
+use mesh_report::impact::{Assessment, AssessmentResult, Replays};
+use model::{ConfigRevision, Version};
+use node_agents::feed;
+use node_base::blocking;
+use node_config::admission::DryRun;
+use node_config::history::{self, Access, ChangeRequest};
+use node_config::staging::{record, series};
+use node_mesh::reports::Reporters;
+use node_observe::status::handle::StatusHandle;
+use node_trust::identity::stored;
+use proxy_config::Diagnostic;
+use rollout::Accepted;
+use store_mvcc::{Caller, Image};
+use tokio::time::Instant;
+
+use crate::control::proposals::Proposer;
+use crate::control::verdict::{Intent, Verdict};
+use crate::control::warnings::Review;
+
+/// For dry runs and staged changes. An agent accepts messages of up to 4 MiB.
+const THOROUGH: Budget = Budget {
+    time: Duration::from_secs(10),
+    timeout_share: 0.6,
+    bytes: 3 << 20,
+};
+/// For a change that is committed whatever its impact.
+const QUICK: Budget = Budget {
+    time: Duration::from_millis(300),
+    timeout_share: 0.2,
+    bytes: 256 << 10,
+};
+/// The changed resources that an assessment names.
+const RESOURCES_MAX: usize = 10;
+/// An older leader ignores the accepted impact.
+const ACCEPTS_SINCE: Version = Version { major: 0, minor: 3 };
+
+/// What a replay may cost.
+struct Budget {
+    time: Duration,
+    /// The part of the client's remaining time that it may take.
+    timeout_share: f64,
+    /// The size of one node's proposal.
+    bytes: usize,
+}
+
+/// Assesses the change of one call.
+pub(super) struct Assessor {
+    pub(super) reporters: Reporters,
+    pub(super) status: StatusHandle,
+    pub(super) accepts_impact: bool,
+    /// When the client needs its response, if it has a timeout.
+    pub(super) respond_by: Option<Instant>,
+}
+
+/// A change that has been planned, authorized and validated.
+pub(super) struct Candidate {
+    pub(super) image: Image,
+    pub(super) caller: Caller,
+    pub(super) changes: Vec<v1::Change>,
+    pub(super) validated: DryRun,
+    pub(super) is_dry_run: bool,
+}
+
+/// The result of an assessment.
+#[derive(Default)]
+pub(super) struct Assessed {
+    pub(super) warnings: Vec<Diagnostic>,
+    /// `None` if no resource changes.
+    pub(super) verdict: Option<Verdict>,
+    pub(super) accepted: Vec<Accepted>,
+    /// For the dashboard, if the change is worth showing.
+    record: Option<Assessment>,
+}
+
+impl Assessed {
+    pub(super) fn is_refused(&self) -> bool {
+        self.verdict.as_ref().is_some_and(|it| it.is_refused)
+    }
+}
+
+impl Assessor {
+    pub(super) async fn assess(&self, candidate: Candidate) -> Assessed {
+        let candidate = Arc::new(candidate);
+        let (reviewed, nodes) = (Arc::clone(&candidate), self.status.mesh_status().nodes);
+        let warnings = blocking::run(move || reviewed.warnings(&nodes));
+        let (warnings, replays) = tokio::join!(warnings, self.replay(&candidate));
+        let accepts_impact = self.accepts_impact;
+        let mut assessed = match replays {
+            Some(replays) => blocking::run(move || candidate.judge(&replays, accepts_impact)).await,
+            None => Assessed::default(),
+        };
+        assessed.warnings.extend(warnings);
+        assessed
+    }
+
+    /// Keeps the assessment for the dashboard. `version` is set if the change was committed.
+    pub(super) fn remember(
+        &self,
+        assessed: &mut Assessed,
+        request: &ChangeRequest,
+        version: Option<ConfigRevision>,
+    ) {
+        if let Some(assessment) = assessed.record.take() {
+            self.reporters.local().assessments.record(Assessment {
+                time_ms: record::unix_ms(SystemTime::now()),
+                author: request.author.to_string(),
+                message: request.message.clone(),
+                version: version.map(|it| it.0),
+                ..assessment
+            });
+        }
+    }
+
+    /// The time until the client needs its response.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        Some(self.respond_by?.saturating_duration_since(Instant::now()))
+    }
+
+    /// Returns `None` if no resource changes.
+    async fn replay(&self, candidate: &Candidate) -> Option<Replays> {
+        let Candidate {
+            image, validated, ..
+        } = candidate;
+        (candidate.changes.iter()).find(|it| it.action() != v1::Action::Unchanged)?;
+        let (budget, revision_min) = match record::current(image) {
+            _ if !candidate.is_thorough() => (QUICK, ConfigRevision(0)),
+            // The nodes that a roll-out holds back are one revision behind.
+            Some(_) => (THOROUGH, history::preceding(image.config_revision())),
+            None => (THOROUGH, image.config_revision()),
+        };
+        let share = self.time_left().map(|it| it.mul_f64(budget.timeout_share));
+        let (start, time) = (
+            Instant::now(),
+            share.unwrap_or(budget.time).min(budget.time),
+        );
+        let proposer = Proposer {
+            before: validated.before.resources().clone(),
+            after: validated.after.resources().clone(),
+            revision_min,
+            bytes_max: budget.bytes,
+            deadline: start + time / 2,
+        };
+        let (image, attached) = (image.clone(), self.reporters.attached_agents());
+        let prepare = move || {
+            let mut agents = stored::identities(&image);
+            agents.retain(|it| it.role == Role::Agent && attached.binary_search(&it.name).is_ok());
+            proposer.proposals(agents.iter().map(feed::target).collect())
+        };
+        let proposals = blocking::run(prepare).await;
+        Some(self.reporters.replay(&proposals, start + time).await)
+    }
+}
+
+impl Candidate {
+    fn is_thorough(&self) -> bool {
+        self.is_dry_run || self.validated.is_staged
+    }
+
+    fn warnings(&self, nodes: &[v1::NodeStatus]) -> Vec<Diagnostic> {
+        let review = Review {
+            image: &self.image,
+            caller: &self.caller,
+            before: &self.validated.before,
+            after: &self.validated.after,
+            changes: &self.changes,
+            nodes,
+        };
+        review.warnings()
+    }
+
+    fn judge(&self, replays: &Replays, accepts_impact: bool) -> Assessed {
+        let intent = Intent {
+            is_dry_run: self.is_dry_run,
+            is_staged: self.validated.is_staged,
+            accepts_impact,
+        };
+        let (impact, access) = (replays.merged(), Access::new(&self.image, &self.caller));
+        let verdict = match access.reads_all() {
+            true => Verdict::of(impact.clone(), intent),
+            false => Verdict::limited(replays, intent, |it| access.may_read_namespace(it)),
+        };
+        let result = match verdict.is_refused {
+            _ if self.is_dry_run => AssessmentResult::DryRun,
+            true => AssessmentResult::Refused,
+            false if accepts_impact && impact.fails() => AssessmentResult::Accepted,
+            false => AssessmentResult::Committed,
+        };
+        let (before, after) = (
+            self.validated.before.resources(),
+            self.validated.after.resources(),
+        );
+        let changed = after.changed_since(before).take(RESOURCES_MAX);
+        let is_notable = self.is_thorough() || impact.fails();
+        let mut assessed = Assessed {
+            verdict: Some(verdict),
+            record: is_notable.then(|| Assessment {
+                resources: changed.map(|id| id.to_string()).collect(),
+                resource_count: after.changed_since(before).count(),
+                result,
+                impact,
+                ..Assessment::default()
+            }),
+            ..Assessed::default()
+        };
+        if intent.is_staged && result == AssessmentResult::Accepted {
+            assessed.accepted = series::accepted(before, after, replays.failing());
+            if self.image.cluster_version() < ACCEPTS_SINCE {
+                assessed.warnings.push(old_leader_warning());
+            }
+        }
+        assessed
+    }
+}
+
+fn old_leader_warning() -> Diagnostic {
+    Diagnostic {
+        resource: String::new(),
+        path: String::new(),
+        message: format!(
+            "a leader older than {ACCEPTS_SINCE} ignores --accept-impact, and may revert the change"
+        ),
+        remedy: "finish the upgrade".to_owned(),
+        location: None,
+    }
+}

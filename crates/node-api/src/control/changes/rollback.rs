@@ -1,0 +1,126 @@
+//! Plans a rollback of the keys that its caller controls.
+
+use model::ConfigRevision;
+use node_config::history::{self, Access, Delivery, Difference, Origin, Version};
+use node_config::staging::{gate, record};
+use store_mvcc::Image;
+use tonic::Status;
+
+use crate::control::plan::{Plan, describe, refused};
+
+/// Restores the config of `target`, or undoes the last change.
+pub(super) fn plan(
+    image: &Image,
+    access: &Access<'_>,
+    target: Option<ConfigRevision>,
+) -> Result<Plan, Status> {
+    let active = record::current(image).map(|current| current.version());
+    let own = active.filter(|version| concerns(access, *version));
+    let is_last = |version: &ConfigRevision| {
+        !history::versions(image).any(|it| it.number > *version && concerns(access, it.number))
+    };
+    let last = own.filter(is_last);
+    let (restored, differences) = match (target, last) {
+        (None, Some(version)) => (
+            history::preceding(version),
+            history::inverse(image, version)?,
+        ),
+        (None, None) => {
+            let target = history::preceding(last_change(image, access)?);
+            (target, back_to(image, access, target)?)
+        }
+        (Some(target), _) => (target, back_to(image, access, target)?),
+    };
+    let mut ends_rollout = own.filter(|version| restored < *version);
+    if let Some(version) = ends_rollout {
+        check_whole(access, version)?;
+    } else if let Some(version) = own.filter(|_| differences.is_empty()) {
+        return Err(refused(&format!(
+            "version {version} is still being rolled out or awaits confirmation; restore an \
+             earlier one, or keep it with `skein rollout promote` or `skein config confirm`"
+        )));
+    }
+    let is_abort = target.is_none() && last.is_some();
+    let is_bound = gate::stages_by_default(image) && !access.is_administrator();
+    let delivery = if is_bound && !is_abort && !undoes_one_write(image, access, restored) {
+        ends_rollout = None;
+        Delivery::Default {
+            rollout: true,
+            confirm_within: None,
+        }
+    } else if active == ends_rollout {
+        Delivery::Rollback
+    } else {
+        Delivery::PartialRollback
+    };
+    Ok(Plan {
+        ops: history::operations(&differences),
+        changes: differences.iter().map(describe).collect(),
+        reads_whole_config: true,
+        ends_rollout,
+        restored: Some(restored),
+        delivery: Some(delivery),
+        ..Plan::default()
+    })
+}
+
+fn concerns(access: &Access<'_>, version: ConfigRevision) -> bool {
+    access.keys_of(version).iter().any(|it| access.controls(it))
+}
+
+/// Ending a roll-out without undoing all of it would send the rest to every node.
+fn check_whole(access: &Access<'_>, version: ConfigRevision) -> Result<(), Status> {
+    access.check_steer(version)?;
+    if access.keys_of(version).iter().all(|it| access.controls(it)) {
+        return Ok(());
+    }
+    Err(refused(&format!(
+        "the roll-out of version {version} also changes other namespaces; undo all of it with \
+         `skein rollout abort`"
+    )))
+}
+
+fn back_to(
+    image: &Image,
+    access: &Access<'_>,
+    target: ConfigRevision,
+) -> Result<Vec<Difference>, Status> {
+    let mut differences = history::diff(image, image.config_revision(), target)?;
+    differences.retain(|it| access.controls(&it.key));
+    Ok(differences)
+}
+
+/// Whether going back to `target` only takes back one write. All nodes ran what that replaced, which
+/// is not so for a version that may have undone a roll-out.
+fn undoes_one_write(image: &Image, access: &Access<'_>, target: ConfigRevision) -> bool {
+    let next =
+        history::versions(image).find(|it| it.number > target && concerns(access, it.number));
+    next.is_some_and(|next| {
+        matches!(next.origin, Origin::Write | Origin::Staged)
+            && back_to(image, access, next.number).is_ok_and(|since| since.is_empty())
+    })
+}
+
+/// The newest version that changed a resource. One that only ended a roll-out has nothing to undo.
+fn last_change(image: &Image, access: &Access<'_>) -> Result<ConfigRevision, Status> {
+    let is_change = |it: &Version| it.resource_count > 0 && concerns(access, it.number);
+    let last = history::versions(image).rfind(is_change);
+    let missing = || Status::not_found("skein: the history has no change to undo");
+    let last = last.ok_or_else(missing)?.number;
+    // Undoing the end of a failed roll-out would send its version to all nodes at once.
+    if let Some(undone) = record::all(image).find(|it| it.reverted_in == Some(last.0)) {
+        let version = undone.change.version;
+        let mut overtaking = undone.overtaken_by.values();
+        if overtaking.any(|it| concerns(access, ConfigRevision(*it))) {
+            return Err(refused(&format!(
+                "version {version} was already undone in version {last}; to undo a change that \
+                 was made during its roll-out, select that change's namespace with --namespace"
+            )));
+        }
+        return Err(refused(&format!(
+            "version {version} was already undone in version {last}; to send it to all nodes \
+             anyway, run `skein config rollback {version}`"
+        )));
+    }
+    Ok(last)
+}

@@ -1,0 +1,102 @@
+//! `skein.change.v1.Proposals`: `Changes.Apply` with a precondition, warnings and the impact.
+
+use control_api::change as pb;
+use control_api::change::proposals_server::Proposals;
+use node_base::blocking;
+use node_config::history::{Access, Delivery};
+use node_mesh::reports::Reporters;
+use node_observe::status::handle::StatusHandle;
+use proxy_config::Diagnostic;
+use store_mvcc::Image;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::apply::{self, Apply};
+use super::{ChangeService, check_cluster_version};
+use crate::control::assessor::Assessor;
+use crate::control::precondition;
+use crate::control::writer::{ConfigWriter, Written};
+
+/// Assesses and commits changes through one node's store.
+pub(crate) struct ProposalService {
+    pub(crate) changes: ChangeService,
+    pub(crate) reporters: Reporters,
+    pub(crate) status: StatusHandle,
+}
+
+impl Proposals for ProposalService {
+    async fn submit(
+        &self,
+        mut call: Request<pb::SubmitRequest>,
+    ) -> Result<Response<pb::SubmitResponse>, Status> {
+        let request = std::mem::take(call.get_mut());
+        let timeout = rpc::response_timeout(call.metadata().as_ref());
+        let assessor = Assessor {
+            reporters: self.reporters.clone(),
+            status: self.status.clone(),
+            accepts_impact: request.accept_impact,
+            respond_by: timeout.and_then(|it| Instant::now().checked_add(it)),
+        };
+        let call = call.map(|_| request.change.unwrap_or_default());
+        let applying = self
+            .changes
+            .apply_change(call, request.if_revision, Some(assessor));
+        let mut written = applying.await?;
+        let assessed = std::mem::take(&mut written.assessed);
+        let impact = assessed
+            .verdict
+            .as_ref()
+            .map(|verdict| serde_json::to_vec(&verdict.impact).expect("an impact is plain data"));
+        Ok(Response::new(pb::SubmitResponse {
+            change: Some(written.into()),
+            refused: assessed.is_refused(),
+            impact: impact.unwrap_or_default().into(),
+            warnings: assessed.warnings.into_iter().map(warning).collect(),
+        }))
+    }
+}
+
+impl ChangeService {
+    pub(super) async fn apply_change(
+        &self,
+        call: Request<pb::ApplyRequest>,
+        if_revision: Option<i64>,
+        assessor: Option<Assessor>,
+    ) -> Result<Written, Status> {
+        let delivery = apply::delivery(call.get_ref())?;
+        let mut write = self.write_of(&call, call.get_ref().options.as_ref(), delivery)?;
+        write.assessor = assessor;
+        let (request, caller) = (call.into_inner(), write.caller.clone());
+        let apply = blocking::run(move || Apply::read(&request, caller)).await?;
+        let needs_history = delivery != Delivery::default() || !write.request.message.is_empty();
+        let (keys, caller) = (self.keys.clone(), write.caller.clone());
+        let planner = move |image: &Image| {
+            if delivery == Delivery::AllNow {
+                // It ends any writer's roll-out, and overrides the policy.
+                Access::new(image, &caller).check_all("--all-now")?;
+            }
+            if needs_history {
+                check_cluster_version(image)?;
+            }
+            let plan = apply.plan(image, &keys)?;
+            if let Some(revision) = if_revision {
+                precondition::check(image, &caller, &plan.changes, revision)?;
+            }
+            Ok(plan)
+        };
+        self.wait_for_cluster_version().await;
+        let (server, admission) = (&self.server, &self.admission);
+        ConfigWriter { server, admission }
+            .write(write, planner)
+            .await
+    }
+}
+
+fn warning(diagnostic: Diagnostic) -> pb::ConfigWarning {
+    pb::ConfigWarning {
+        resource: diagnostic.resource,
+        path: diagnostic.path,
+        message: diagnostic.message,
+        remedy: diagnostic.remedy,
+    }
+}

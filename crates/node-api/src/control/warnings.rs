@@ -1,0 +1,91 @@
+//! The validation warnings that the author of a config change gets.
+
+use control_api::v1;
+use mesh_identity::Role;
+use model::CONFIG_PREFIX;
+use node_trust::identity::stored;
+use proxy_config::{DEFAULT_NAMESPACE, Diagnostic, Environment, KnownNode, Validated};
+use proxy_secrets::certificate_names;
+use store_mvcc::{Caller, Image, KeyRange};
+
+use crate::control::precondition::changed_id;
+
+/// The most warnings in a response. The rest are counted.
+const WARNINGS_MAX: usize = 200;
+
+/// A valid change, and the mesh that it is for.
+pub(super) struct Review<'a> {
+    pub(super) image: &'a Image,
+    pub(super) caller: &'a Caller,
+    pub(super) before: &'a Validated,
+    pub(super) after: &'a Validated,
+    /// The resources of the request, including the unchanged ones.
+    pub(super) changes: &'a [v1::Change],
+    pub(super) nodes: &'a [v1::NodeStatus],
+}
+
+impl Review<'_> {
+    /// The warnings that the change touches or causes. It may block.
+    pub(super) fn warnings(&self) -> Vec<Diagnostic> {
+        let touched = self.changes.iter().filter_map(changed_id).collect();
+        let nodes = self.known_nodes();
+        let environment = Environment {
+            nodes: Some(&nodes),
+            dns_names: Some(certificate_names),
+        };
+        let all = self
+            .after
+            .warnings_since(self.before, &touched, environment);
+        let (mut shown, hidden): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| self.may_read(&it.resource));
+        if shown.len() > WARNINGS_MAX {
+            let omitted = shown.split_off(WARNINGS_MAX).len();
+            let remedy = "run `skein config validate` on an export to list them";
+            shown.push(summary(format!("and {omitted} more"), remedy));
+        }
+        if !hidden.is_empty() {
+            let message = "this change causes warnings about resources that you may not read";
+            let remedy = "ask an administrator to check it";
+            shown.push(summary(message.to_owned(), remedy));
+        }
+        shown
+    }
+
+    /// The nodes in the status, and those with an identity: xDS clients, and nodes that are away.
+    fn known_nodes(&self) -> Vec<KnownNode> {
+        let listed = self.nodes.iter().filter_map(|node| {
+            let zone = (!node.zone.is_empty()).then(|| ("zone".to_owned(), node.zone.clone()));
+            Some(KnownNode {
+                name: node.name.parse().ok()?,
+                labels: node.labels.clone().into_iter().chain(zone).collect(),
+            })
+        });
+        let identities = stored::identities(self.image).into_iter();
+        let identities = identities.filter(|it| it.role.is_node() || it.role == Role::Xds);
+        let enrolled = identities.filter_map(|identity| {
+            Some(KnownNode {
+                name: identity.name.as_str().parse().ok()?,
+                labels: identity.labels,
+            })
+        });
+        listed.chain(enrolled).collect()
+    }
+
+    /// `resource` is `Kind/name` or `Kind/namespace/name`.
+    fn may_read(&self, resource: &str) -> bool {
+        let (kind, name) = resource.split_once('/').unwrap_or_default();
+        let (namespace, name) = name.split_once('/').unwrap_or((DEFAULT_NAMESPACE, name));
+        let key = KeyRange::key(format!("{CONFIG_PREFIX}{namespace}/{kind}/{name}"));
+        self.image.auth().check_read(self.caller, &key).is_ok()
+    }
+}
+
+fn summary(message: String, remedy: &str) -> Diagnostic {
+    Diagnostic {
+        resource: String::new(),
+        path: String::new(),
+        message,
+        remedy: remedy.to_owned(),
+        location: None,
+    }
+}

@@ -1,0 +1,231 @@
+//! Plans, authorizes and commits the config changes of the control services.
+
+use std::sync::Arc;
+
+use control_api::{change, v1};
+use model::ConfigRevision;
+use node_base::blocking;
+use node_config::admission::{ConfigAdmission, DryRun};
+use node_config::history::{self, Access, Author, ChangeRequest, Origin};
+use store_api::verdict::Proposed;
+use store_mvcc::{Caller, Command, Image};
+use store_server::{LeaderDeadline, StoreServer, caller_of};
+use tonic::{Request, Status};
+
+use crate::control::assessor::{Assessed, Assessor, Candidate};
+use crate::control::plan::{Plan, refused};
+
+/// How often a change is planned when its resources are modified concurrently.
+const ATTEMPTS_MAX: usize = 5;
+
+/// One call that changes the config.
+pub(super) struct ConfigWrite {
+    pub(super) caller: Caller,
+    pub(super) deadline: LeaderDeadline,
+    pub(super) request: ChangeRequest,
+    pub(super) dry_run: bool,
+    /// The config revision of the plan that the client has approved.
+    pub(super) expected: Option<ConfigRevision>,
+    /// Set if the client can show an impact, and accept it.
+    pub(super) assessor: Option<Assessor>,
+}
+
+/// The effect of a change, or of a dry run.
+pub(super) struct Written {
+    pub(super) response: v1::ApplyResponse,
+    pub(super) is_staged: bool,
+    pub(super) ended_rollout: Option<ConfigRevision>,
+    pub(super) restored: Option<ConfigRevision>,
+    pub(super) assessed: Assessed,
+}
+
+impl From<Written> for change::ChangeResponse {
+    fn from(written: Written) -> Self {
+        Self {
+            result: Some(written.response),
+            staged: written.is_staged,
+            ended_rollout: written.ended_rollout.unwrap_or_default().0,
+            restored_version: written.restored.unwrap_or_default().0,
+        }
+    }
+}
+
+/// Writes config through one node's store.
+pub(super) struct ConfigWriter<'a> {
+    pub(super) server: &'a StoreServer,
+    /// Validates dry runs, which are never proposed.
+    pub(super) admission: &'a Arc<ConfigAdmission>,
+}
+
+impl ConfigWrite {
+    /// A write without options.
+    pub(super) fn of<T>(server: &StoreServer, call: &Request<T>, claimed_author: &str) -> Self {
+        Self {
+            caller: caller_of(call),
+            deadline: server.leader_deadline(call.metadata()),
+            request: ChangeRequest {
+                author: Author::of(call.extensions(), claimed_author),
+                ..ChangeRequest::default()
+            },
+            dry_run: false,
+            expected: None,
+            assessor: None,
+        }
+    }
+}
+
+impl ConfigWriter<'_> {
+    /// Commits what `planner` derives from the committed config, and plans again if that changes in
+    /// between. `planner` may block.
+    pub(super) async fn write(
+        &self,
+        mut write: ConfigWrite,
+        planner: impl Fn(&Image) -> Result<Plan, Status> + Send + Sync + 'static,
+    ) -> Result<Written, Status> {
+        let planner = Arc::new(planner);
+        for _ in 0..ATTEMPTS_MAX {
+            // Diff against the committed state, not a possibly stale local one. If that read fails,
+            // nothing was written and the client may retry on another node.
+            let image = self.server.linearizable_image(write.deadline).await;
+            let image = image.map_err(|status| Proposed::No.mark(status))?;
+            check_expected(&image, write.expected)?;
+            let (planner, planned) = (Arc::clone(&planner), image.clone());
+            let plan = blocking::run(move || planner(&planned)).await;
+            let plan = plan.map_err(|status| Proposed::No.mark(status))?;
+            if let Some(written) = self.attempt(&mut write, image, plan).await? {
+                return Ok(written);
+            }
+        }
+        Err(Proposed::No.mark(Status::aborted(
+            "skein: the resources are being changed concurrently; nothing was changed, try \
+             again",
+        )))
+    }
+
+    /// Returns `None` if the plan is out of date.
+    async fn attempt(
+        &self,
+        write: &mut ConfigWrite,
+        image: Image,
+        plan: Plan,
+    ) -> Result<Option<Written>, Status> {
+        let (server, caller, revision) = (self.server, &write.caller, image.config_revision());
+        let txn = plan.txn();
+        let command = Command::Txn(txn.clone());
+        // The response contains the resources, so the caller must be authorized for their keys.
+        Access::new(&image, caller).check_txn(&txn)?;
+        server.authorize(caller, &command, write.deadline).await?;
+        let needs_base = plan.reads_whole_config || write.expected.is_some();
+        let mut request = ChangeRequest {
+            base: needs_base.then_some(revision),
+            restored: plan.restored,
+            delivery: plan.delivery.unwrap_or(write.request.delivery),
+            ..write.request.clone()
+        };
+        let mut written = Written {
+            response: v1::ApplyResponse {
+                config_revision: revision.0,
+                revision: image.revision(),
+                changes: plan.changes,
+            },
+            is_staged: false,
+            ended_rollout: plan.ends_rollout,
+            restored: plan.restored,
+            assessed: Assessed::default(),
+        };
+        let has_effect = !plan.ops.is_empty() || plan.ends_rollout.is_some();
+        if let Some(assessor) = &write.assessor {
+            let candidate = Candidate {
+                validated: self
+                    .dry_run(image.clone(), command, request.clone())
+                    .await?,
+                image,
+                caller: caller.clone(),
+                changes: written.response.changes.clone(),
+                is_dry_run: write.dry_run,
+            };
+            // A verdict on a change that cannot commit would let its author probe others' traffic.
+            if let (Some(cause), false) = (&candidate.validated.must_wait, write.dry_run) {
+                return Err(Proposed::No.mark(refused(cause)));
+            }
+            written.is_staged = candidate.validated.is_staged;
+            written.assessed = assessor.assess(candidate).await;
+            // The verdict holds only for the config that was assessed.
+            request.base = (needs_base || written.is_staged).then_some(revision);
+            request.accepted = std::mem::take(&mut written.assessed.accepted);
+            write.deadline = self.deadline_after(assessor);
+        } else if write.dry_run && has_effect {
+            let validated = self.dry_run(image, command, request.clone()).await?;
+            written.is_staged = validated.is_staged;
+        }
+        let mut version = None;
+        if has_effect && !write.dry_run && !written.assessed.is_refused() {
+            let committed = history::commit(server, caller, txn, &request, write.deadline);
+            let Some(outcome) = committed.await? else {
+                return Ok(None);
+            };
+            version = Some(outcome.config_revision);
+            written.response.config_revision = outcome.config_revision.0;
+            written.response.revision = outcome.revision;
+            written.is_staged = self.is_staged(outcome.config_revision, write).await;
+        }
+        if let Some(assessor) = &write.assessor {
+            assessor.remember(&mut written.assessed, &request, version);
+        }
+        Ok(Some(written))
+    }
+
+    /// The time of an assessment counts against the client's timeout, but not as waiting for a
+    /// leader.
+    fn deadline_after(&self, assessor: &Assessor) -> LeaderDeadline {
+        let mut rest = Request::new(());
+        if let Some(left) = assessor.time_left() {
+            rest.set_timeout(left);
+        }
+        self.server.leader_deadline(rest.metadata())
+    }
+
+    async fn dry_run(
+        &self,
+        image: Image,
+        command: Command,
+        request: ChangeRequest,
+    ) -> Result<DryRun, Status> {
+        let admission = Arc::clone(self.admission);
+        let check = move || admission.dry_run(&image, command, &request);
+        let validated = match tokio::task::spawn_blocking(check).await {
+            Ok(result) => result.map_err(|refusal| refused(&refusal.message)),
+            Err(join_error) => Err(Status::internal(format!(
+                "skein: config validation failed unexpectedly: {join_error}"
+            ))),
+        };
+        validated.map_err(|status| Proposed::No.mark(status))
+    }
+
+    /// Whether the leader staged a committed version, which it may have done by policy.
+    async fn is_staged(&self, number: ConfigRevision, write: &ConfigWrite) -> bool {
+        let mut image = self.server.store().image();
+        if image.config_revision() < number {
+            let caught_up = self.server.linearizable_image(write.deadline).await;
+            image = caught_up.unwrap_or(image);
+        }
+        match history::version(&image, number) {
+            Some(version) => version.origin == Origin::Staged,
+            None => matches!(
+                write.request.delivery,
+                history::Delivery::Default { rollout: true, .. }
+            ),
+        }
+    }
+}
+
+fn check_expected(image: &Image, expected: Option<ConfigRevision>) -> Result<(), Status> {
+    let current = image.config_revision();
+    match expected {
+        Some(expected) if expected != current => Err(Proposed::No.mark(Status::aborted(format!(
+            "skein: the config is at revision {current}, but the change was planned at \
+             {expected}; nothing was changed, try again"
+        )))),
+        _ => Ok(()),
+    }
+}

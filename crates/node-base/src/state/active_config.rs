@@ -1,0 +1,110 @@
+//! The config that the proxy is running, and the state of its listeners.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use model::{ConfigRevision, MeshId};
+use proxy_config::Compiled;
+use proxy_config::compiled::{Edition, ResourceName};
+
+use crate::state::hold::Hold;
+
+/// The config that the proxy is running.
+#[derive(Clone)]
+pub struct ActiveConfig {
+    /// The compiled config, with the diagnostics of resources that failed to compile.
+    pub compiled: Compiled,
+    /// The mesh that the config belongs to.
+    pub mesh_id: Option<MeshId>,
+    /// It is from the node's disk, which does not record which resources were rejected.
+    pub is_from_disk: bool,
+    /// Why the node does not run a newer config.
+    pub hold: Option<Hold>,
+    pub canaries: Canaries,
+    /// The result of opening each listener.
+    pub listeners: Vec<ListenerStatus>,
+    /// Those of the first listeners of this process that have never been open.
+    pub never_opened: BTreeSet<ResourceName>,
+}
+
+/// Whether one listener of the config is open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListenerStatus {
+    pub name: ResourceName,
+    /// The configured address.
+    pub bind: SocketAddr,
+    /// The bound address, or why the listener could not be opened or changed.
+    pub result: Result<SocketAddr, String>,
+}
+
+/// The Services whose Settings a roll-out gives to only one instance on this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Canaries {
+    /// The store has not confirmed the config yet, so any Service may be among them.
+    Unknown,
+    /// By `name` or `namespace/name`.
+    Of(BTreeSet<String>),
+}
+
+impl Canaries {
+    pub const NONE: Self = Self::Of(BTreeSet::new());
+
+    pub fn contains(&self, service: &ResourceName) -> bool {
+        match self {
+            Self::Unknown => true,
+            Self::Of(services) => services.contains(&service.to_string()),
+        }
+    }
+}
+
+impl ActiveConfig {
+    /// A last-known-good config whose listeners are yet to be opened.
+    pub fn from_disk(compiled: Compiled, mesh_id: Option<MeshId>) -> Self {
+        Self {
+            compiled,
+            mesh_id,
+            is_from_disk: true,
+            hold: None,
+            canaries: Canaries::Unknown,
+            listeners: Vec::new(),
+            never_opened: BTreeSet::new(),
+        }
+    }
+
+    pub fn revision(&self) -> ConfigRevision {
+        self.compiled.config.config_revision
+    }
+
+    /// Whether this is a committed config, as opposed to the empty one of a new node.
+    pub fn has_config(&self) -> bool {
+        self.revision().0 > 0
+    }
+
+    /// The mesh's edition, if there is a later one to switch to.
+    pub fn outdated_edition(&self) -> Option<Edition> {
+        Some(self.compiled.config.edition()).filter(|it| self.has_config() && *it < Edition::LATEST)
+    }
+
+    pub fn has_failed_listeners(&self) -> bool {
+        self.listeners.iter().any(|it| it.result.is_err())
+    }
+
+    /// Records new listener results. One that is added beside others, or fails to change, does not
+    /// count as never opened: it must not take a serving node out of service.
+    pub fn set_listeners(&mut self, listeners: Vec<ListenerStatus>) {
+        let counts =
+            |name: &&ResourceName| self.listeners.is_empty() || self.never_opened.contains(*name);
+        let failed = listeners.iter().filter(|it| it.result.is_err());
+        let never_opened = failed.map(|it| &it.name).filter(counts);
+        self.never_opened = never_opened.cloned().collect();
+        self.listeners = listeners;
+    }
+
+    pub fn log_failed_listeners(&self) {
+        for outcome in &self.listeners {
+            if let Err(error) = &outcome.result {
+                tracing::error!(listener = %outcome.name, fault = %error, "a listener is not open");
+            }
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The edition that a mesh started with, which applies unless its Defaults name another.
+//!
+//! It is recorded with the first config version, and is not itself config, so that no `apply` or
+//! rollback takes it away. A mesh that was configured under 0.1 or 0.2 has no record.
+
+use model::Version;
+use node_base::state::records::{self, Change};
+use proxy_client::HttpsProxy;
+use proxy_config::ConfigSet;
+use proxy_config::compiled::Edition;
+use store_mvcc::Image;
+
+/// Only records below `rollout/` can be committed with a version, and survive a client's delete.
+const KEY: &str = "rollout/first-edition";
+
+/// The edition that the mesh of `image` started with.
+pub fn first(image: &Image) -> Edition {
+    records::get(image, KEY)
+        .and_then(|it| it.decode())
+        .unwrap_or_default()
+}
+
+/// The edition that applies with `config`.
+pub(crate) fn of(image: &Image, config: &ConfigSet) -> Edition {
+    config.edition().unwrap_or_else(|| first(image))
+}
+
+/// Adds the record to those of the version that follows `image`, if that is the first.
+pub(crate) fn record_if_first(change: Change, image: &Image) -> Change {
+    let has_editions = image.cluster_version() >= Version { major: 0, minor: 3 };
+    match has_editions && image.config_revision().0 == 0 {
+        true => change.put(KEY, &Edition::V0_3, None),
+        false => change,
+    }
+}
+
+/// Sets the defaults that belong to the whole process. A config's filters may call out as soon as
+/// it is applied, so this comes first.
+pub fn activate(edition: Edition) {
+    HttpsProxy::allow_inherited(edition >= Edition::V0_3);
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::{Command, Proposal, SetVersionOp};
+
+    use super::*;
+    use crate::history::testing::{Recorder, key};
+
+    #[test]
+    fn a_mesh_that_had_a_config_before_its_upgrade_keeps_the_old_edition() {
+        for (has_config, minor, expected) in [
+            (false, 3, Edition::LATEST),
+            (false, 2, Edition::V0_2),
+            (true, 3, Edition::V0_2),
+        ] {
+            let mut store = Recorder::default();
+            if has_config {
+                store.set(&[(key(0), "{}".into())].into());
+            }
+            let mut apply = |command| {
+                store
+                    .machine
+                    .apply(&Proposal::internal(command))
+                    .result
+                    .unwrap();
+                store.machine.image()
+            };
+            let (version, downgrade) = (Version { major: 0, minor }, false);
+            let image = apply(Command::SetClusterVersion(SetVersionOp {
+                version,
+                downgrade,
+            }));
+            let image = apply(record_if_first(Change::new(), &image).into_command());
+            assert_eq!(first(&image), expected);
+        }
+    }
+}

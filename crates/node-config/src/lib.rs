@@ -1,0 +1,19 @@
+//! The path of a config change: admission on the leader, then activation on every node.
+//!
+//! `admission` validates a change before it is proposed. Once it commits, a `source` yields it,
+//! `node-proxy` applies it, and `persist` saves it as the last-known-good config.
+//! `history` records each version, `staging` holds one back during a roll-out, `safety` quarantines
+//! one that crashes this node, and `plugins` manages the modules that a config refers to.
+
+#![allow(missing_docs, reason = "items are public only for the crates above")]
+
+pub mod admission;
+pub mod cache;
+pub mod edition;
+pub mod history;
+pub mod persist;
+pub mod plugins;
+pub mod safety;
+pub mod source;
+pub mod staging;
+pub mod store_source;

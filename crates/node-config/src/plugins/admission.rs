@@ -1,0 +1,214 @@
+//! The leader's checks of writes that concern plugins, whichever client makes them.
+//!
+//! Together they ensure that every Plugin's module is complete in the store, loads, and accepts the
+//! config of each filter that runs it. Only what a write changes is checked.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use model::{MODULE_PREFIX, Version};
+use proxy_config::filter::wasm::Wasm;
+use proxy_config::filter::{FilterId, FilterKind};
+use proxy_config::resource::Spec;
+use proxy_config::{
+    ConfigSet, Diagnostic, Kind, MODULE_BYTES_MAX, ModuleId, Resource, ResourceId, Validated,
+};
+use store_mvcc::{DeleteOp, Image, KeyRange, Op, PutOp};
+
+use crate::plugins::chunks;
+
+/// The first version with plugins.
+const SINCE: Version = Version { major: 0, minor: 2 };
+
+/// Checks the writes to chunks in `ops`, after which the config would be `config`.
+pub(crate) fn check_chunk_writes(image: &Image, ops: &[Op], config: &ConfigSet) -> Vec<Diagnostic> {
+    let check = |op: &Op| match op {
+        Op::Put(put) if put.key.starts_with(MODULE_PREFIX.as_bytes()) => {
+            Vec::from_iter(put_error(image, put, config))
+        }
+        Op::Delete(delete) if delete.range.intersects_prefix(MODULE_PREFIX.as_bytes()) => {
+            Vec::from_iter(delete_error(image, delete, config))
+        }
+        Op::Txn(nested) => [&nested.success, &nested.failure]
+            .map(|ops| check_chunk_writes(image, ops, config))
+            .concat(),
+        Op::Range(_) | Op::Put(_) | Op::Delete(_) => Vec::new(),
+    };
+    // One error is enough, and each costs a digest.
+    let mut errors = ops.iter().map(check);
+    errors.find(|errors| !errors.is_empty()).unwrap_or_default()
+}
+
+fn put_error(image: &Image, put: &PutOp, config: &ConfigSet) -> Option<Diagnostic> {
+    let reject = |text: &str| Some(diagnostic(String::from_utf8_lossy(&put.key), "", text));
+    let mesh = image.cluster_version();
+    if mesh < SINCE {
+        return reject(&format!(
+            "plugins need every node at version {SINCE} or newer, and the mesh is at {mesh}; \
+             upgrade the older nodes first"
+        ));
+    }
+    let Some(module) = ModuleId::of_chunk(&put.key) else {
+        return reject(&format!(
+            "not the key of a chunk; write {MODULE_PREFIX}NAMESPACE/SHA256/INDEX with an index of \
+             four digits, or use `skein plugin add`"
+        ));
+    };
+    if put.lease != 0 {
+        return reject("a chunk cannot have a lease; write it without one");
+    }
+    if put.ignore_value || image.get(&put.key).is_some_and(|kv| kv.value == put.value) {
+        return None;
+    }
+    let range = KeyRange::prefix(module.prefix());
+    let others = image.live(&range).filter(|kv| kv.key != put.key);
+    if others.map(|kv| kv.value.len()).sum::<usize>() + put.value.len() > MODULE_BYTES_MAX {
+        return reject(&format!(
+            "the module would be larger than {} MiB; build a smaller one",
+            MODULE_BYTES_MAX >> 20
+        ));
+    }
+    in_use_error(image, config, |used| *used == module)
+}
+
+fn delete_error(image: &Image, delete: &DeleteOp, config: &ConfigSet) -> Option<Diagnostic> {
+    in_use_error(image, config, |used| {
+        let range = KeyRange::prefix(used.prefix());
+        let mut chunks = image.live(&range);
+        chunks.any(|kv| delete.range.contains(&kv.key))
+    })
+}
+
+/// The error for a write that changes the module of a Plugin. A damaged module is not protected, so
+/// that it can be uploaded again.
+fn in_use_error(
+    image: &Image,
+    config: &ConfigSet,
+    is_changed: impl Fn(&ModuleId) -> bool,
+) -> Option<Diagnostic> {
+    let is_broken_by_write =
+        |module: ModuleId| is_changed(&module) && chunks::read(image, &module).is_ok();
+    let mut plugins = config.of_kind(Kind::Plugin);
+    let plugin = plugins.find(|plugin| plugin.module().is_some_and(is_broken_by_write))?;
+    let text = "the write would change or delete chunks of this plugin's module; remove the plugin \
+                first, or add a new version with `skein plugin add`";
+    Some(diagnostic(plugin.id(), "", text))
+}
+
+/// What must be checked against one module.
+#[derive(Default)]
+struct Checks<'a> {
+    /// The Plugins that newly name it.
+    plugins: Vec<&'a Resource>,
+    /// One filter for each of the distinct new settings.
+    filters: Vec<NewFilter>,
+}
+
+struct NewFilter {
+    id: Arc<FilterId>,
+    settings: Arc<Wasm>,
+}
+
+/// Loads the modules of the Plugins and `wasm` filters that differ between two configs. It runs
+/// their start-up code, within its CPU and memory limits.
+pub(crate) fn check_config(
+    image: &Image,
+    before: &Validated,
+    after: &Validated,
+) -> Vec<Diagnostic> {
+    let (old, new) = (before.resources(), after.resources());
+    let mut by_module = BTreeMap::<ModuleId, Checks<'_>>::new();
+    for id in new.changed_since(old) {
+        if let Some(plugin) = new.resource(&id)
+            && let Some(module) = plugin.module()
+            && old.resource(&id).is_none_or(|old| old.spec != plugin.spec)
+        {
+            by_module.entry(module).or_default().plugins.push(plugin);
+        }
+    }
+    for filter in after.wasm_filters_changed_since(before) {
+        if let FilterKind::Wasm(settings) = &filter.kind
+            && let Some(module) = module_of(settings, new)
+        {
+            let filters = &mut by_module.entry(module).or_default().filters;
+            if filters.iter().all(|known| known.settings != *settings) {
+                let (id, settings) = (filter.id.clone(), settings.clone());
+                filters.push(NewFilter { id, settings });
+            }
+        }
+    }
+    let errors = by_module.iter();
+    errors
+        .flat_map(|(module, checks)| checks.run(image, module))
+        .collect()
+}
+
+fn module_of(settings: &Wasm, config: &ConfigSet) -> Option<ModuleId> {
+    let id = ResourceId {
+        kind: Kind::Plugin,
+        name: settings.plugin.name.clone(),
+    };
+    config.resource(&id)?.module()
+}
+
+impl Checks<'_> {
+    fn run(&self, image: &Image, id: &ModuleId) -> Vec<Diagnostic> {
+        let module = chunks::read(image, id)
+            .map_err(|error| format!("{error}; upload it with `skein plugin add NAME FILE`"));
+        let plugins = self.plugins.iter();
+        let errors: Vec<_> = plugins
+            .filter_map(|plugin| match &module {
+                Ok(module) => plugin_error(plugin, module),
+                Err(text) => Some(diagnostic(plugin.id(), "sha256", text)),
+            })
+            .collect();
+        if !errors.is_empty() || self.filters.is_empty() {
+            return errors;
+        }
+        let settings = self.filters.iter().map(|filter| &*filter.settings);
+        let results = module.and_then(|module| {
+            proxy_wasm::check_configs(&module, settings).map_err(|error| error.to_string())
+        });
+        let error_of = |(index, filter): (usize, &NewFilter)| {
+            let text = match &results {
+                Ok(results) => results[index].as_ref().err()?.to_string(),
+                Err(text) => text.clone(),
+            };
+            Some(filter_diagnostic(&filter.id, &text))
+        };
+        let filters = self.filters.iter().enumerate();
+        filters.filter_map(error_of).collect()
+    }
+}
+
+fn plugin_error(plugin: &Resource, module: &[u8]) -> Option<Diagnostic> {
+    let size = module.len();
+    if matches!(&plugin.spec, Spec::Plugin(spec) if spec.size.0 != size as u64) {
+        let text = format!("the module has {size} bytes; write {size}B");
+        return Some(diagnostic(plugin.id(), "size", &text));
+    }
+    let error = proxy_wasm::validate(module).err()?;
+    Some(diagnostic(plugin.id(), "", &error.to_string()))
+}
+
+fn filter_diagnostic(filter: &FilterId, text: &str) -> Diagnostic {
+    let route = filter.route.as_ref().map(|key| format!("routes[{key}]."));
+    let path = format!("{}filters", route.unwrap_or_default());
+    let text = format!("filter `{}`: {text}", filter.name);
+    diagnostic(&filter.resource, &path, &text)
+}
+
+/// `text` has the form `problem; remedy`.
+fn diagnostic(resource: impl ToString, path: &str, text: &str) -> Diagnostic {
+    let (message, remedy) = text.rsplit_once("; ").unwrap_or((text, ""));
+    Diagnostic {
+        resource: resource.to_string(),
+        path: path.to_owned(),
+        message: message.to_owned(),
+        remedy: remedy.to_owned(),
+        location: None,
+    }
+}

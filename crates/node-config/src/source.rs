@@ -1,0 +1,45 @@
+//! The interface through which committed config reaches the reconciler.
+//!
+//! It names no store type, so a source need not be backed by a local store.
+
+use model::{ConfigRevision, MeshId};
+use node_base::state::active_config::Canaries;
+use proxy_config::compiled::Edition;
+use proxy_config::{ConfigSet, Validated};
+
+/// A stream of committed config revisions.
+pub trait ConfigSource: Send {
+    /// Waits until there may be a new revision. A source may skip revisions, repeat one, or yield
+    /// one that is older than the active config; the reconciler ignores what is not new.
+    ///
+    /// Must be cancel safe.
+    fn next(&mut self) -> impl Future<Output = ConfigUpdate> + Send;
+
+    /// The edition that the mesh of the last update started with.
+    fn first_edition(&self) -> Edition;
+
+    /// Discards any cached state, so that the next load starts from scratch.
+    fn invalidate(&mut self);
+}
+
+/// Announces a config revision. Its resources are loaded only if it is going to be applied.
+pub struct ConfigUpdate {
+    /// The mesh that the config belongs to. Revisions of different meshes are not comparable.
+    pub mesh_id: Option<MeshId>,
+    /// 0 if the mesh has no config yet.
+    pub revision: ConfigRevision,
+    /// Earlier updates may have been wrong, so this one applies regardless of its revision.
+    pub is_correction: bool,
+    /// They can change while the revision stays the same.
+    pub canaries: Canaries,
+    /// Loads this revision or a newer one. It runs on the blocking pool.
+    pub load: Box<dyn FnOnce() -> LoadedConfig + Send>,
+}
+
+/// The resources of one config revision.
+pub struct LoadedConfig {
+    pub revision: ConfigRevision,
+    pub resources: ConfigSet,
+    /// The linked form of `resources`, if the source has it. This saves linking them again.
+    pub linked: Option<Validated>,
+}

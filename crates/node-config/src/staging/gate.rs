@@ -1,0 +1,151 @@
+//! The rules for config changes: which start a roll-out, which end one, and which must wait.
+//!
+//! Admission calls the gate on the leader, and commits its records with the change.
+
+pub mod hold;
+
+use std::time::{Duration, SystemTime};
+
+use node_base::state::records::Change;
+use proxy_config::resource::RolloutPolicySpec;
+use proxy_config::{ConfigSet, Kind, Resource, ResourceId, parse_value};
+use rollout::{Command, Policy, Rollout, State};
+use store_mvcc::Image;
+use store_server::AdmissionError;
+
+use crate::history::Delivery;
+use crate::staging::policy::policy_of;
+use crate::staging::record::{self, Current};
+use crate::staging::scope;
+
+/// A config change that is about to become a version.
+pub(crate) struct Proposed<'a> {
+    pub(crate) delivery: Delivery,
+    pub(crate) author: &'a str,
+    pub(crate) message: &'a str,
+    pub(crate) accepted: &'a [rollout::Accepted],
+    /// The committed config.
+    pub(crate) before: &'a ConfigSet,
+    pub(crate) after: &'a ConfigSet,
+    pub(crate) now: SystemTime,
+}
+
+/// The record changes to commit with the version that follows `image`.
+///
+/// # Errors
+/// A roll-out is active, and the change does not end it.
+pub(crate) fn admit(image: &Image, change: &Proposed<'_>) -> Result<Change, AdmissionError> {
+    let version = image.config_revision().0 + 1;
+    let Some(current) = record::current(image) else {
+        return Ok(match start(version, change) {
+            Some(rollout) => record::store(Change::new(), image, &rollout),
+            None => Change::new(),
+        });
+    };
+    let mut ended = end(&current, change)?;
+    ended.reverted_in = Some(version);
+    ended.revert_error = None;
+    Ok(record::store(current.unchanged(), image, &ended))
+}
+
+/// Whether the change reaches the nodes in stages.
+pub(crate) fn is_staged(change: &Proposed<'_>) -> bool {
+    let Delivery::Default { rollout, .. } = change.delivery else {
+        return false;
+    };
+    (rollout || policy(change).stage_by_default) && changed(change).next().is_some()
+}
+
+/// Whether the policy requires stages, which only an administrator may then skip.
+pub fn stages_by_default(image: &Image) -> bool {
+    policy_of(stored_policy(image).as_ref()).stage_by_default
+}
+
+fn stored_policy(image: &Image) -> Option<Resource> {
+    let key = RolloutPolicySpec::id().key();
+    parse_value(&key, &image.get(key.as_bytes())?.value).ok()
+}
+
+/// Rejects a downgrade during a roll-out, to a version that could not continue it.
+pub(crate) fn check_downgrade(image: &Image) -> Result<(), AdmissionError> {
+    record::current(image).map_or(Ok(()), |current| {
+        let message = format!(
+            "version {} is being rolled out; finish or abort that before the downgrade",
+            current.version()
+        );
+        Err(AdmissionError { message })
+    })
+}
+
+/// The roll-out that the change starts, if any.
+fn start(version: u64, change: &Proposed<'_>) -> Option<Rollout> {
+    let Delivery::Default { confirm_within, .. } = change.delivery else {
+        return None;
+    };
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let describe = || rollout::Change {
+        version,
+        author: change.author.to_owned(),
+        message: change.message.to_owned(),
+        confirm_within_ms: confirm_within.map(millis),
+        accepted: change.accepted.to_vec(),
+        ..scope::describe(change.before, change.after)
+    };
+    let now = record::unix_ms(change.now);
+    if is_staged(change) {
+        return Some(Rollout::staged(describe(), policy(change), now));
+    }
+    confirm_within.map(|_| Rollout::unstaged(describe(), now))
+}
+
+/// The final state of the active roll-out, which the change undoes.
+fn end(current: &Current, change: &Proposed<'_>) -> Result<Rollout, AdmissionError> {
+    let rollout = &*current.rollout;
+    let command = match change.delivery {
+        Delivery::Default { .. } | Delivery::PartialRollback => return Err(refusal(rollout)),
+        // The decision was stored first, and keeps its reason.
+        _ if rollout.is_undone() => return Ok(rollout.clone()),
+        Delivery::AllNow => Command::Supersede,
+        Delivery::Rollback | Delivery::Revert => Command::Abort,
+    };
+    let ended = rollout.command(command, change.author, record::unix_ms(change.now));
+    ended.map_err(|error| AdmissionError {
+        message: error.to_string(),
+    })
+}
+
+fn refusal(rollout: &Rollout) -> AdmissionError {
+    let version = rollout.change.version;
+    let replace = format!("or use --all-now to replace version {version} on all nodes at once");
+    let message = match rollout.state {
+        _ if rollout.revert_error.is_some() => rollout.summary(),
+        _ if rollout.is_undone() => {
+            format!("the roll-out of version {version} is being reverted; try again in a moment")
+        }
+        State::AwaitingConfirmation => format!(
+            "version {version} awaits confirmation; keep it with `skein config confirm`, undo it \
+             with `skein rollout abort`, {replace}"
+        ),
+        _ => format!(
+            "the roll-out of version {version} is in progress; wait for it (`skein rollout \
+             status`), end it with `skein rollout promote --all-now` or `skein rollout abort`, \
+             {replace}"
+        ),
+    };
+    AdmissionError { message }
+}
+
+/// The policy from before the change, which thus cannot weaken its own checks.
+fn policy(change: &Proposed<'_>) -> Policy {
+    let stored = change.before.resource(&RolloutPolicySpec::id());
+    policy_of(stored.map(|resource| &**resource))
+}
+
+/// The changed resources that the proxy runs.
+fn changed<'a>(change: &Proposed<'a>) -> impl Iterator<Item = ResourceId> + use<'a> {
+    let changed = change.after.changed_since(change.before);
+    changed.filter(|id| id.kind != Kind::RolloutPolicy)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,136 @@
+//! Keeps this node's member record up to date, and detects its removal from the store cluster.
+//!
+//! A node that was removed while it was offline is never contacted, so a member without a leader
+//! asks whether it is still a member. Errors are logged once and then shown in the status. Only the
+//! leader changes the membership.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use model::MeshId;
+use store_raft::{Member, RaftStatus};
+use store_server::JoinError;
+
+use crate::membership::Membership;
+use crate::membership::rejoin::other_peers;
+
+/// How long a member goes without a leader before it checks its membership. Elections take less.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay after a request that got no response.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The delay after a rejection, which persists until something changes.
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Whether this node has ever been a member, according to its disk. Only members receive log
+/// entries.
+pub(super) fn was_member(status: &RaftStatus) -> bool {
+    status.is_member() || (status.mesh_id.is_some() && status.last_log > 0)
+}
+
+impl Membership {
+    /// Updates this node's member record and monitors its membership. Returns if it is removed.
+    pub(super) async fn maintain_record(&self) {
+        let member = self.info.member();
+        // Update the record only once per start, so that an operator's later changes are kept.
+        let mut recorded = false;
+        loop {
+            let mut status = self.store.status_watch();
+            let current = status.borrow_and_update().clone();
+            recorded |= current.member(member.id) == Some(&member);
+            if recorded {
+                if current.leader.is_some() {
+                    self.set_error(None);
+                    let lost = status.wait_for(|current| current.leader.is_none()).await;
+                    if lost.is_err() {
+                        return;
+                    }
+                }
+                let has_leader = status.wait_for(|current| current.leader.is_some());
+                let limit = LEADERLESS_TIMEOUT.max(2 * self.info.options.timings.election_max);
+                if tokio::time::timeout(limit, has_leader).await.is_ok() {
+                    continue;
+                }
+            }
+            let Some(mesh) = current.mesh_id else { return };
+            match self.confirm_membership(&member, mesh).await {
+                Ok(()) => recorded = true,
+                // The peer port accepted the identity, so no operator has removed this server.
+                Err(JoinError::Removed(_)) if self.enrolled.is_some() => {
+                    self.store.retire();
+                    return self.status.send_modify(|status| status.needs_new_id = true);
+                }
+                // The keeper of the credentials reports this.
+                Err(JoinError::Revoked(_)) => return self.store.retire(),
+                Err(JoinError::Removed(reason)) => {
+                    tracing::error!(fault = %reason, "removed from the mesh");
+                    self.set_error(Some(reason));
+                    self.store.retire();
+                    return;
+                }
+                Err(JoinError::Refused(reason)) => {
+                    if self.set_error(Some(reason.clone())) {
+                        tracing::warn!(
+                            fault = %reason,
+                            "the mesh rejected this node's new addresses"
+                        );
+                    }
+                    tokio::time::sleep(REFUSED_RETRY_DELAY).await;
+                }
+                Err(JoinError::Unavailable(reason)) => {
+                    tracing::debug!(why = reason, "no node has confirmed this node's membership");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    async fn confirm_membership(&self, member: &Member, mesh: MeshId) -> Result<(), JoinError> {
+        // Try the local store first: it may be the leader, or know the leader.
+        let mut peer_addrs = vec![member.peer_addr.clone()];
+        peer_addrs.extend(other_peers(
+            &self.info,
+            &self.gossip,
+            self.enrolled.as_ref(),
+        ));
+        peer_addrs.extend(
+            self.store
+                .status()
+                .members()
+                .map(|other| other.peer_addr.clone()),
+        );
+        let mut seen = BTreeSet::new();
+        peer_addrs.retain(|address| seen.insert(address.clone()));
+        let joined =
+            store_server::request_rejoin(self.store.peer_tls(), &peer_addrs, member, mesh).await?;
+        tracing::debug!(members = joined.members.len(), "still a member");
+        Ok(())
+    }
+
+    /// Sets or clears the membership error. Returns whether it changed.
+    fn set_error(&self, error: Option<String>) -> bool {
+        self.status.send_if_modified(|status| {
+            let is_new = status.error != error;
+            status.error = error;
+            is_new
+        })
+    }
+
+    /// Passes the gossiped peer addresses of live nodes to the store, until gossip stops.
+    pub(super) async fn sync_addresses(&self) {
+        let mut peers = self.gossip.peers();
+        loop {
+            let current = peers.borrow_and_update().clone();
+            let addresses: BTreeMap<_, _> = current
+                .alive()
+                .filter_map(|peer| {
+                    let identity = &peer.metadata.identity;
+                    Some((identity.node_id, identity.peer()?.to_string()))
+                })
+                .collect();
+            self.store.set_gossiped_addresses(addresses);
+            if peers.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}

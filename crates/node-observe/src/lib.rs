@@ -1,0 +1,10 @@
+//! Status, metrics, events, the views of the dashboard and the CLI, and the roll-outs that they drive.
+
+#![allow(missing_docs, reason = "items are public only for the crates above")]
+
+pub mod checkup;
+pub mod events;
+pub mod rollouts;
+pub mod status;
+pub mod views;
+pub mod vitals;

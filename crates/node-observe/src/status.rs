@@ -1,0 +1,15 @@
+//! What a node reports: gossiped metadata, mesh status, metrics and event logs.
+//!
+//! This module only observes. Other tasks write to their own `watch` channels and never call it.
+
+mod agents;
+pub mod board;
+pub mod events;
+pub mod handle;
+pub mod load;
+pub mod metadata;
+pub mod metrics;
+mod process;
+pub mod publish;
+mod revision_clock;
+mod voters;

@@ -1,0 +1,230 @@
+//! A read-only view of the whole node, from which all status reports are built.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use control_api::v1;
+use lifecycle::TaskFailure;
+use mesh_gossip::{Gossip, NodeMetadata, NodeState, RefusedResource, Warning};
+use model::ConfigRevision;
+use node_base::net::certificates::Certificates;
+use node_base::state::active_config::ActiveConfig;
+use node_base::state::info::NodeInfo;
+use node_base::state::store::StoreHandle;
+use node_mesh::membership::MembershipStatus;
+use node_proxy::discovery::dns;
+use node_proxy::discovery::registrations::Registrations;
+use node_services::problems::Problems;
+use node_trust::identity::local::LocalIdentity;
+use proxy_dns::DnsDiscovery;
+use proxy_server::{ClusterError, FilterError};
+use store_mvcc::Image;
+use store_raft::{RaftStatus, Role, Store};
+use tokio::sync::watch;
+
+use crate::status::board::{Inputs, StatusBoard};
+use crate::status::load::Load;
+use crate::status::{metadata, voters};
+
+/// The most invalid registrations that are gossiped. The metrics have the full count.
+const REGISTRATION_WARNINGS_MAX: usize = 3;
+/// The same for containers. `skein doctor` lists more.
+const CONTAINER_WARNINGS_MAX: usize = 3;
+
+/// Everything that the status is derived from.
+pub struct StatusSources {
+    pub info: Arc<NodeInfo>,
+    pub store: StoreHandle,
+    pub gossip: Arc<Gossip>,
+    pub certificates: Certificates,
+    pub identity: Option<LocalIdentity>,
+    pub registrations: Arc<Registrations>,
+    pub dns: Arc<DnsDiscovery>,
+    pub services: Problems,
+    pub active: watch::Receiver<Arc<ActiveConfig>>,
+    pub challenge_revision: watch::Receiver<i64>,
+    pub cluster_errors: watch::Receiver<Vec<ClusterError>>,
+    pub filter_errors: watch::Receiver<Vec<FilterError>>,
+    pub membership: watch::Receiver<MembershipStatus>,
+    pub load: watch::Receiver<Load>,
+    pub task_failures: watch::Receiver<Vec<TaskFailure>>,
+}
+
+/// The mesh status, and what it means for the quorum.
+pub struct MeshHealth {
+    pub status: v1::StatusResponse,
+    /// On an agent, only the leader and the voters' ids are set.
+    pub(crate) raft: RaftStatus,
+    pub failure_tolerance: Option<usize>,
+}
+
+/// Builds status reports on demand. Cheap to clone. The sources are visible only inside `status`.
+#[derive(Clone)]
+pub struct StatusHandle {
+    pub(super) sources: Arc<StatusSources>,
+    pub(super) board: Arc<StatusBoard>,
+}
+
+impl StatusHandle {
+    pub fn new(sources: StatusSources) -> Self {
+        Self {
+            sources: Arc::new(sources),
+            board: Arc::default(),
+        }
+    }
+
+    /// What this node gossips about itself.
+    pub fn metadata(&self) -> NodeMetadata {
+        let sources = &*self.sources;
+        let active = sources.active.borrow().clone();
+        let refused = self.refused(&active);
+        let load_percent = sources.load.borrow().published_percent;
+        let identity = metadata::identity(&sources.info, sources.gossip.address());
+        // After a restore, an agent is in the new mesh before it runs that mesh's config. Peers
+        // would take the old revision for a committed one.
+        let is_foreign = sources.info.is_agent() && active.mesh_id != identity.mesh_id;
+        let raft = sources.store.get().map(|store| store.status());
+        let leading = raft.filter(|raft| raft.role == Role::Leader && raft.quorum);
+        let state = NodeState {
+            config_revision: match is_foreign {
+                true => ConfigRevision::default(),
+                false => active.revision(),
+            },
+            refused_count: refused.len(),
+            refused,
+            warnings: self.warnings(),
+            listeners: active.listeners.iter().map(metadata::listener).collect(),
+            listener_count: active.listeners.len(),
+            store_fault: self.store_error(),
+            store_stopped: sources.store.state().stop_reason().is_some(),
+            workers: sources.info.options.workers,
+            load_percent,
+            challenge_revision: *sources.challenge_revision.borrow(),
+            quorum: leading.as_ref().map(voters::describe),
+        };
+        NodeMetadata { identity, state }
+    }
+
+    /// The status of every node, as seen from this one.
+    pub fn mesh_status(&self) -> v1::StatusResponse {
+        self.mesh_health().status
+    }
+
+    /// The same, with the voters of that moment.
+    pub fn mesh_health(&self) -> MeshHealth {
+        let info = &self.sources.info;
+        let peers = self.sources.gossip.peers().borrow().clone();
+        let store = self.sources.store.get();
+        let not_open = || RaftStatus::not_open(info.id, info.mesh_id());
+        let mut raft = store.as_ref().map_or_else(not_open, Store::status);
+        let quorum = match info.is_agent() {
+            true => voters::adopt_gossiped(&peers, &mut raft).unwrap_or_default(),
+            false => voters::describe(&raft),
+        };
+        let status = self.board.status(&Inputs {
+            local: &self.metadata(),
+            raft: &raft,
+            voters: &quorum.voters,
+            peers: &peers,
+            image: &store.as_ref().map_or_else(Image::default, Store::image),
+            quota_bytes: info.options.limits.quota_bytes,
+            started: info.started,
+            now: Instant::now(),
+        });
+        let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
+        MeshHealth {
+            failure_tolerance: control_api::failure_tolerance(&status, &voters),
+            status,
+            raft,
+        }
+    }
+
+    /// The newest config revision that the local store or any peer is known to have.
+    pub fn newest_revision(&self) -> ConfigRevision {
+        let local = self.sources.store.config_revision();
+        let received = self.sources.info.received_revision().unwrap_or_default();
+        local.max(received).max(self.board.newest())
+    }
+
+    /// Whether this node is a member of the store cluster, or an agent that has reached a server.
+    pub fn has_joined(&self) -> bool {
+        let store = self.sources.store.get();
+        store.is_some_and(|store| store.status().is_member())
+            || self.sources.info.received_revision().is_some()
+    }
+
+    /// Whether this node runs `revision` because a roll-out has not reached it.
+    pub fn is_waiting(&self, revision: ConfigRevision) -> bool {
+        self.board
+            .waiting()
+            .contains(&self.sources.info.options.name, revision)
+    }
+
+    /// Set while another mesh takes this node's address for one of its own.
+    pub fn other_mesh_warning(&self) -> Option<String> {
+        self.sources.identity.as_ref()?.other_mesh_warning()
+    }
+
+    /// The most serious problem of the control plane, if any. The proxy keeps serving regardless.
+    pub fn store_error(&self) -> Option<String> {
+        let sources = &*self.sources;
+        if let Some(address) = sources.gossip.peers().borrow().duplicate_id {
+            return Some(format!(
+                "another process at {address} has this node's id: a data directory was copied; \
+                 stop one of the two and empty its copy"
+            ));
+        }
+        let store = sources.store.state();
+        store
+            .stop_reason()
+            .or_else(|| store_server::state_error(&store.store()?))
+            .or_else(|| sources.membership.borrow().error.clone())
+            .or_else(|| store_server::import_warning(&store.store()?))
+            .or_else(|| sources.identity.as_ref()?.warning())
+            .or_else(|| sources.certificates.warning())
+            .or_else(|| sources.info.feed.as_ref()?.borrow().error.clone())
+            .or_else(|| {
+                let failures = sources.task_failures.borrow();
+                let TaskFailure { task, error } = failures.first()?;
+                Some(format!(
+                    "the task `{task}` exited: {error}; restart this node"
+                ))
+            })
+    }
+
+    /// A pin or a quarantine, the resources that failed to compile, the clusters whose TLS files
+    /// are unusable, and the filters that failed to start.
+    pub(super) fn refused(&self, active: &ActiveConfig) -> Vec<RefusedResource> {
+        let errors = self.sources.cluster_errors.borrow();
+        let clusters = errors.iter().map(|it| RefusedResource {
+            resource: format!("Cluster/{}", it.name),
+            fault: it.error.to_string(),
+        });
+        let rejected = active.compiled.rejected.iter().map(metadata::refused);
+        let errors = self.sources.filter_errors.borrow();
+        let filters = errors.iter().map(|it| RefusedResource {
+            resource: it.resource.to_string(),
+            fault: it.message.clone(),
+        });
+        let hold = active.hold.map(|it| it.refusal(active.revision()));
+        let refused = hold.into_iter().chain(rejected);
+        refused.chain(clusters).chain(filters).collect()
+    }
+
+    /// Invalid registrations and containers, and names that fail to resolve.
+    fn warnings(&self) -> Vec<Warning> {
+        let invalid = self.sources.registrations.errors(REGISTRATION_WARNINGS_MAX);
+        let invalid = invalid.iter().map(metadata::warning);
+        let containers = self.sources.services.of_containers().into_iter();
+        let containers = containers
+            .take(CONTAINER_WARNINGS_MAX)
+            .map(|fault| Warning {
+                about: "containers".to_owned(),
+                fault,
+            });
+        invalid
+            .chain(containers)
+            .chain(dns::warnings(&self.sources.dns))
+            .collect()
+    }
+}

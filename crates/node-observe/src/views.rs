@@ -1,0 +1,40 @@
+//! Views: the nodes' reports merged with status, config and history, as JSON.
+//!
+//! [`Views::query`] serves both the dashboard and `skein.report.v1.Views`. No view needs a quorum.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `query`, `service` | Dispatch, limits, and the gRPC service |
+//! | `parameters`, `context` | A query's parameters, and the local state at its moment |
+//! | `cache`, `topology`, `snapshot` | What is fetched once and shared between viewers |
+//! | `document` | Resources as YAML, and their diffs |
+//! | `certificates_part` | What this node reports about its certificates |
+//! | `settings` | The Settings of services, for several views |
+//! | the others | The views |
+
+mod cache;
+mod certificates;
+mod certificates_part;
+mod config;
+mod context;
+mod doctor;
+mod document;
+mod errors;
+mod events;
+mod explain;
+mod history;
+mod instances;
+mod overview;
+mod parameters;
+mod query;
+mod rollouts;
+mod service;
+mod services;
+mod settings;
+mod snapshot;
+mod topology;
+mod traffic;
+
+pub use certificates_part::CertificatesPart;
+pub use context::ViewSources;
+pub use query::Views;

@@ -1,0 +1,51 @@
+//! The `explain` view.
+
+use control_api::v1;
+use mesh_report::view::{Explain, ViewError};
+use proxy_config::Explanation;
+use tonic::Status;
+
+use crate::views::context::Context;
+use crate::views::parameters::Parameters;
+
+/// Explains a request with this node's config and live state, as `Mesh.Explain` does.
+pub(super) type Explainer =
+    Box<dyn Fn(v1::ExplainRequest) -> Result<Explanation, Status> + Send + Sync>;
+
+pub(super) fn build(
+    context: &Context,
+    explainer: &Explainer,
+    parameters: &Parameters,
+) -> Result<Explain, ViewError> {
+    let text = |name| parameters.text(name).unwrap_or_default().trim().to_owned();
+    if text("url").is_empty() {
+        let message = "`url` is missing; set it to a URL such as http://shop.example:8080/api";
+        return Err(ViewError::Invalid(message.to_owned()));
+    }
+    let headers = parameters.all("header").flat_map(str::lines);
+    let headers = headers.filter(|line| !line.trim().is_empty());
+    let request = v1::ExplainRequest {
+        url: text("url"),
+        host: text("host"),
+        headers: headers.map(header).collect::<Result<_, _>>()?,
+        method: text("method"),
+    };
+    let explanation = explainer(request).map_err(|status| {
+        ViewError::Invalid(status.message().trim_start_matches("skein: ").to_owned())
+    })?;
+    Ok(Explain {
+        origin: context.origin.clone(),
+        text: explanation.to_string(),
+        explanation: serde_json::to_value(explanation).expect("an explanation is plain data"),
+    })
+}
+
+fn header(line: &str) -> Result<v1::Header, ViewError> {
+    let (name, value) = line.split_once(':').unwrap_or_default();
+    let (name, value) = (name.trim().to_owned(), value.trim().to_owned());
+    if name.is_empty() || name.contains(char::is_whitespace) {
+        let message = "invalid `header`; write `name: value`, with no spaces in the name";
+        return Err(ViewError::Invalid(message.to_owned()));
+    }
+    Ok(v1::Header { name, value })
+}

@@ -1,0 +1,59 @@
+//! The `instances` view, from this node's registrations and gossip.
+
+use mesh_report::report::ReportRequest;
+use mesh_report::view::{Instances, ServiceInstances, ViewError};
+use node_mesh::reports::{Fetched, Reporters};
+use node_services::catalog::Catalog;
+
+use crate::views::context::Context;
+use crate::views::parameters::Parameters;
+use crate::views::settings;
+
+const DEFAULT_LIMIT: usize = 1000;
+
+/// Not cached, because a command may be waiting for a change.
+pub(super) async fn fetch(
+    reporters: &Reporters,
+    parameters: &Parameters,
+) -> Result<Fetched, ViewError> {
+    if parameters.choice("settings", &[("true", true), ("false", false)])? != Some(true) {
+        return Ok(Fetched::default());
+    }
+    let request = ReportRequest {
+        settings: true,
+        ..ReportRequest::default()
+    };
+    Ok(reporters.all(&request).await)
+}
+
+pub(super) fn build(
+    context: &Context,
+    catalog: &Catalog,
+    fetched: &Fetched,
+    parameters: &Parameters,
+) -> Result<Instances, ViewError> {
+    let wanted = parameters.text("service").map(|name| {
+        // A name without a namespace is in the default one.
+        name.split_once('/').unwrap_or(("default", name))
+    });
+    let all = context.active.compiled.config.services.values();
+    let mut selected = all.filter(|service| {
+        wanted.is_none_or(|wanted| wanted == (&*service.name.namespace, &*service.name.name))
+    });
+    let shown = selected.by_ref().take(parameters.limit(DEFAULT_LIMIT)?);
+    let mut settings = settings::by_service(&context.active.compiled.config, fetched);
+    let services = Vec::from_iter(shown.map(|service| ServiceInstances {
+        settings: settings.remove(&service.name),
+        ..catalog.describe(service)
+    }));
+    let omitted = selected.count();
+    if wanted.is_some() && services.len() + omitted == 0 {
+        let message = "there is no such service; see `skein services`";
+        return Err(ViewError::NotFound(message.to_owned()));
+    }
+    Ok(Instances {
+        origin: context.origin_of(fetched),
+        services,
+        omitted,
+    })
+}

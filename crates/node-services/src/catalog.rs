@@ -1,0 +1,118 @@
+//! Read access to the mesh's services, their addresses and their instances, as this node sees them.
+
+mod zone;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use mesh_report::view::{InstanceHealth, InstanceRow, ServiceInstances};
+use node_base::state::active_config::ActiveConfig;
+use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service, ServicePort};
+use proxy_server::{ProxyServer, ServiceListeners};
+use tokio::sync::watch;
+
+use crate::health::Conditions;
+
+/// Cheap to clone. No call blocks.
+#[derive(Clone)]
+pub struct Catalog {
+    pub proxy: Arc<ProxyServer>,
+    pub active: watch::Receiver<Arc<ActiveConfig>>,
+    pub listeners: watch::Receiver<Arc<ServiceListeners>>,
+    pub(crate) conditions: watch::Receiver<Conditions>,
+}
+
+/// A registered instance.
+pub(crate) struct Listed {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) condition: InstanceHealth,
+}
+
+impl Catalog {
+    /// The service's part of the `instances` view.
+    pub fn describe(&self, service: &Service) -> ServiceInstances {
+        let listed = self.instances_of(service);
+        let mut instances: Vec<_> = listed.iter().filter_map(Listed::row).collect();
+        instances.sort_by(|a, b| (&a.node, &a.address).cmp(&(&b.node, &b.address)));
+        let named = service.all_ports.iter().filter(|it| it.name.is_some());
+        ServiceInstances {
+            name: format!("{}/{}", service.name.namespace, service.name.name),
+            host: service.host(),
+            protocol: service.protocol.as_str().to_owned(),
+            address: self.listeners.borrow().address_of(&service.name),
+            ports: service.ports.to_vec(),
+            named_ports: named.map(ToString::to_string).collect(),
+            instances,
+            settings: None,
+        }
+    }
+
+    /// The service port of each node that has registered an instance, by the node's name.
+    pub fn service_ports(&self) -> BTreeMap<String, SocketAddr> {
+        let config = self.config();
+        let listed = config
+            .services
+            .values()
+            .flat_map(|it| self.instances_of(it));
+        let instances = listed.filter_map(|it| it.endpoint.instance);
+        instances.map(|it| (it.node.to_string(), it.via)).collect()
+    }
+
+    pub fn config(&self) -> Arc<CompiledConfig> {
+        Arc::clone(&self.active.borrow().compiled.config)
+    }
+
+    pub(crate) fn instances_of(&self, service: &Service) -> Vec<Listed> {
+        let mut seen = BTreeSet::new();
+        let all = service
+            .all_ports
+            .iter()
+            .flat_map(|it| self.instances_at(it));
+        all.filter(|it| seen.insert(it.endpoint.address)).collect()
+    }
+
+    /// The instances that offer this port.
+    fn instances_at(&self, port: &ServicePort) -> Vec<Listed> {
+        let key = &port.outbound.key;
+        let (cluster, conditions) = (self.proxy.cluster(key), self.conditions.borrow().clone());
+        let listed = |endpoint: &Endpoint| {
+            let condition = conditions.get(key).and_then(|it| it.get(&endpoint.address));
+            Listed {
+                endpoint: endpoint.clone(),
+                condition: condition.copied().unwrap_or_default(),
+            }
+        };
+        let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
+        endpoints.map(listed).collect()
+    }
+}
+
+impl Listed {
+    fn row(&self) -> Option<InstanceRow> {
+        let (endpoint, instance) = (&self.endpoint, self.endpoint.instance.as_ref()?);
+        Some(InstanceRow {
+            id: instance.id.to_string(),
+            node: instance.node.to_string(),
+            name: instance.name().into(),
+            address: instance.shown_address(),
+            isolated: instance.is_isolated(),
+            ports: instance
+                .details
+                .ports
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            zone: endpoint.zone.as_deref().unwrap_or_default().to_owned(),
+            weight: endpoint.weight,
+            labels: label_map(&endpoint.labels),
+            state: self.condition,
+        })
+    }
+}
+
+/// The labels as the API and the views carry them.
+pub(crate) fn label_map(labels: &Labels) -> BTreeMap<String, String> {
+    let pair = |name: &Arc<str>| Some((name.to_string(), labels.value(name)?.to_string()));
+    labels.names().filter_map(pair).collect()
+}

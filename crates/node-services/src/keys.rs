@@ -1,0 +1,13 @@
+//! The keys of a service: etcd's API, relayed by its node and authorized by a server.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `relay` | The node's side: passing a local connection's calls to a server |
+//! | `envelope`, `body` | A relayed call, and its response stream |
+//! | `access`, `account` | The server's side: what the call may do, and the etcd user that it runs as |
+
+pub mod access;
+pub(crate) mod account;
+mod body;
+pub mod envelope;
+pub(crate) mod relay;

@@ -1,0 +1,222 @@
+//! A server's guard for relayed calls: the node must be one that may run the Service, and the call
+//! runs as the service's etcd user.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mesh_identity::Role;
+use node_base::audit::AuditLog;
+use node_trust::identity::local::LocalIdentity;
+use node_trust::identity::verifier::{MeshCaller, Verdict, Verifier};
+use proxy_config::compiled::ResourceName;
+use proxy_config::resource::Spec;
+use proxy_config::{ConfigSet, Kind, ResourceId};
+use rpc::{Answering, Call, CommonName, Handler};
+use store_api::verdict::Proposed;
+use store_mvcc::Image;
+use store_server::{Operation, OwnLeasesOnly, StoreServer, reject, rejection};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::Response;
+use tonic::codegen::http::request::Parts;
+use tonic::metadata::MetadataMap;
+
+use super::envelope::PROBE_PATH;
+use super::{account, body};
+use crate::permission::{self, Candidate, LocalUser, Refusal};
+
+/// How often a call that is still open is authorized again.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// At this many parsed Services, the cache starts over.
+const PARSED_MAX: usize = 4096;
+
+/// The store would prefer a token to the service's user.
+const TOKEN_HEADERS: [&str; 4] = [
+    "token",
+    "authorization",
+    "grpc-metadata-token",
+    "grpc-metadata-authorization",
+];
+
+/// Whatever is not listed is denied.
+const METHODS: &[(&str, &[&str])] = &[
+    (
+        "etcdserverpb.KV",
+        &["Range", "RangeStream", "Put", "DeleteRange", "Txn"],
+    ),
+    ("etcdserverpb.Watch", &["Watch"]),
+    (
+        "etcdserverpb.Lease",
+        &[
+            "LeaseGrant",
+            "LeaseRevoke",
+            "LeaseKeepAlive",
+            "LeaseTimeToLive",
+        ],
+    ),
+    ("v3lockpb.Lock", &["Lock", "Unlock"]),
+    (
+        "v3electionpb.Election",
+        &["Campaign", "Proclaim", "Leader", "Observe", "Resign"],
+    ),
+    ("grpc.health.v1.Health", &["Watch"]),
+];
+
+/// Handles the calls that were taken from their envelopes. Cheap to clone.
+#[derive(Clone)]
+pub struct KeyAccess {
+    pub verifier: Verifier,
+    pub local: LocalIdentity,
+    pub audit: AuditLog,
+    /// Set once the store serves clients.
+    pub server: Arc<OnceLock<StoreServer>>,
+    pub store_services: Arc<dyn Handler>,
+    /// Each Service with its stored value. The node's config cache would block calls during admission.
+    pub parsed: Arc<Mutex<BTreeMap<ResourceName, (Bytes, ConfigSet)>>>,
+}
+
+/// A node's claim to act for a service.
+struct Claim {
+    node: MeshCaller,
+    service: ResourceName,
+    server: StoreServer,
+}
+
+impl Handler for KeyAccess {
+    fn handle(&self, call: Call) -> Answering {
+        Box::pin(self.clone().serve(call))
+    }
+}
+
+impl KeyAccess {
+    async fn serve(self, call: Call) -> Response<Body> {
+        let (mut head, body) = call.into_parts();
+        let claim = match self.admit(&head).await {
+            Ok(claim) => claim,
+            Err(status) => {
+                return reject(Call::from_parts(head, body), Proposed::No.mark(status)).await;
+            }
+        };
+        for name in TOKEN_HEADERS {
+            head.headers.remove(name);
+        }
+        head.extensions
+            .insert(CommonName(account::name(&claim.service).into()));
+        head.extensions.insert(OwnLeasesOnly);
+        let mut blank = Call::default();
+        blank.headers_mut().clone_from(&head.headers);
+        let responding = self.store_services.handle(Call::from_parts(head, body));
+        let mut revoked = Box::pin(self.revocation(claim));
+        tokio::select! {
+            response = responding => body::until(response, revoked),
+            status = &mut revoked => rejection(&blank, status),
+        }
+    }
+
+    async fn admit(&self, head: &Parts) -> Result<Claim, Status> {
+        let claim = self.claim(head)?;
+        let Claim {
+            node,
+            service,
+            server,
+        } = &claim;
+        if let Some(observer) = rpc::observer(&head.extensions) {
+            observer.identity(node.record.name.as_str());
+            observer.user(&account::name(service));
+        }
+        match Operation::at(head.uri.path()) {
+            // These need no credentials on the client port either.
+            Operation::PublicPage => return Ok(claim),
+            _ if head.uri.path() == PROBE_PATH => return Ok(claim),
+            Operation::Method { service, name } if is_listed(service, name) => {}
+            _ => {
+                return Err(Status::permission_denied(
+                    "skein: permission denied: a service may use only keys, watches, leases, locks \
+                     and elections, and needs no user or password",
+                ));
+            }
+        }
+        let deadline = server.leader_deadline(&MetadataMap::from_headers(head.headers.clone()));
+        if self.check(&claim, &server.store().image()).is_err() {
+            // This server may lag behind the node.
+            self.check(&claim, &server.linearizable_image(deadline).await?)?;
+        }
+        account::ensure(server, service, &self.audit, deadline).await?;
+        Ok(claim)
+    }
+
+    fn claim(&self, head: &Parts) -> Result<Claim, Status> {
+        let not_ready = || Status::unavailable("skein: this server is not in sync with the mesh");
+        let denied =
+            || Status::permission_denied("skein: only a node of the mesh may act for a service");
+        // Without authentication, the store would let the service do anything.
+        let is_usable =
+            |it: &&StoreServer| it.store().image().auth().is_enabled() && !self.local.is_removed();
+        let server = self.server.get().filter(is_usable).ok_or_else(not_ready)?;
+        let node = match rpc::peer(&head.extensions).map(|peer| self.verifier.verify(peer)) {
+            Some(Verdict::Registered(node)) if node.role().is_node() => node,
+            Some(Verdict::ListedServer | Verdict::Unknown(_)) => return Err(not_ready()),
+            _ => return Err(denied()),
+        };
+        Ok(Claim {
+            node,
+            service: head
+                .extensions
+                .get::<ResourceName>()
+                .cloned()
+                .ok_or_else(denied)?,
+            server: server.clone(),
+        })
+    }
+
+    /// Checks the claim against the committed Service. The node vouches for the Unix user.
+    fn check(&self, Claim { node, service, .. }: &Claim, image: &Image) -> Result<(), Status> {
+        let denied = |refusal| Status::permission_denied(format!("skein: {refusal}"));
+        let id = ResourceId {
+            kind: Kind::Service,
+            name: service.clone(),
+        };
+        let stored = image.get(&Bytes::from(id.key()));
+        let stored = stored.ok_or_else(|| denied(Refusal::UnknownService(service.clone())))?;
+        let mut parsed = self.parsed.lock().unwrap_or_else(PoisonError::into_inner);
+        if parsed
+            .get(service)
+            .is_none_or(|(value, _)| *value != stored.value)
+        {
+            if parsed.len() >= PARSED_MAX {
+                parsed.clear();
+            }
+            let config = ConfigSet::default().replaced([(&stored.key, &stored.value, 0)]);
+            parsed.insert(service.clone(), (stored.value.clone(), config));
+        }
+        let (_, config) = &parsed[service];
+        // A server is trusted, and has checked `nodes` against labels that only it knows.
+        if node.role() != Role::Server {
+            let node = Candidate::of_identity(&node.record, &BTreeMap::new());
+            permission::check_stored(config, service, &node, &LocalUser::root()).map_err(denied)?;
+        }
+        match config.resource(&id).map(|it| &it.spec) {
+            Some(Spec::Service(spec)) if spec.keys => Ok(()),
+            _ => Err(account::disabled(service)),
+        }
+    }
+
+    /// Resolves once the claim no longer holds.
+    async fn revocation(self, claim: Claim) -> Status {
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            if let Err(status) = self.check(&claim, &claim.server.store().image()) {
+                return status;
+            }
+        }
+    }
+}
+
+fn is_listed(service: &str, name: &str) -> bool {
+    METHODS
+        .iter()
+        .any(|(listed, names)| *listed == service && names.contains(&name))
+}

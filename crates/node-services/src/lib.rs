@@ -1,0 +1,37 @@
+//! The node's part in calls between services. The proxy carries the calls themselves.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `permission`, `servers` | Who may run a Service; calling any server |
+//! | `certificates` | Issuing, renewing and saving the certificates of services |
+//! | `ids`, `instances` | The instances on this node: probing and draining them |
+//! | `sessions`, `statics` | Their sources: `skein run` and the config |
+//! | `registration`, `registrar` | Writing them to the store: the server's side and the node's |
+//! | `health`, `catalog`, `dns` | The instances of all nodes, and their names |
+//! | `settings` | The variables and files of instances, and their restarts |
+//! | `keys` | A service's access to the store |
+//! | `oidc` | Storing the sessions of `oidc` filters, through any server |
+//! | `problems` | What keeps services from working, for metrics and `skein doctor` |
+//! | `host` | Assembling and starting these parts |
+
+#![allow(missing_docs, reason = "items are public only for the crates above")]
+
+pub mod catalog;
+pub mod certificates;
+mod dns;
+pub mod health;
+pub mod host;
+mod ids;
+mod instances;
+pub mod keys;
+pub mod oidc;
+pub mod orphans;
+mod permission;
+pub mod problems;
+mod registrar;
+pub mod registration;
+pub(crate) mod servers;
+pub mod sessions;
+pub mod settings;
+mod static_owner;
+mod statics;

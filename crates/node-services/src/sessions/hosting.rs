@@ -1,0 +1,394 @@
+//! Keeps a session's instance in the node's table while its command listens, and drains it.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
+use std::time::Duration;
+
+use proxy_config::Address;
+use proxy_config::compiled::{ProbeMode, ResourceName, ServiceProtocol};
+use service_local::protocol::{Instance, Listen, NodeMessage};
+use tokio::time::{Instant, sleep};
+
+use super::hazards::{self, HIDDEN_REMEDY};
+use super::listener_owner::{Listener, OwnSocket, OwnerCheck};
+use super::peer::Peer;
+use super::request::{Offer, offers};
+use super::warnings::{Origin, Warnings, one_line};
+use crate::catalog::Catalog;
+use crate::instances::{
+    InstanceSpec, InstanceState, LocalInstance, LocalInstances, OfferedPort, Workload,
+};
+use crate::permission::LocalUser;
+use crate::settings::{Condition, Subscription};
+
+/// How often a command that has just started is checked. The interval grows with the wait.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the owner of a registered instance's socket is checked.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The user is told what the instance is waiting for after this long.
+const SLOW_START: Duration = Duration::from_secs(5);
+/// How long the connections of the last instance of a TCP service delay its stop.
+const LAST_INSTANCE_DRAIN: Duration = Duration::from_secs(1);
+
+/// The instance of a session.
+pub(super) struct Hosting<'a> {
+    pub(super) service: &'a ResourceName,
+    pub(super) user: &'a LocalUser,
+    pub(super) instance: &'a Instance,
+    pub(super) workload: Option<Workload>,
+    pub(super) instances: &'a LocalInstances,
+    pub(super) catalog: &'a Catalog,
+    pub(super) warnings: &'a Warnings,
+    pub(super) peer: &'a Peer,
+    pub(super) settings: Option<&'a Subscription>,
+}
+
+/// An instance in the node's table.
+struct Hosted {
+    /// That of its main port.
+    socket: OwnSocket,
+    instance: LocalInstance,
+}
+
+/// An offered port, and what listens on it.
+struct WatchedPort<'a> {
+    hosting: &'a Hosting<'a>,
+    offer: Offer,
+    owner: OwnerCheck<'a>,
+    listener: Listener,
+    has_listened: bool,
+}
+
+impl Hosting<'_> {
+    /// Hosts the instance, and starts over each time that the holder has restarted its command.
+    pub(super) async fn run(self) -> Infallible {
+        loop {
+            let resumes = self.peer.reported.borrow().resumes;
+            let mut resumed = pin!(self.peer.until(|it| it.resumes != resumes));
+            tokio::select! {
+                biased;
+                () = &mut resumed => {}
+                () = self.host_and_drain() => resumed.await,
+            }
+        }
+    }
+
+    /// Hosts the instance until the holder asks for a drain, and then drains it.
+    async fn host_and_drain(&self) {
+        let ports = offers(self.instance).into_iter();
+        let mut ports: Vec<_> = ports.map(|offer| WatchedPort::new(self, offer)).collect();
+        let mut hosted = None;
+        tokio::select! {
+            biased;
+            () = self.peer.until(|it| it.wants_drain) => {}
+            never = self.follow(&mut ports, &mut hosted) => match never {},
+        }
+        self.report(Condition::default(), &mut None).await;
+        let Some(hosted) = hosted else {
+            return self.peer.send(NodeMessage::Drained).await;
+        };
+        let mut drain = pin!(hosted.instance.drain());
+        let is_finished = tokio::select! {
+            () = &mut drain => true,
+            () = self.until_last_tcp_instance() => false,
+        };
+        self.peer.send(NodeMessage::Drained).await;
+        if !is_finished {
+            drain.await;
+        }
+    }
+
+    /// Idle TCP connections never finish, and without another instance the service is down while
+    /// the drain waits for them. So the command gets to close them itself.
+    async fn until_last_tcp_instance(&self) {
+        loop {
+            sleep(LAST_INSTANCE_DRAIN).await;
+            if let Some(service) = self.catalog.config().services.get(self.service)
+                && service
+                    .all_ports
+                    .iter()
+                    .any(|it| it.protocol == ServiceProtocol::Tcp)
+                && !self
+                    .catalog
+                    .instances_of(service)
+                    .iter()
+                    .any(|it| it.condition.is_eligible())
+            {
+                return;
+            }
+        }
+    }
+
+    async fn follow(
+        &self,
+        ports: &mut [WatchedPort<'_>],
+        hosted: &mut Option<Hosted>,
+    ) -> Infallible {
+        let source = self.warnings.source(Origin::Node);
+        let (mut reports, mut sent) = (self.peer.reported.clone(), None);
+        let (mut waiting_since, mut reported) = (None, None);
+        loop {
+            for port in &mut *ports {
+                port.check().await;
+            }
+            let status = self.update(hosted, ports);
+            let condition = Condition {
+                instance: hosted.as_ref().map(|it| it.instance.id()),
+                is_healthy: hosted.iter().any(|it| it.instance.passes_probe()),
+                is_registered: status.is_ok(),
+            };
+            self.report(condition, &mut reported).await;
+            let is_complete = status.is_ok() && ports.iter().all(|it| it.socket().is_ok());
+            waiting_since = (!is_complete).then(|| waiting_since.unwrap_or_else(Instant::now));
+            let waited = waiting_since.map(|it| it.elapsed());
+            let is_slow = waited >= Some(SLOW_START);
+            for warning in source.set(&self.problems(ports, hosted.as_ref(), is_slow)) {
+                self.peer.warn(warning);
+            }
+            if (status.is_ok() || is_slow) && sent.as_ref() != Some(&status) {
+                sent = Some(status.clone());
+                let message = match status {
+                    Ok(()) => NodeMessage::Registered,
+                    Err(reason) => NodeMessage::Waiting { reason },
+                };
+                self.peer.send(message).await;
+            }
+            let interval = waited.map_or(MAX_CHECK_INTERVAL, |waited| waited / 10);
+            tokio::select! {
+                () = sleep(interval.clamp(MIN_CHECK_INTERVAL, MAX_CHECK_INTERVAL)) => {}
+                Ok(()) = reports.changed() => {}
+            }
+        }
+    }
+
+    /// Reports what has changed since `last`, if the session takes Settings.
+    async fn report(&self, condition: Condition, last: &mut Option<Condition>) {
+        let Some(settings) = self.settings.filter(|_| last.as_ref() != Some(&condition)) else {
+            return;
+        };
+        let is_healthy = condition.is_healthy;
+        settings.set_condition(condition.clone());
+        if last.replace(condition).map(|it| it.is_healthy) != Some(is_healthy) {
+            self.peer
+                .send(NodeMessage::InstanceHealth { is_healthy })
+                .await;
+        }
+    }
+
+    /// Adds, updates or removes the instance. Fails with what it is waiting for.
+    fn update(&self, slot: &mut Option<Hosted>, ports: &[WatchedPort<'_>]) -> Result<(), String> {
+        let main = &ports[0];
+        let failed = |error| format!("{}: {error}", main.offer.listen);
+        let readiness = main.socket().and_then(|_| self.health());
+        let spec = |socket: &OwnSocket| self.spec(socket, ports, readiness.is_ok());
+        let kept = slot
+            .take()
+            .filter(|Hosted { socket, .. }| match &main.listener {
+                Listener::Own(now) => now.address == socket.address && now.pinned == socket.pinned,
+                // An instance that has stopped listening stays listed, as unhealthy.
+                Listener::Absent(_) => true,
+                Listener::Foreign(_) | Listener::OtherProcess | Listener::Hidden => false,
+            });
+        let hosted = slot.insert(match kept {
+            Some(kept) => kept,
+            None => {
+                let socket = main.socket()?.clone();
+                let instance = self.instances.add(spec(&socket)).map_err(failed)?;
+                Hosted { socket, instance }
+            }
+        });
+        let socket = main.socket().unwrap_or(&hosted.socket);
+        hosted.instance.update(spec(socket)).map_err(failed)?;
+        readiness?;
+        match &*hosted.instance.states().borrow() {
+            InstanceState::Registered => Ok(()),
+            InstanceState::Unregistered(reason) => Err(format!("the registration: {reason}")),
+            _ => Err(format!("the probe of {} to pass", self.service)),
+        }
+    }
+
+    fn health(&self) -> Result<(), String> {
+        match &self.peer.reported.borrow().health {
+            None if self.instance.reports_health => Err("the first health check".to_owned()),
+            Some(Err(problem)) => Err(format!("the health check to pass: {}", one_line(problem))),
+            None if self.is_unwatched() => Err(
+                "a probe, since the Service's `tcp: false` cannot check an --address; pass \
+                 --probe-command"
+                    .to_owned(),
+            ),
+            None | Some(Ok(())) => Ok(()),
+        }
+    }
+
+    /// Whether the node neither sees the instance's listener nor connects to it.
+    fn is_unwatched(&self) -> bool {
+        let mode = self
+            .catalog
+            .config()
+            .services
+            .get(self.service)
+            .map(|it| it.probe_mode);
+        matches!(self.instance.listen, Listen::Address(_)) && mode == Some(ProbeMode::Passive)
+    }
+
+    fn spec(&self, socket: &OwnSocket, ports: &[WatchedPort<'_>], is_ready: bool) -> InstanceSpec {
+        let wildcard = |socket: &OwnSocket| {
+            socket
+                .exposed
+                .map(|it| it.ip())
+                .filter(|it| it.is_unspecified())
+        };
+        let other_ports = ports[1..].iter().filter_map(|port| {
+            let socket = port.socket().ok()?;
+            Some(OfferedPort {
+                name: port.offer.name.clone(),
+                address: socket.address.clone(),
+                bound: wildcard(socket),
+            })
+        });
+        InstanceSpec {
+            name: self.instance.name.as_deref().map(Into::into),
+            labels: self.instance.labels.clone(),
+            weight: self.instance.weight,
+            pinned_socket: socket.pinned.clone(),
+            port_name: ports[0].offer.name.clone(),
+            other_ports: other_ports.collect(),
+            bound: wildcard(socket),
+            workload: self.workload.clone(),
+            is_ready,
+            skips_default_probe: self.workload.is_some() || self.instance.reports_health,
+            ..InstanceSpec::new(
+                self.service.clone(),
+                socket.address.clone(),
+                self.user.clone(),
+            )
+        }
+    }
+
+    fn problems(
+        &self,
+        ports: &[WatchedPort<'_>],
+        hosted: Option<&Hosted>,
+        is_slow: bool,
+    ) -> Vec<String> {
+        let service = self.service;
+        let mut problems: Vec<_> = ports.iter().flat_map(|it| it.hazards(is_slow)).collect();
+        for port in hosted.iter().flat_map(|it| it.instance.unused_ports()) {
+            problems.push(format!(
+                "an instance of {service} offers {port}, to which no port of the Service leads; \
+                 add it to the Service's `ports`"
+            ));
+        }
+        if is_slow && ports[0].socket().is_ok() {
+            let missing = ports.iter().filter_map(|it| it.socket().err());
+            problems
+                .extend(missing.map(|it| format!("an instance of {service} is waiting for {it}")));
+        }
+        problems
+    }
+}
+
+impl<'a> WatchedPort<'a> {
+    fn new(hosting: &'a Hosting<'a>, offer: Offer) -> Self {
+        Self {
+            hosting,
+            offer,
+            owner: OwnerCheck::new(hosting.user.uid, hosting.instance.any_process, hosting.peer),
+            listener: Listener::Absent(None),
+            has_listened: false,
+        }
+    }
+
+    async fn check(&mut self) {
+        self.listener = match self.offer.listen {
+            Listen::Port(port) if self.hosting.workload.is_some() => {
+                // The address to dial comes with each socket, so the instance outlasts its changes.
+                let address = Address::Ip(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+                match self.hosting.peer.reported.borrow().address_of(port) {
+                    Some(_) => Listener::Own(OwnSocket::at(address)),
+                    None => Listener::Absent(None),
+                }
+            }
+            _ => self.owner.check(&self.offer.listen).await,
+        };
+        self.has_listened |= !matches!(self.listener, Listener::Absent(_));
+    }
+
+    /// Fails with what the port is waiting for.
+    fn socket(&self) -> Result<&OwnSocket, String> {
+        let listen = &self.offer.listen;
+        Err(match &self.listener {
+            Listener::Own(socket) => return Ok(socket),
+            Listener::Foreign(uid) => format!("{listen}, which another user (uid {uid}) holds"),
+            Listener::OtherProcess => format!(
+                "{listen}, which a process outside the command holds; stop that process, or pass \
+                 --any-process"
+            ),
+            Listener::Hidden => format!("{listen}, whose process `skein run` may not inspect"),
+            Listener::Absent(Some(error)) => format!("the command to listen on {listen}: {error}"),
+            Listener::Absent(None) if self.hosting.workload.is_some() => {
+                format!("the command to listen on {listen}")
+            }
+            Listener::Absent(None) => format!(
+                "the command to listen on {listen} of 127.0.0.1 or ::1; for another address, or a \
+                 port that is published by NAT, pass --address IP:PORT"
+            ),
+        })
+    }
+
+    /// `is_overdue` is whether the command should be listening by now.
+    fn hazards(&self, is_overdue: bool) -> Vec<String> {
+        let &Hosting {
+            service,
+            catalog,
+            instance,
+            ..
+        } = self.hosting;
+        let (&Listen::Port(port), None) = (&self.offer.listen, &self.hosting.workload) else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        match &self.listener {
+            Listener::Own(socket) => {
+                found.extend(socket.exposed.map(|it| hazards::open_port(service, it)));
+                if socket.exposed.is_some_and(|it| it.ip().is_unspecified()) {
+                    found.extend(hazards::blocked_name(catalog, service, port));
+                }
+                if socket.is_outside && !instance.reports_health {
+                    found.extend(hazards::blind_probe(catalog, service, port));
+                }
+            }
+            Listener::Hidden => found.push(format!(
+                "`skein run` may not inspect the process of {service} that could hold port {port}; \
+                 pass --any-process, {HIDDEN_REMEDY}"
+            )),
+            Listener::Absent(None) if is_overdue => {
+                found.extend(hazards::blocked_port(catalog, service, port));
+                if instance.any_process {
+                    found.push(format!(
+                        "nothing listens on port {port} for {service}; if the port is published by \
+                         NAT, pass --address IP:PORT"
+                    ));
+                }
+            }
+            _ => {}
+        }
+        found
+    }
+}
+
+impl Drop for WatchedPort<'_> {
+    /// A command that fails to bind its port usually exits at once.
+    fn drop(&mut self) {
+        let hosting = self.hosting;
+        if !self.has_listened
+            && !hosting.peer.reported.borrow().wants_drain
+            && let (Listen::Port(port), None) = (&self.offer.listen, &hosting.workload)
+            && let Some(warning) = hazards::blocked_port(hosting.catalog, hosting.service, *port)
+        {
+            hosting.warnings.add_incident(&warning);
+            hosting.peer.warn(warning);
+        }
+    }
+}

@@ -1,0 +1,399 @@
+//! The Settings of the commands and containers on this node. They follow the active config, and so
+//! need no store.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use control_api::service::{CoordinateRequest, CoordinateResponse};
+use mesh_report::event::{Event, EventKind};
+use mesh_report::view::Severity;
+use model::NodeName;
+use node_base::state::active_config::ActiveConfig;
+use node_base::state::event_log::EventLog;
+use node_trust::secrets::data_keys::DataKeys;
+use prometheus_client::metrics::counter::Counter;
+use proxy_config::compiled::ResourceName;
+use proxy_config::secret::trim_value;
+use proxy_config::settings::{self as config, SettingValue};
+use service_local::protocol::{OnChange, SettingBytes, Settings, SettingsPhase, SettingsState};
+use telemetry::Registry;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+
+use super::group::{Audience, Group};
+use super::member::{Condition, Member, Offer};
+use crate::instances::RESUME_TIME;
+
+/// How often a Secret that could not be opened is tried again, and a missing canary is chosen.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The Settings of this node's sessions. Clones share them.
+#[derive(Clone)]
+pub struct LocalSettings(Arc<Shared>);
+
+/// The Settings of one command or container.
+#[derive(Debug, Clone)]
+pub struct InstanceSettings {
+    pub service: ResourceName,
+    /// Unique on this node, and the same after its restart.
+    pub id: String,
+    /// The id of its registration, once it has listened.
+    pub instance: Option<Arc<str>>,
+    /// The version in this node's config.
+    pub wanted: Option<String>,
+    pub state: SettingsState,
+    /// A running command without a port is healthy.
+    pub is_healthy: bool,
+    /// It has crashed recently.
+    pub has_exited: bool,
+    /// Why it is not taking the wanted version.
+    pub waiting: Option<String>,
+}
+
+/// A session's place among the members.
+pub struct Subscription {
+    settings: LocalSettings,
+    service: ResourceName,
+    key: u64,
+    pub offers: watch::Receiver<Offer>,
+}
+
+struct Shared {
+    node: NodeName,
+    active: watch::Receiver<Arc<ActiveConfig>>,
+    keys: DataKeys,
+    events: EventLog,
+    failures: Counter,
+    started: Instant,
+    groups: Mutex<BTreeMap<ResourceName, Group>>,
+    next_key: AtomicU64,
+    changed: Notify,
+}
+
+impl LocalSettings {
+    pub fn new(
+        node: NodeName,
+        active: watch::Receiver<Arc<ActiveConfig>>,
+        keys: DataKeys,
+        events: EventLog,
+    ) -> Self {
+        Self(Arc::new(Shared {
+            node,
+            active,
+            keys,
+            events,
+            failures: Counter::default(),
+            started: Instant::now(),
+            groups: Mutex::default(),
+            next_key: AtomicU64::new(0),
+            changed: Notify::new(),
+        }))
+    }
+
+    /// The running commands and containers that take Settings, even if their Service has none, and
+    /// those that have recently crashed on the current version.
+    pub fn instances(&self) -> Vec<InstanceSettings> {
+        let mut instances = Vec::new();
+        for (service, group) in self.groups().iter_mut() {
+            // A report must not be older than the config revision that it names.
+            self.refresh(service, group);
+            let listed = group.members.values().filter(|it| it.is_listed());
+            instances.extend(listed.filter_map(|member| {
+                Some(InstanceSettings {
+                    service: service.clone(),
+                    id: member.id.clone(),
+                    instance: member.condition.instance.clone(),
+                    wanted: Some(group.version.clone()).filter(|it| !it.is_empty()),
+                    state: member.state.clone()?,
+                    is_healthy: member.condition.is_healthy,
+                    has_exited: member.ended.is_some(),
+                    waiting: group.waiting(member),
+                })
+            }));
+        }
+        instances
+    }
+
+    /// One line for each Service whose Settings cannot reach its instances.
+    pub fn problems(&self) -> Vec<String> {
+        let problem = |(service, group): (&ResourceName, &Group)| {
+            let reason = group.members.values().find_map(|it| group.waiting(it))?;
+            let is_stuck = group.response.is_stopped || group.error().is_some();
+            is_stuck.then(|| {
+                format!(
+                    "the instances of {service} do not take {}: {reason}",
+                    title(&group.version)
+                )
+            })
+        };
+        self.groups().iter().filter_map(problem).collect()
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let help = "Failures of instances on this node to take a version of their Settings";
+        registry.register(
+            "skein_service_settings_failures",
+            help,
+            self.0.failures.clone(),
+        );
+    }
+
+    /// Whether a command that already runs may be offered another version than a new one.
+    pub(crate) fn is_selective(&self, service: &ResourceName) -> bool {
+        self.audience(&self.0.active.borrow(), service) != Audience::All
+    }
+
+    /// Adds a session that may run the Service. It has a `state` if its command already runs.
+    pub fn subscribe(
+        &self,
+        service: &ResourceName,
+        mut member: Member,
+        state: Option<SettingsState>,
+    ) -> Subscription {
+        let subscription = Subscription {
+            settings: self.clone(),
+            service: service.clone(),
+            key: self.0.next_key.fetch_add(1, Ordering::Relaxed),
+            offers: member.offer.subscribe(),
+        };
+        if let Some(state) = state {
+            subscription.set_state(&mut member, state);
+        }
+        let mut groups = self.groups();
+        let group = groups.entry(service.clone()).or_default();
+        group
+            .members
+            .retain(|_, it| it.id != member.id || it.ended.is_none());
+        group.members.insert(subscription.key, member);
+        self.refresh(service, group);
+        subscription
+    }
+
+    /// Follows the config. Never returns.
+    pub async fn run(self) {
+        let mut active = self.0.active.clone();
+        loop {
+            self.groups().retain(|service, group| {
+                self.refresh(service, group);
+                group.forget_ended();
+                !group.members.is_empty()
+            });
+            self.0.changed.notify_one();
+            tokio::select! {
+                Ok(()) = active.changed() => {}
+                () = sleep(REFRESH_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Waits until [`Self::requests`] may have changed, for at most [`REFRESH_INTERVAL`].
+    pub(super) async fn changed(&self) {
+        self.0.changed.notified().await;
+    }
+
+    pub(super) fn requests(&self) -> BTreeMap<ResourceName, CoordinateRequest> {
+        self.groups()
+            .iter()
+            .map(|(service, group)| (service.clone(), group.request()))
+            .collect()
+    }
+
+    pub(super) fn accept(
+        &self,
+        service: &ResourceName,
+        request: &CoordinateRequest,
+        response: &CoordinateResponse,
+    ) {
+        if let Some(group) = self.groups().get_mut(service) {
+            let was_stopped = group.response.is_stopped;
+            group.accept(request, response);
+            let (version, instance) = (&request.version, &response.permitted);
+            if !instance.is_empty() {
+                tracing::info!(%service, %instance, %version, "an instance may restart");
+            }
+            if group.response.is_stopped && !was_stopped {
+                let fault = &response.waiting;
+                tracing::warn!(%service, %version, %fault, "restarts for new settings have stopped");
+                self.record(
+                    service,
+                    format!("restarts for {} have stopped: {fault}", title(version)),
+                );
+            }
+        }
+    }
+
+    /// Records why no server has responded, unless a failure has stopped the version anyway.
+    pub(super) fn set_unavailable(&self, service: &ResourceName, error: &str) {
+        if let Some(group) = self
+            .groups()
+            .get_mut(service)
+            .filter(|it| !it.response.is_stopped)
+        {
+            group.response.waiting = format!("the restart needs the store: {error}");
+        }
+    }
+
+    /// Moves `group` to the active config. The Secrets of a version are opened once.
+    fn refresh(&self, service: &ResourceName, group: &mut Group) {
+        let active = Arc::clone(&self.0.active.borrow());
+        let source = active.compiled.config.settings.get(service);
+        let version = source.map_or("", |it| &*it.version);
+        if group.version != version || !matches!(group.latest, Some(Ok(_))) {
+            let latest = source.map(|it| open(it, &self.0.keys)).transpose();
+            if let Some(fault) = latest
+                .as_ref()
+                .err()
+                .filter(|it| group.error() != Some(*it))
+            {
+                tracing::error!(%service, %version, %fault, "failed to open the Secrets of settings");
+                self.record(
+                    service,
+                    format!("{} cannot open {}: {fault}", self.0.node, title(version)),
+                );
+            }
+            group.set_latest(version, latest.map(|it| Arc::new(it.unwrap_or_default())));
+        }
+        group.config_revision = active.revision().0;
+        group.audience = self.audience(&active, service);
+        group.distribute();
+    }
+
+    fn audience(&self, active: &ActiveConfig, service: &ResourceName) -> Audience {
+        match active.canaries.contains(service) {
+            // The node may have stopped before it had saved the version that its commands run.
+            _ if active.is_from_disk && active.hold.is_none() => Audience::Unchanged,
+            // The canary may be yet to reconnect.
+            true if self.0.started.elapsed() < RESUME_TIME => Audience::Unchanged,
+            true => Audience::Canary,
+            false => Audience::All,
+        }
+    }
+
+    fn record(&self, service: &ResourceName, message: String) {
+        let event = Event::new(EventKind::Config, service, message);
+        self.0.events.record(event.with_severity(Severity::Warning));
+    }
+
+    fn groups(&self) -> MutexGuard<'_, BTreeMap<ResourceName, Group>> {
+        self.0.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Subscription {
+    /// Why the session has no offer.
+    pub fn error(&self) -> Option<String> {
+        self.settings.groups().get(&self.service)?.error().cloned()
+    }
+
+    pub fn report(&self, state: Option<SettingsState>, is_draining: bool) {
+        self.update(|member| {
+            member.is_draining = is_draining;
+            if let Some(state) = state {
+                self.set_state(member, state);
+            }
+        });
+    }
+
+    pub(crate) fn set_condition(&self, condition: Condition) {
+        self.update(|member| member.set_condition(condition));
+    }
+
+    /// Records that the holder has gone without ending its session.
+    pub(crate) fn lose(&self) {
+        self.update(|member| {
+            if let Some(state) = member.state.clone().filter(|_| member.is_trying()) {
+                let reason = "its connection to the node ended unexpectedly".to_owned();
+                self.set_state(
+                    member,
+                    SettingsState {
+                        phase: SettingsPhase::Failed { reason },
+                        ..state
+                    },
+                );
+            }
+        });
+    }
+
+    fn set_state(&self, member: &mut Member, state: SettingsState) {
+        if member.set_state(state) {
+            let (service, shared, instance) = (&self.service, &self.settings.0, &member.id);
+            let version = member.state.as_ref().and_then(|it| it.offered.as_deref());
+            let (version, fault) = (
+                version.unwrap_or_default(),
+                member.failure().unwrap_or_default(),
+            );
+            shared.failures.inc();
+            tracing::error!(%service, %instance, %version, %fault, "an instance failed on its settings");
+            let (node, title) = (&shared.node, title(version));
+            let message = format!("an instance on {node} ({instance}) failed on {title}: {fault}");
+            self.settings.record(service, message);
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Member)) {
+        if let Some(group) = self.settings.groups().get_mut(&self.service)
+            && let Some(member) = group.members.get_mut(&self.key)
+        {
+            change(member);
+            self.settings.0.changed.notify_one();
+        }
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.update(|member| {
+            member.ended = Some(Instant::now());
+            member.set_condition(Condition::default());
+            member.offer.send_replace(Offer::default());
+        });
+        // Its holder may have opened the next session already.
+        if let Some(group) = self.settings.groups().get_mut(&self.service)
+            && let Some(member) = group.members.remove(&self.key)
+            && group.members.values().all(|it| it.id != member.id)
+        {
+            group.members.insert(self.key, member);
+        }
+    }
+}
+
+/// Decrypts the values of `source`.
+fn open(source: &config::Settings, keys: &DataKeys) -> Result<Settings, String> {
+    let entry = |(name, value): (&String, &SettingValue), is_variable: bool| -> Result<_, String> {
+        let bytes = match value {
+            SettingValue::Text(text) => text.as_bytes().to_vec(),
+            SettingValue::Secret(secret) => {
+                let bytes = keys.open_value(secret).map_err(|it| it.to_string())?;
+                if is_variable {
+                    trim_value(&bytes).to_vec()
+                } else {
+                    bytes
+                }
+            }
+        };
+        Ok((name.clone(), SettingBytes(bytes)))
+    };
+    let env = source.env.iter().map(|it| entry(it, true));
+    let files = source.files.iter().map(|it| entry(it, false));
+    Ok(Settings {
+        version: Some(source.version.to_string()),
+        env: env.collect::<Result<_, _>>()?,
+        files: files.collect::<Result<_, _>>()?,
+        on_change: match &source.on_change {
+            config::OnChange::Restart => OnChange::Restart,
+            config::OnChange::Signal(signal) => OnChange::Signal(signal.as_str().to_owned()),
+            config::OnChange::None => OnChange::None,
+        },
+        start_timeout: source.start_timeout,
+        min_healthy_time: source.min_healthy_time,
+    })
+}
+
+fn title(version: &str) -> String {
+    match version {
+        "" => "the removal of the settings".to_owned(),
+        version => format!("settings {version}"),
+    }
+}

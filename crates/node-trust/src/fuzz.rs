@@ -1,0 +1,17 @@
+//! Fuzz targets for the file of data keys. Each panics if its invariant is violated.
+
+use crate::secrets::data_keys::check_round_trip;
+
+type Feed = fn(&[u8]);
+
+/// The targets by name.
+pub const TARGETS: &[(&str, Feed)] = &[("data_keys", check_round_trip)];
+
+#[cfg(test)]
+#[path = "../../../fuzz/replay.rs"]
+mod replay;
+
+#[test]
+fn replays_the_fuzz_corpus() {
+    replay::replay(TARGETS);
+}

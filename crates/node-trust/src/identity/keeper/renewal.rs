@@ -1,0 +1,239 @@
+//! Renews this node's certificate, from its own store or from a server.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mesh_identity::client::{self, Renewal};
+use mesh_identity::{Certificate, Credentials, Trust, unix_now};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::identity::keeper::backoff::{ATTEMPT_TIMEOUT, Backoff, shuffled_servers};
+use crate::identity::keeper::local_ca::LocalCa;
+use crate::identity::local::LocalIdentity;
+
+/// How often to read the wall clock, which can jump, and which runs while the machine is suspended.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a server goes without a leader before it asks the others whether it has missed a
+/// rotation, and how often it then asks. Elections take less.
+const LEADERLESS_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a starting server waits for its store before it asks the others for a certificate.
+const STORE_OPEN_WAIT: Duration = Duration::from_secs(3);
+
+/// Renews an agent's certificate.
+pub(super) async fn run_on_agent(identity: &LocalIdentity) {
+    let mut schedule = Schedule::new(identity);
+    loop {
+        if schedule.is_due() {
+            let result = renew_remotely(identity, Goal::Certificate).await;
+            schedule.record(identity, result).await;
+        } else {
+            schedule.wait().await;
+        }
+    }
+}
+
+/// Renews a server's certificate.
+pub(super) async fn run_on_server(identity: &LocalIdentity, ca: &LocalCa) {
+    tokio::join!(
+        renew_server(identity, ca),
+        catch_up_while_leaderless(identity, ca)
+    );
+}
+
+async fn renew_server(identity: &LocalIdentity, ca: &LocalCa) {
+    // Its own store is the quickest source, and the only one when the whole mesh starts.
+    let _ = tokio::time::timeout(STORE_OPEN_WAIT, ca.store.opened()).await;
+    let mut schedule = Schedule::new(identity);
+    // Only a certificate that this process signed is sure to have the hosts that it advertises.
+    let mut has_current_hosts = false;
+    loop {
+        let is_due = schedule.is_due();
+        if (is_due || !has_current_hosts)
+            && let Some(certificate) = ca.issue(identity)
+        {
+            let result = accept(identity, certificate, Trust::clone(&identity.trust()));
+            has_current_hosts = true;
+            schedule.record(identity, result).await;
+        } else if is_due {
+            let result = renew_remotely(identity, Goal::Certificate).await;
+            has_current_hosts = false;
+            schedule.record(identity, result).await;
+        } else {
+            schedule.wait().await;
+        }
+    }
+}
+
+/// A server that missed a rotation signs with a root that the others have dropped, and cannot
+/// learn of that through Raft, because they refuse its connections.
+async fn catch_up_while_leaderless(identity: &LocalIdentity, ca: &LocalCa) {
+    // Ask at once after a start, which is when a rotation is most likely to have been missed.
+    let mut next_attempt = Instant::now();
+    loop {
+        if ca.is_current() {
+            next_attempt = Instant::now() + LEADERLESS_INTERVAL;
+        } else if Instant::now() >= next_attempt {
+            catch_up(identity).await;
+            let factor = if identity.is_removed() { 20 } else { 1 };
+            next_attempt = Instant::now() + factor * LEADERLESS_INTERVAL;
+        }
+        tokio::time::sleep(CLOCK_INTERVAL).await;
+    }
+}
+
+/// Asks the servers for a newer trust document, and for a certificate that goes with it. This works
+/// with any certificate, and also reveals that this node was removed.
+pub(super) async fn catch_up(identity: &LocalIdentity) {
+    if let Err(error) = renew_remotely(identity, Goal::NewerTrust).await {
+        tracing::debug!(why = error, "no server has a newer trust document");
+    }
+}
+
+/// What a response must have to be accepted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// A certificate that is not already due for renewal.
+    Certificate,
+    /// A newer trust document.
+    NewerTrust,
+}
+
+/// Asks one server after another until `goal` is reached. Returns the last error otherwise.
+async fn renew_remotely(identity: &LocalIdentity, goal: Goal) -> Result<(), String> {
+    let mut last_error = "no other server is known".to_owned();
+    let (mut refusals, mut responses) = (0, 0);
+    for server in shuffled_servers(identity) {
+        let credentials = identity.credentials();
+        let renewal = client::renew_from(vec![server.address], &credentials, ATTEMPT_TIMEOUT);
+        let result = match Box::pin(renewal).await {
+            Ok(renewal) => {
+                responses += 1;
+                consider(identity, renewal, goal)
+            }
+            Err(error) => {
+                // A copy of the mesh, in which this node does not exist, may be at a fallback address.
+                let is_listed = server.id.is_some();
+                refusals += usize::from(is_listed && matches!(error, client::Error::Refused(_)));
+                Err(error.to_string())
+            }
+        };
+        match result {
+            Ok(()) => {
+                identity.set_removed(false);
+                return Ok(());
+            }
+            Err(error) => last_error = error,
+        }
+    }
+    // A server that lags may still renew a removed node, but none refuses a node that is not.
+    if refusals > 0 {
+        identity.set_removed(true);
+    } else if responses > 0
+        && identity
+            .trust()
+            .removals
+            .get(identity.profile().id)
+            .is_none()
+    {
+        identity.set_removed(false);
+    }
+    Err(last_error)
+}
+
+pub(super) fn consider(
+    identity: &LocalIdentity,
+    renewal: Renewal,
+    goal: Goal,
+) -> Result<(), String> {
+    let current = identity.trust();
+    // A server belongs to the mesh of its own store, not to a copy made from a snapshot.
+    let is_server = identity.profile().role == mesh_identity::Role::Server;
+    if is_server && renewal.trust.mesh_id != current.mesh_id {
+        return Err("the server belongs to another mesh with the same CA".to_owned());
+    }
+    if goal == Goal::NewerTrust && !renewal.trust.supersedes(&current) {
+        return Err("the server's trust document is not newer".to_owned());
+    }
+    accept(identity, renewal.certificate, renewal.trust)
+}
+
+fn accept(identity: &LocalIdentity, certificate: Certificate, trust: Trust) -> Result<(), String> {
+    let expires = certificate.not_after();
+    identity
+        .accept_renewal(certificate, trust)
+        .map_err(|error| error.to_string())?;
+    identity.counters().renewals.fetch_add(1, Ordering::Relaxed);
+    tracing::debug!(expires, "renewed this node's certificate");
+    if identity.credentials().needs_renewal(unix_now()) {
+        let problem = "the new certificate is already due for renewal; check that the clocks of \
+                       this machine and of the servers agree";
+        return Err(problem.to_owned());
+    }
+    Ok(())
+}
+
+/// Decides when to attempt a renewal, and reports failures.
+struct Schedule {
+    changes: watch::Receiver<Credentials>,
+    /// The certificate, unless its root is being retired. Checking that costs a signature
+    /// verification, so it is done only when the credentials change.
+    usable: Option<Certificate>,
+    backoff: Backoff,
+    has_warned: bool,
+}
+
+impl Schedule {
+    fn new(identity: &LocalIdentity) -> Self {
+        let mut changes = identity.watch_credentials();
+        changes.mark_changed();
+        Self {
+            changes,
+            usable: None,
+            backoff: Backoff::default(),
+            has_warned: false,
+        }
+    }
+
+    fn is_due(&mut self) -> bool {
+        let (credentials, now) = (self.changes.borrow_and_update(), unix_now());
+        if credentials.has_changed() {
+            self.usable =
+                (!credentials.needs_renewal(now)).then(|| credentials.certificate.clone());
+        }
+        self.usable
+            .as_ref()
+            .is_none_or(|certificate| certificate.needs_renewal(now))
+    }
+
+    /// Waits until a renewal may have become due.
+    async fn wait(&mut self) {
+        if let Ok(Ok(())) = tokio::time::timeout(CLOCK_INTERVAL, self.changes.changed()).await {
+            self.changes.mark_changed();
+        }
+    }
+
+    /// Records the result of an attempt, and backs off after a failure.
+    async fn record(&mut self, identity: &LocalIdentity, result: Result<(), String>) {
+        identity.problems().renewal = result.clone().err();
+        if result.is_ok() {
+            self.backoff = Backoff::default();
+            if std::mem::take(&mut self.has_warned) {
+                tracing::info!("renewed this node's certificate");
+            }
+            return;
+        }
+        identity
+            .counters()
+            .renewal_failures
+            .fetch_add(1, Ordering::Relaxed);
+        if !self.has_warned
+            && !identity.is_removed()
+            && let Some(warning) = identity.warning()
+        {
+            self.has_warned = true;
+            tracing::warn!("{warning}");
+        }
+        self.backoff.wait(identity.is_removed()).await;
+    }
+}

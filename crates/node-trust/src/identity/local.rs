@@ -1,0 +1,349 @@
+//! This node's own identity in a mesh with the built-in CA: its credentials as they change.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use mesh_gossip::KeyRing;
+use mesh_identity::{
+    Certificate, Credentials, CredentialsDir, DirectoryError, GossipKeys, Profile, RenewalError,
+    Trust, unix_now,
+};
+use model::{Host, HostPort};
+use node_base::net::routes::{is_local_ip, is_on_default_route};
+use node_base::options::fleet::FleetOptions;
+use tls::{Dialer, LoadError, MeshCredentials, ServerCheck, date};
+use tokio::sync::watch;
+
+/// What a removed node logs and reports.
+const REMOVED: &str = "this node was removed from the mesh and is locked out; to add it again \
+                       with a new token, run `skein join --rejoin` on an agent, and on a server \
+                       empty its data directory and run `skein join`";
+/// How long a call from another mesh is reported. That mesh repeats it within seconds.
+const OTHER_MESH_TIME: Duration = Duration::from_secs(15);
+
+/// Why the credentials in a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// They cannot be read.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// TLS does not accept them.
+    #[error(transparent)]
+    Tls(#[from] LoadError),
+    /// They belong to a login.
+    #[error(
+        "the data directory holds the credentials of a login; run `skein join` in an empty one"
+    )]
+    NotANode,
+}
+
+/// The problems of the tasks that maintain the credentials.
+#[derive(Debug, Default)]
+pub(super) struct Problems {
+    pub(super) renewal: Option<String>,
+    pub(super) save: Option<String>,
+    pub(super) address: Option<String>,
+    /// The last announcement from a copy of this mesh.
+    pub(super) copy: Option<(HostPort, Instant)>,
+    /// The last node of another mesh that has looked for one of its servers here.
+    pub(super) other_mesh: Option<(SocketAddr, Instant)>,
+}
+
+impl Problems {
+    pub(super) fn copy_warning(&self) -> Option<String> {
+        let (server, _) = self
+            .copy
+            .as_ref()
+            .filter(|(_, time)| time.elapsed() < OTHER_MESH_TIME)?;
+        Some(format!(
+            "this node ignores a restored mesh at {server}, which ran beside its own; restore a drill \
+             with --copy, or to change over, stop the old servers and restart this node"
+        ))
+    }
+}
+
+/// The counters behind the metrics.
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    pub(super) renewals: AtomicU64,
+    pub(super) renewal_failures: AtomicU64,
+}
+
+/// This node's identity. Clones share it, and the keeper keeps it up to date.
+#[derive(Debug, Clone)]
+pub struct LocalIdentity(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    profile: Profile,
+    directory: CredentialsDir,
+    credentials: watch::Sender<Credentials>,
+    /// Follows `credentials`, for the readers that need only this and must not copy it.
+    trust: watch::Sender<Arc<Trust>>,
+    tls: Arc<MeshCredentials>,
+    removed: watch::Sender<bool>,
+    problems: Mutex<Problems>,
+    counters: Counters,
+}
+
+impl LocalIdentity {
+    /// Loads the credentials in `data_dir`. Returns `None` if there are none, as in a mesh without
+    /// the built-in CA. `options` replace the remembered ones, which the keeper then saves.
+    pub fn load(data_dir: &Path, options: &FleetOptions) -> Result<Option<Self>, IdentityError> {
+        let directory = CredentialsDir::of_node(data_dir);
+        let Some(mut credentials) = directory.load()? else {
+            return Ok(None);
+        };
+        if !credentials.profile.role.is_node() {
+            return Err(IdentityError::NotANode);
+        }
+        let profile = &mut credentials.profile;
+        if let Some(advertised) = &options.advertise {
+            profile.advertise = Some(advertised.host.to_string());
+            profile.is_advertise_detected = Some(advertised.is_detected);
+            if let Host::Ip(ip) = advertised.host
+                && is_local_ip(ip)
+                && let Some(is_on) = is_on_default_route(ip)
+            {
+                profile.is_off_default_route = !is_on;
+            }
+        }
+        profile.tls_names.clone_from(&options.tls_names);
+        profile.servers.clone_from(&options.servers);
+        Ok(Some(Self(Arc::new(Inner {
+            profile: credentials.profile.clone(),
+            directory,
+            trust: watch::Sender::new(Arc::new(credentials.trust.clone())),
+            tls: credentials.to_tls()?,
+            credentials: watch::Sender::new(credentials),
+            removed: watch::Sender::new(false),
+            problems: Mutex::default(),
+            counters: Counters::default(),
+        }))))
+    }
+
+    /// The id, role, name and labels.
+    pub fn profile(&self) -> &Profile {
+        &self.0.profile
+    }
+
+    /// The credentials for this node's ports, which follow renewals.
+    pub fn tls(&self) -> Arc<MeshCredentials> {
+        self.0.tls.clone()
+    }
+
+    /// The newest trust document that this node has seen.
+    pub fn trust(&self) -> Arc<Trust> {
+        self.0.trust.borrow().clone()
+    }
+
+    pub fn watch_trust(&self) -> watch::Receiver<Arc<Trust>> {
+        self.0.trust.subscribe()
+    }
+
+    /// The addresses from `--server` that the trust document does not list.
+    pub fn fallback_servers(&self) -> Vec<HostPort> {
+        let (trust, mut servers) = (self.trust(), self.profile().servers.clone());
+        servers.retain(|server| trust.client_addresses().all(|listed| listed != server));
+        servers
+    }
+
+    /// Accepts the servers of whichever trust document is the newest at the handshake.
+    pub fn server_check(&self) -> ServerCheck {
+        let trust = self.watch_trust();
+        Arc::new(move |peer| {
+            let listing = trust.borrow().check_server(peer);
+            listing.map(drop).map_err(|error| error.to_string())
+        })
+    }
+
+    /// A dialer for the ports of servers.
+    pub fn dialer(&self) -> Dialer {
+        Dialer::mesh(self.tls(), self.server_check())
+    }
+
+    /// The newest gossip keys that this node has seen.
+    pub(crate) fn gossip_keys(&self) -> GossipKeys {
+        let keys = self.0.credentials.borrow().gossip_keys.clone();
+        keys.expect("a node's credentials have gossip keys")
+    }
+
+    /// The gossip keys in the form that gossip takes.
+    pub fn gossip_key_ring(&self) -> KeyRing {
+        let keys = self.gossip_keys();
+        let mut ring = vec![keys.primary.0];
+        ring.extend(keys.secondary.map(|key| key.0));
+        ring.dedup();
+        KeyRing::from_keys(&ring).expect("one or two different keys")
+    }
+
+    /// Whether the mesh has removed this node's identity.
+    pub fn is_removed(&self) -> bool {
+        *self.0.removed.borrow()
+    }
+
+    /// Waits until the mesh has removed this node's identity.
+    pub async fn removed(&self) {
+        // `self` keeps the sender alive.
+        let _ = self.0.removed.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Set on a lone server that has probably founded a mesh in the place of a lost disk.
+    pub fn other_mesh_warning(&self) -> Option<String> {
+        let (from, time) = self.problems().other_mesh?;
+        let is_alone = matches!(&self.trust().servers[..], [only] if only.id == self.profile().id);
+        (is_alone && time.elapsed() < OTHER_MESH_TIME).then(|| {
+            format!(
+                "another mesh is contacting this address from {}; if this machine lost its disk, \
+                 empty the data directory and run `skein join` or restore a backup; otherwise run \
+                 `skein member remove` in that mesh, or stop it",
+                from.ip()
+            )
+        })
+    }
+
+    /// The first problem that needs an operator's attention, if any.
+    pub fn warning(&self) -> Option<String> {
+        if self.is_removed() {
+            return Some(REMOVED.to_owned());
+        }
+        let (certificate, other_mesh) = (self.certificate(), self.other_mesh_warning());
+        let problems = self.problems();
+        let cause = problems.renewal.as_deref();
+        certificate_warning(&certificate, cause, unix_now())
+            .or_else(|| problems.save.clone())
+            .or_else(|| problems.address.clone())
+            .or(other_mesh)
+            .or_else(|| problems.copy_warning())
+    }
+
+    pub fn certificate(&self) -> Certificate {
+        self.0.credentials.borrow().certificate.clone()
+    }
+
+    pub(super) fn credentials(&self) -> Credentials {
+        self.0.credentials.borrow().clone()
+    }
+
+    pub fn watch_credentials(&self) -> watch::Receiver<Credentials> {
+        self.0.credentials.subscribe()
+    }
+
+    pub(super) fn directory(&self) -> &CredentialsDir {
+        &self.0.directory
+    }
+
+    pub(super) fn problems(&self) -> MutexGuard<'_, Problems> {
+        self.0
+            .problems
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn counters(&self) -> &Counters {
+        &self.0.counters
+    }
+
+    /// Takes `trust`, unless it is older than the current document.
+    pub(super) fn update_trust(&self, trust: Trust) {
+        self.update(|credentials| credentials.update_trust(trust));
+    }
+
+    /// Takes `keys`, unless they are older than the current ones.
+    pub(super) fn update_gossip_keys(&self, keys: GossipKeys) {
+        self.update(|credentials| credentials.update_gossip_keys(keys));
+    }
+
+    pub(super) fn accept_renewal(
+        &self,
+        certificate: Certificate,
+        trust: Trust,
+    ) -> Result<(), RenewalError> {
+        let mut result = Ok(());
+        self.update(|credentials| {
+            result = credentials.accept_renewal(certificate, trust);
+            result.is_ok()
+        });
+        result
+    }
+
+    /// Records whether the mesh has removed this node, and logs a removal once.
+    pub(super) fn set_removed(&self, is_removed: bool) {
+        let was_removed = self.0.removed.send_replace(is_removed);
+        if is_removed && !was_removed {
+            tracing::error!("{REMOVED}");
+        }
+    }
+
+    /// Applies `change`, which returns whether it changed anything, and publishes the result.
+    fn update(&self, change: impl FnOnce(&mut Credentials) -> bool) {
+        self.0.credentials.send_if_modified(|credentials| {
+            if !change(credentials) {
+                return false;
+            }
+            if let Err(error) = credentials.update_tls(&self.0.tls) {
+                tracing::error!(fault = %error, "failed to load this node's new credentials");
+            }
+            if **self.0.trust.borrow() != credentials.trust {
+                self.0
+                    .trust
+                    .send_replace(Arc::new(credentials.trust.clone()));
+            }
+            true
+        });
+    }
+}
+
+/// A short-lived certificate is always close to its expiry, so only an overdue renewal is reported.
+fn certificate_warning(certificate: &Certificate, cause: Option<&str>, now: u64) -> Option<String> {
+    let (start, end) = (certificate.not_before(), certificate.not_after());
+    if now < start {
+        return Some(format!(
+            "this node's certificate is not valid until {}; correct the clock of this machine or \
+             of the servers",
+            date(start)
+        ));
+    }
+    let overdue_at = certificate.renew_at().midpoint(end);
+    let verb = if now > end { "expired" } else { "expires" };
+    let cause = cause.filter(|_| now >= overdue_at)?;
+    Some(format!(
+        "this node's certificate {verb} on {}, and cannot be renewed: {cause}",
+        date(end)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use mesh_identity::{CaRecord, TrustDomain};
+
+    use super::*;
+
+    #[test]
+    fn warns_only_of_an_overdue_renewal_or_a_wrong_clock() {
+        const START: u64 = 1_000_000_000;
+        let ttl = Duration::from_secs(1000);
+        let (ca, keys) = CaRecord::generate(TrustDomain::generate(), ttl, START).unwrap();
+        let subject = mesh_identity::Subject {
+            id: mesh_identity::IdentityId(1),
+            role: mesh_identity::Role::Agent,
+            public_key: &mesh_identity::KeyPair::generate().public_key(),
+            hosts: &[],
+        };
+        let certificate = ca.issue(&keys, subject, START).unwrap();
+        let warning = |now| certificate_warning(&certificate, Some("no server"), now);
+        assert_eq!(warning(START + 700), None);
+        let late = warning(START + 800).unwrap();
+        assert!(
+            late.contains("expires on 2001-09-09") && late.ends_with("no server"),
+            "{late}"
+        );
+        assert!(warning(START + 1001).unwrap().contains("expired on"));
+        assert!(warning(START - 301).unwrap().contains("correct the clock"));
+    }
+}

@@ -1,0 +1,9 @@
+//! Secrets, the node's own replicated records, and the built-in CA.
+
+#![allow(missing_docs, reason = "items are public only for the crates above")]
+
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+pub mod identity;
+pub mod records;
+pub mod secrets;

@@ -1,0 +1,44 @@
+//! The limit on open files, and the proxy's share of it.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// File descriptors reserved for the store, gossip and the admin port.
+const RESERVED_FDS: u64 = 512;
+
+/// Raises the soft limit on open files to the hard limit. The proxy needs two descriptors per
+/// request in flight, and the usual soft limit of 1024 exists only for `select`.
+pub(crate) fn raise() {
+    let limit = getrlimit(Resource::Nofile);
+    // If this fails, the connection limit and the accept back-off still apply.
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            ..limit
+        },
+    );
+}
+
+/// The limit on downstream connections that leaves enough descriptors for the rest of the node.
+pub(crate) fn clients_max() -> usize {
+    let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(clients_for(files)).unwrap_or(usize::MAX)
+}
+
+/// Each client needs one descriptor, and its upstream another. With a very low limit, half is
+/// reserved.
+fn clients_for(files: u64) -> u64 {
+    files.saturating_sub(RESERVED_FDS).max(files / 2) / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_limit_reserves_descriptors() {
+        let files = [64, 1024, 4096, 1 << 20, u64::MAX];
+        let clients = [16, 256, 1792, 524_032, (u64::MAX - 512) / 2];
+        assert_eq!(files.map(clients_for), clients);
+    }
+}

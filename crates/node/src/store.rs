@@ -1,0 +1,176 @@
+//! Opens and serves the store, and decides what happens if it fails.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use control_api::service::issuance_server::IssuanceServer;
+use lifecycle::Shutdown;
+use node_api::ports::Ports;
+use node_base::state::store::StoreState;
+use node_mesh::membership::liveness::MemberLiveness;
+use node_mesh::membership::rejoin;
+use node_services::registration::RegistrationService;
+use node_services::settings::RestartService;
+use node_trust::secrets::envelope;
+use store_raft::{Store, StoreConfig};
+use store_server::StoreServer;
+
+use crate::data_dir::RejoinCause;
+use crate::error::RunError;
+use crate::identity::NodeIdentity;
+use crate::node::{Exit, Node};
+use crate::tasks;
+
+/// A disk that is full again this soon after a restart has no usable space, whatever it reports.
+const FULL_AGAIN_WINDOW: Duration = Duration::from_secs(60);
+/// The extra delay before the next restart in that case.
+const FULL_AGAIN_DELAY: Duration = Duration::from_secs(10);
+/// How long clients are held back after a restart, until the store is as current as it was before.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Opens the store and serves it. Returns only if the control plane must restart or give up.
+///
+/// If the store fails to open, a node that has a config keeps serving traffic without it.
+pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Result<Exit, RunError> {
+    let config = store_config(node);
+    let started = Instant::now();
+    match Store::start(config.clone()).await {
+        Ok(store) => {
+            serve_until_disk_full(node, ports, &store, shutdown).await;
+            if node.previously_applied.is_some() && started.elapsed() < FULL_AGAIN_WINDOW {
+                tokio::time::sleep(FULL_AGAIN_DELAY).await;
+            }
+        }
+        Err(error) => {
+            let enrolled = node.identity.as_ref().map(NodeIdentity::enrolled);
+            let enrolled = enrolled.as_ref();
+            let can_rejoin = error.is_data_loss() && rejoin::has_peers(&node.info, enrolled);
+            if !can_rejoin && !node.data_plane.has_config() {
+                return Err(error.into());
+            }
+            tracing::error!(fault = %error, "failed to open the store; the proxy keeps serving");
+            let text = error.to_string();
+            node.store
+                .send_replace(StoreState::Failed(text.as_str().into()));
+            if can_rejoin {
+                let tls = config.peer_tls.as_ref();
+                rejoin::prepare(&node.info, &node.gossip, enrolled, tls, &node.store, &text).await;
+                return Ok(Exit::Rejoin(RejoinCause::CorruptLog));
+            }
+            if !error.is_full_disk() && config.has_disk_space().await {
+                // No other error goes away by itself.
+                return std::future::pending().await;
+            }
+        }
+    }
+    tracing::error!(
+        "the disk is full; the store waits for free space, and the proxy keeps serving"
+    );
+    config.wait_for_disk_space().await;
+    tracing::info!("the disk has free space again");
+    Ok(Exit::DiskSpaceRecovered)
+}
+
+fn store_config(node: &Node) -> StoreConfig {
+    let options = &node.info.options;
+    let mut config = StoreConfig::new(node.info.data_dir.clone());
+    if let Some(bytes) = options.wal_segment_bytes {
+        config = config.with_segment_bytes(bytes);
+    }
+    config.peer_tls = node.certificates.dialer();
+    config.timings = options.timings;
+    config.corruption_check_interval = options.corruption_check_interval;
+    config
+}
+
+async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdown: &Shutdown) {
+    let options = &node.info.options;
+    envelope::add_to_snapshots(store, node.data_plane.data_keys.clone());
+    node.store.send_replace(StoreState::Open(store.clone()));
+    let is_secure = node.identity.is_some();
+    let liveness = MemberLiveness::new(node.gossip.peers(), move || is_secure);
+    let server = StoreServer::new(
+        store.clone(),
+        node.admission(),
+        liveness.clone(),
+        options.limits.clone(),
+        shutdown.clone(),
+    );
+    tasks::start_store_server(node, store, &server);
+    let oidc_sessions = tasks::start_oidc(node, &server);
+    tasks::start_rollouts(node, &server, ports.status());
+    (node.tasks).spawn("member liveness", liveness.run(store.clone()));
+    let secure = node.identity.as_ref().map(|identity| {
+        let keys = &node.data_plane.data_keys;
+        let authority =
+            identity.start_authority(&node.info, &server, keys, &node.gossip, &node.tasks);
+        (identity, authority)
+    });
+    ports.open_to_peers(store, &server);
+    tracing::info!(
+        name = %options.name,
+        id = %node.info.id,
+        data_dir = %options.data_dir.display(),
+        client_addr = %options.addresses.client.advertise,
+        peer_addr = %options.addresses.peer.advertise,
+        gossip_addr = %node.gossip.address(),
+        "node started"
+    );
+    let serve_clients = async {
+        catch_up(store, node.previously_applied.unwrap_or(0)).await;
+        let adoption = node.adoption(&server);
+        match secure {
+            Some((identity, authority)) => {
+                if let Some(founding) = &identity.founding {
+                    founding.finish(&authority, &options.data_dir).await;
+                }
+                let config = node.config_cache.clone();
+                let (feed, selective) =
+                    tasks::start_feed(node, store, shutdown, &mut ports.registry());
+                let relay = tasks::start_relay(node, store, shutdown, &mut ports.registry());
+                let registration = RegistrationService {
+                    authority: authority.clone(),
+                    config: config.clone(),
+                };
+                let services = (identity.services(&authority, config.clone(), shutdown))
+                    .with(RestartService::server(authority.clone(), config))
+                    .with(oidc_sessions)
+                    .with(IssuanceServer::new(tasks::issuer(node)))
+                    .with(registration.into_server());
+                let reporting = node.reporters.agent_service(shutdown);
+                let services = services.with(feed).with(selective);
+                ports.open_to_identities(services.with(relay).with(reporting));
+                ports.open_to_clients(&server.with_member_removal(Arc::new(authority)), adoption);
+            }
+            None => ports.open_to_clients(&server, adoption),
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        () = store.stopped_by_full_disk() => {}
+        () = serve_clients => {}
+    }
+}
+
+/// Waits until it is safe to serve clients, who may already have read up to `previously_applied`.
+async fn catch_up(store: &Store, previously_applied: u64) {
+    if store.applied() == 0 {
+        // An empty store, and one that replays the log from the start, would not authenticate
+        // clients until it reaches the entry that enabled auth.
+        store.caught_up().await;
+    }
+    let reached = async {
+        while store.wait_applied(previously_applied).await.is_err() {
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+    };
+    if tokio::time::timeout(CATCH_UP_TIMEOUT, reached)
+        .await
+        .is_err()
+    {
+        tracing::warn!(
+            "clients may read an older state than before the disk was full: no quorum is reachable"
+        );
+    }
+}
