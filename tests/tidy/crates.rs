@@ -1,6 +1,6 @@
 //! Dependencies between crates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use super::{assert_none, root};
@@ -120,16 +120,21 @@ const ENGINES: &[(&str, &str)] = &[
 /// Crates that would bring sockets, clocks or threads into a pure crate.
 const IMPURE: &[&str] = &["tokio", "hyper", "tonic", "socket2", "rustix"];
 
-/// The normal dependencies of every workspace crate.
-fn dependencies() -> BTreeMap<String, Vec<String>> {
+fn cargo(arguments: &str) -> String {
     let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--no-deps", "--offline", "--format-version=1"])
+        .args(arguments.split(' '))
         .current_dir(root())
         .output()
         .expect("cargo runs");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stderr}");
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The normal dependencies of every workspace crate.
+fn dependencies() -> BTreeMap<String, Vec<String>> {
+    let metadata = cargo("metadata --no-deps --offline --format-version=1");
+    let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     let name = |item: &serde_json::Value| item["name"].as_str().unwrap().to_owned();
     let packages = metadata["packages"].as_array().unwrap();
     packages
@@ -194,4 +199,20 @@ fn each_engine_is_used_by_one_crate_and_pure_crates_do_no_io() {
         }
     }
     assert_none(&violations);
+}
+
+/// The packages that a build selects, each with its features.
+fn packages(selection: &str) -> BTreeSet<String> {
+    let tree = cargo(&format!(
+        "tree --locked --prefix=none --format={{p}}:{{f}} {selection}"
+    ));
+    tree.lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn the_demo_and_the_tests_share_one_build() {
+    let (demo, tests) = (packages("-p skein -e no-dev"), packages("--workspace"));
+    assert!(demo.len() > 100, "{demo:?}");
+    let violation = |it| format!("{it} has more features in the tests; list them in Cargo.toml");
+    assert_none(&Vec::from_iter(demo.difference(&tests).map(violation)));
 }

@@ -35,7 +35,7 @@ mod permits;
 mod rate_limit;
 pub mod session_store;
 pub mod shares;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod testing;
 
 use std::sync::Arc;
