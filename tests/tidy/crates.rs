@@ -12,6 +12,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("base2histogram", 0, ""),
     ("model", 0, ""),
     ("lifecycle", 0, ""),
+    ("line-diff", 0, ""),
     ("planted", 0, ""),
     ("telemetry", 0, ""),
     ("store-mvcc", 1, "store"),
@@ -113,6 +114,7 @@ const ENGINES: &[(&str, &str)] = &[
     ("quinn", "proxy-http3"),
     ("quinn-proto", "proxy-http3"),
     ("h3", "proxy-http3"),
+    ("similar", "line-diff"),
     ("wasmi", "proxy-wasm"),
     ("opentelemetry-proto", "proxy-trace"),
 ];

@@ -5,7 +5,6 @@
 pub mod age;
 pub mod escape;
 pub mod key_value;
-pub mod line_diff;
 pub mod table;
 mod writer;
 pub mod yaml;

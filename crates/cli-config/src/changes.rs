@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use cli_base::error::CommandError;
-use cli_base::output::line_diff::changed_lines;
 use control_api::v1;
+use line_diff::changed_lines;
 use serde::Serialize;
 use serde_json::Value;
 

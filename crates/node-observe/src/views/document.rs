@@ -1,12 +1,11 @@
 //! Stored resources as text for people: YAML without secrets, and diffs of it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use node_config::history::{self, Difference};
 use proxy_config::resource::Spec;
 use proxy_config::{Resource, ResourceId, parse_value};
-use similar::TextDiff;
 
 /// After this time the search for a minimal diff stops, and a longer one is returned.
 const DIFF_TIME_MAX: Duration = Duration::from_millis(100);
@@ -57,9 +56,7 @@ pub(super) fn diff(difference: &Difference) -> String {
     };
     let before = side(&difference.before).unwrap_or_default();
     let after = side(&difference.after).unwrap_or_default();
-    let mut config = TextDiff::configure();
-    let diff = config.timeout(DIFF_TIME_MAX).diff_lines(&before, &after);
-    diff.unified_diff().to_string()
+    line_diff::unified(&before, &after, Some(Instant::now() + DIFF_TIME_MAX))
 }
 
 #[cfg(test)]
