@@ -14,6 +14,7 @@ use cli_base::client::options::duration;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::{Output, Report, escape};
+use lifecycle::Backoff;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -23,9 +24,8 @@ use self::inputs::Inputs;
 use self::template::Template;
 use crate::hook::Hook;
 
-/// The first pause after a failure. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_millis(500);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The pause after a failure.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// The longest time between renders. No watch reports an edited file or a restored store.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -104,7 +104,7 @@ impl Render {
     ) -> Result<(), CommandError> {
         let mut terminate = signal(SignalKind::terminate())
             .map_err(|error| CommandError::failed(format!("failed to handle SIGTERM: {error}")))?;
-        let (mut backoff, mut was_current, mut reported) = (BACKOFF_MIN, false, Vec::new());
+        let (mut backoff, mut was_current, mut reported) = (BACKOFF, false, Vec::new());
         loop {
             let text = tokio::select! {
                 text = template.render(&mut inputs) => text,
@@ -132,10 +132,11 @@ impl Render {
                 )));
             }
             (was_current, reported) = (errors.is_empty(), errors);
-            let pause;
-            (pause, backoff) = match was_current {
-                true => (RESYNC_INTERVAL, BACKOFF_MIN),
-                false => (backoff, (backoff * 2).min(BACKOFF_MAX)),
+            let pause = if was_current {
+                backoff.reset();
+                RESYNC_INTERVAL
+            } else {
+                backoff.next_delay()
             };
             let next_render = async {
                 if timeout(pause, inputs.changed()).await.is_ok() {

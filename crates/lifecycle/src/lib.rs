@@ -1,7 +1,8 @@
-//! Process lifecycle: signals, shutdown, supervised tasks, and running work off the hot path.
+//! Process lifecycle: signals, shutdown, supervised tasks, back-off, and running work off the hot path.
 //!
 //! This crate knows nothing about Skein itself. The node decides what to drain, and in which order.
 
+mod backoff;
 mod blocking;
 mod executor;
 mod priority;
@@ -9,6 +10,7 @@ mod shutdown;
 pub mod supervisor;
 mod tasks;
 
+pub use backoff::Backoff;
 pub use blocking::block_in_place;
 pub use executor::Executor;
 pub use priority::{lower_thread_priority, run_low_priority};

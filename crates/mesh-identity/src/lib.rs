@@ -22,6 +22,7 @@ pub mod record_key;
 mod recovery;
 mod removals;
 mod rotation;
+mod schedule;
 mod service;
 #[cfg(test)]
 mod testing;
@@ -46,6 +47,7 @@ pub use record::{Addresses, IdentityRecord, Labels};
 pub use recovery::{ParseRecoveryKeyError, RecoveryKey, RecoveryPublicKey};
 pub use removals::{Removal, Removals};
 pub use rotation::{Pace, Rotation, Stage};
+pub use schedule::RenewalSchedule;
 pub use service::{ServiceCredentials, UnusableCertificate};
 pub use token::{FoundingPlan, ParseTokenError, PlannedToken, Provisioning, Token, TokenSecret};
 pub use token_record::{TOKEN_TTL_DEFAULT, TokenGrant, TokenRecord, TokenState};

@@ -5,11 +5,12 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use lifecycle::Backoff;
 use node_mesh::reports::{self, LocalReports};
 use node_trust::identity::local::LocalIdentity;
 use tls::Dialer;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::transport::Endpoint;
 
 use crate::cells;
@@ -18,9 +19,10 @@ use crate::cells;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often an idle connection is pinged, and how long the server has to respond.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// The wait after a stream ends. It doubles while streams keep failing.
-const RETRY_DELAY: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
+/// The wait after a stream ends.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
+/// A connection that lasted this long resets the back-off.
+const STABLE_AFTER: Duration = Duration::from_secs(4);
 
 /// The users of each connection.
 #[derive(Clone)]
@@ -60,18 +62,17 @@ pub async fn run(identity: LocalIdentity, streams: Streams) {
 }
 
 async fn stay_attached(server: String, dialer: Dialer, streams: Streams) {
-    let mut delay = RETRY_DELAY;
+    let mut backoff = BACKOFF;
     loop {
         let started = Instant::now();
         if let Err(error) = serve(&server, dialer.clone(), &streams).await {
             // The feed reports servers that cannot be reached.
             tracing::debug!(server, fault = %error, "the connection for reports and the relay ended");
         }
-        if started.elapsed() > RETRY_DELAY_MAX {
-            delay = RETRY_DELAY;
+        if started.elapsed() > STABLE_AFTER {
+            backoff.reset();
         }
-        sleep(delay.mul_f64(rand::random_range(0.5..=1.0))).await;
-        delay = RETRY_DELAY_MAX.min(delay * 2);
+        backoff.wait().await;
     }
 }
 

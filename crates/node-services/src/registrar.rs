@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use control_api::service::instances_client::InstancesClient;
 use control_api::service::{self as api, RegisterRequest, RegisterResponse};
+use lifecycle::Backoff;
 use node_proxy::discovery::registrations::Registrations;
 use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::TargetNode;
@@ -25,9 +26,8 @@ use crate::servers::call_any;
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_TTL.as_secs() / 8);
 /// The time for one call to one server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The wait after every server has failed. It doubles while they keep failing.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
+/// The wait after every server has failed.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// The shortest time between two calls, so that instances which start together share one.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 
@@ -57,7 +57,7 @@ impl Registrar {
     pub(crate) async fn run(mut self) {
         // The last call, while its result holds.
         let mut accepted: Option<(RegisterRequest, RegisterResponse)> = None;
-        let (mut has_registered, mut retry_delay) = (false, RETRY_DELAY);
+        let (mut has_registered, mut backoff) = (false, BACKOFF);
         let mut due = Instant::now() + RESUME_TIME;
         let mut has_resumed = false;
         loop {
@@ -82,15 +82,15 @@ impl Registrar {
             match result {
                 Ok(response) => {
                     desired.report(&response);
-                    (accepted, retry_delay) = (Some((desired.request, response)), RETRY_DELAY);
+                    accepted = Some((desired.request, response));
+                    backoff.reset();
                 }
                 Err(error) => {
-                    if retry_delay == RETRY_DELAY {
+                    if backoff.failures() == 0 {
                         tracing::warn!(fault = %error, "failed to register service instances");
                     }
                     desired.report_failure(&error);
-                    due = Instant::now() + retry_delay.mul_f64(rand::random_range(0.5..=1.0));
-                    retry_delay = RETRY_DELAY_MAX.min(retry_delay * 2);
+                    due = Instant::now() + backoff.next_delay();
                 }
             }
             sleep(BATCH_DELAY).await;

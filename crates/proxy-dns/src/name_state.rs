@@ -4,6 +4,8 @@
 
 use std::time::{Duration, Instant};
 
+use lifecycle::Backoff;
+
 use crate::resolver::{Resolution, ResolveError, ResolvedEndpoint, normalize};
 
 /// The intervals at which names are resolved again.
@@ -88,9 +90,9 @@ impl NameState {
                     text: error.0,
                     is_empty: false,
                 });
-                let delay = times.retry * 2_u32.saturating_pow(self.failures.min(16));
+                let delay = Backoff::new(times.retry, times.max_retry).limit(self.failures);
                 self.failures += 1;
-                delay.min(times.max_retry)
+                delay
             }
         };
         delay.mul_f64(1.0 - draw * f64::from(JITTER_PERCENT) / 100.0)

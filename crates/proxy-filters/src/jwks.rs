@@ -197,7 +197,10 @@ impl Shared {
                     self.status.send_modify(Status::fail);
                 }
             }
-            let delay = self.status.borrow().next_fetch_in(self.settings.refresh);
+            let delay = self
+                .status
+                .borrow()
+                .next_fetch_in(self.settings.refresh, rand::random());
             let demanded = async { updates.wait_for(|status| status.is_fetching).await.is_ok() };
             if timeout(delay, demanded).await.is_err() {
                 self.status.send_modify(|status| status.is_fetching = true);

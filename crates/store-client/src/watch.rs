@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use lifecycle::Backoff;
 use store_api::etcdserverpb::watch_client::WatchClient;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -20,10 +21,8 @@ use crate::client::Client;
 use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
 use crate::kv::RESPONSE_BYTES_MAX;
 
-/// The first pause after all endpoints failed. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The longest pause between two rounds over the endpoints.
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The pause between two rounds over the endpoints.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// The capacity of the request queue, which only ever holds the create request.
 const REQUESTS_MAX: usize = 4;
 
@@ -142,7 +141,7 @@ impl Watcher {
                 self.stream = None;
                 if was_silent {
                     // Do not spin on an endpoint that accepts every watch and then drops it.
-                    sleep(BACKOFF_MIN).await;
+                    sleep(BACKOFF.limit(0)).await;
                 }
                 continue;
             };
@@ -156,7 +155,7 @@ impl Watcher {
     /// Tries the endpoints in rounds until one accepts the watch or the deadline passes.
     async fn connect(&mut self) -> Result<(), WatchError> {
         let deadline = Instant::now() + self.client.options().deadline;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         // With a single endpoint, watch there even if it has no leader.
         self.needs_leader = self.client.endpoints().order().count() > 1;
         loop {
@@ -176,13 +175,13 @@ impl Watcher {
                     Err(OpenError::Final(reason)) => return Err(WatchError::Canceled { reason }),
                 }
             }
-            if Instant::now() + backoff >= deadline {
+            let pause = backoff.next_delay();
+            if Instant::now() + pause >= deadline {
                 return Err(WatchError::Unavailable(ClientError::Unavailable { tried }));
             }
             // No endpoint has a leader, so accept the first that responds.
             self.needs_leader = false;
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            sleep(pause).await;
         }
     }
 

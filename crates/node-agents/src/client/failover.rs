@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lifecycle::Backoff;
 use model::HostPort;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
@@ -46,8 +47,7 @@ impl Failover {
         if servers.iter().all(|server| self.failed.contains(server)) {
             self.failed.clear();
             self.failed_rounds = self.failed_rounds.saturating_add(1);
-            let factor = 2u32.saturating_pow(self.failed_rounds);
-            limit = JITTER.saturating_mul(factor).min(DELAY_MAX);
+            limit = Backoff::new(JITTER, DELAY_MAX).limit(self.failed_rounds);
         }
         limit.mul_f64(rng.random_range(0.1..=1.0))
     }

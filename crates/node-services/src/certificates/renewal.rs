@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use control_api::service as api;
 use control_api::service::issuance_client::IssuanceClient;
-use mesh_identity::{Certificate, KeyPair, ServiceCredentials, unix_now};
+use mesh_identity::{Certificate, KeyPair, RenewalSchedule, ServiceCredentials, unix_now};
 use node_trust::identity::local::LocalIdentity;
 use tls::service::ServiceId;
 use tokio::time::Instant;
@@ -16,28 +16,18 @@ use super::table::{Needed, Table};
 use crate::permission::{Candidate, service_name};
 use crate::servers;
 
-/// How often to read the wall clock, which can jump, and which runs while the machine is suspended.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for one attempt on one server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-/// Bounds the time that a node needs to renew once a server is reachable again.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The failure that is logged. The first ones are usual while a server applies a change.
 const FAILURES_BEFORE_WARNING: u32 = 5;
-
-/// The back-off of one identity, so that its failures delay no other.
-struct Retry {
-    failures: u32,
-    at: Instant,
-}
 
 struct Renewer<'a> {
     table: &'a Table,
     node: &'a Candidate,
     identity: &'a LocalIdentity,
     issuer: Option<&'a Issuer>,
-    retries: HashMap<ServiceId, Retry>,
+    /// Each identity has its own, so that its failures delay no other.
+    retries: HashMap<ServiceId, RenewalSchedule>,
 }
 
 /// Never returns.
@@ -61,8 +51,9 @@ pub(super) async fn run(table: &Table, identity: &LocalIdentity, issuer: Option<
             renewer.renew(batch).await;
             continue;
         }
-        let retries = renewer.retries.values().map(|retry| retry.at);
-        let wake = retries.fold(Instant::now() + CLOCK_INTERVAL, Instant::min);
+        let now = Instant::now();
+        let retries = renewer.retries.values().map(|it| it.next_check(now));
+        let wake = retries.fold(now + RenewalSchedule::CLOCK_INTERVAL, Instant::min);
         tokio::select! {
             _ = changes.changed() => {}
             () = tokio::time::sleep_until(wake), if !table.is_empty() => {}
@@ -78,7 +69,11 @@ impl Renewer<'_> {
         self.retries
             .retain(|id, _| due.iter().any(|it| it.id == *id));
         let now = Instant::now();
-        due.retain(|it| self.retries.get(&it.id).is_none_or(|retry| retry.at <= now));
+        due.retain(|it| {
+            self.retries
+                .get(&it.id)
+                .is_none_or(|retry| retry.may_attempt(now))
+        });
         due.truncate(BATCH_MAX);
         due
     }
@@ -141,31 +136,24 @@ impl Renewer<'_> {
         }
         self.table.install(credentials);
         if self.table.is_due(id, unix_now()) {
-            let problem = "the new certificate is already due for renewal; check that the clocks \
-                           of this machine and of the servers agree";
-            return Err(problem.to_owned());
+            return Err(RenewalSchedule::ALREADY_DUE.to_owned());
         }
         Ok(())
     }
 
     fn record(&mut self, id: ServiceId, result: Result<(), String>) {
-        let failures = self.retries.remove(&id).map_or(0, |retry| retry.failures);
+        let mut retry = self.retries.remove(&id).unwrap_or_default();
         let Err(error) = result else {
             self.table.renewals.fetch_add(1, Ordering::Relaxed);
-            match failures >= FAILURES_BEFORE_WARNING {
+            match retry.failures() >= FAILURES_BEFORE_WARNING {
                 true => tracing::info!(service = %id, "obtained a service certificate"),
                 false => tracing::debug!(service = %id, "obtained a service certificate"),
             }
             return;
         };
         self.table.renewal_failures.fetch_add(1, Ordering::Relaxed);
-        let delay = RETRY_DELAY_MIN.saturating_mul(2_u32.saturating_pow(failures));
-        let delay = delay.min(RETRY_DELAY_MAX);
-        let retry = Retry {
-            failures: failures.saturating_add(1),
-            at: Instant::now() + delay.mul_f64(rand::random_range(0.5..1.0)),
-        };
-        if retry.failures == FAILURES_BEFORE_WARNING {
+        retry.fail(Instant::now());
+        if retry.failures() == FAILURES_BEFORE_WARNING {
             tracing::warn!(service = %id, %error, "failed to obtain a service certificate; retrying");
         }
         self.retries.insert(id.clone(), retry);

@@ -1,10 +1,10 @@
 //! Keeps this node's credentials current: follows the trust document and the gossip keys, renews
 //! the certificate, and saves the result.
 
-mod backoff;
 mod finder;
 mod local_ca;
 mod renewal;
+mod servers;
 mod subscription;
 
 use std::collections::BTreeSet;

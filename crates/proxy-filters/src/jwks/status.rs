@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use lifecycle::Backoff;
 use proxy_config::filter::jwt::KeySet;
 use tokio::time::Instant;
 
 /// The minimum interval between the fetches that requests cause. Any client can invent a key id.
 const DEMAND_INTERVAL: Duration = Duration::from_secs(5);
-/// The delay after a failed fetch doubles from one second up to this.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The delay after a failed fetch.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// The result of a successful fetch.
 #[derive(Clone)]
@@ -84,12 +85,11 @@ impl Status {
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
     }
 
-    pub(super) fn next_fetch_in(&self, refresh: Duration) -> Duration {
-        let Some(doublings) = self.consecutive_failures.checked_sub(1) else {
+    pub(super) fn next_fetch_in(&self, refresh: Duration, jitter: f64) -> Duration {
+        let Some(retry) = self.consecutive_failures.checked_sub(1) else {
             return refresh;
         };
-        let delay = Duration::from_secs(2_u64.saturating_pow(doublings));
-        delay.min(RETRY_DELAY_MAX).min(refresh)
+        BACKOFF.delay(retry, jitter).min(refresh)
     }
 }
 
@@ -114,11 +114,14 @@ mod tests {
     #[test]
     fn failed_fetches_are_retried_with_backoff() {
         let (mut status, refresh) = (Status::new(None), Duration::from_secs(600));
-        assert_eq!(status.next_fetch_in(refresh), refresh);
+        assert_eq!(status.next_fetch_in(refresh, 1.0), refresh);
         for seconds in [1, 2, 4, 8, 16].into_iter().chain([30; 100]) {
             status.fail();
-            assert_eq!(status.next_fetch_in(refresh).as_secs(), seconds);
+            assert_eq!(status.next_fetch_in(refresh, 1.0).as_secs(), seconds);
         }
-        assert_eq!(status.next_fetch_in(Duration::from_secs(3)).as_secs(), 3);
+        assert_eq!(
+            status.next_fetch_in(Duration::from_secs(3), 1.0).as_secs(),
+            3
+        );
     }
 }

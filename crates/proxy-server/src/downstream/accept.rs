@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use lifecycle::Backoff;
 use proxy_config::compiled::Protocol;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::sleep;
 
 use crate::context::{ConnectionPermit, ListenerRole, Worker, WorkerListener};
 use crate::downstream::connection_filters::admit;
@@ -25,11 +25,8 @@ use crate::net::bind::ListenSocket;
 use crate::net::io::Stream;
 use crate::stats::flags::ResponseFlag;
 
-/// The initial back-off after `accept` fails for lack of file descriptors or memory. It doubles
-/// after each failure.
-const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The maximum back-off after `accept` fails.
-const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pause after `accept` fails for lack of file descriptors or memory.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// The most connections that are taken from the queue of a closing listener, whose clients may keep
 /// connecting. No queue is longer.
 const BACKLOG_MAX: usize = 8192;
@@ -63,7 +60,7 @@ async fn accept(
     connections: &mut JoinSet<()>,
     mut close: oneshot::Receiver<CloseCommand>,
 ) -> CloseCommand {
-    let mut pause = ACCEPT_PAUSE_MIN;
+    let mut backoff = BACKOFF;
     let mut orphaned = false;
     let is_shared = listener.active().role.is_service_address();
     let is_workload = listener.active().role.workload().is_some();
@@ -77,7 +74,7 @@ async fn accept(
             Some(ended) = connections.join_next(), if !connections.is_empty() => log_panic(ended),
             accepted = socket.accept() => match accepted {
                 Ok((stream, peer)) => {
-                    pause = ACCEPT_PAUSE_MIN;
+                    backoff.reset();
                     // A workload leaves as much capacity to the others as it takes.
                     let is_greedy = is_workload && connections.len() >= worker.spare_capacity();
                     if !is_greedy && worker.make_capacity() {
@@ -98,8 +95,7 @@ async fn accept(
                         "cannot accept connections; raise the open file limit (ulimit -n) if it \
                          has been reached"
                     );
-                    sleep(pause).await;
-                    pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
+                    backoff.wait().await;
                 }
             },
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, header};
+use lifecycle::Backoff;
 use proxy_client::{Client, ClientOptions, Limits};
 use proxy_config::compiled::{ExportProtocol, SpanExport};
 use tokio::sync::watch;
@@ -21,8 +22,7 @@ const LIMITS: Limits = Limits {
     body_bytes_max: 64 * 1024,
 };
 const RETRIES_MAX: u32 = 5;
-/// The longest wait before the first retry. It doubles with each further one.
-const BACK_OFF_BASE: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), RETRY_AFTER_MAX);
 /// The longest `Retry-After` or `RetryInfo` delay that is followed.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// How long the requests to a retired collector may still take.
@@ -202,7 +202,7 @@ impl Export {
 
 /// The wait before retry number `retry`, from 0. `jitter` is between 0 and 1.
 fn back_off(retry: u32, retry_after: Option<Duration>, jitter: f64) -> Duration {
-    let exponential = (BACK_OFF_BASE * (1 << retry)).mul_f64(0.5 + jitter / 2.0);
+    let exponential = BACKOFF.delay(retry, jitter);
     exponential.max(retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
 }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use lifecycle::Backoff;
 use openraft::async_runtime::watch::WatchReceiver;
 use store_api::skeinpb as pb;
 use store_api::skeinpb::snapshot_chunk::Part;
@@ -30,9 +31,8 @@ use crate::transport::PeerClients;
 use crate::types::{LogId, VoteId};
 use crate::wire;
 
-/// The delay after a failed attempt. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// The delay after a failed attempt.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// How long to wait for leadership to move, or for entries to arrive.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of each chunk of a streamed state.
@@ -59,11 +59,10 @@ impl Repair {
         let is_corrupt = |current: &Integrity| current.corruption.is_some();
         while integrity.wait_for(is_corrupt).await.is_ok() {
             self.allow_campaigning(false);
-            let mut backoff = BACKOFF_MIN;
+            let mut backoff = BACKOFF;
             while let Err(reason) = self.attempt().await {
                 tracing::warn!(reason, "failed to repair this member's state; retrying");
-                self.back_off(backoff).await;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                self.back_off(backoff.next_delay()).await;
             }
             self.allow_campaigning(true);
             tracing::warn!(

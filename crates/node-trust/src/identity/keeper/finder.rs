@@ -12,8 +12,8 @@ use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
 
-use crate::identity::keeper::backoff::{ATTEMPT_TIMEOUT, Backoff, shuffled_servers};
 use crate::identity::keeper::renewal::{Goal, consider};
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, BACKOFF, pause, shuffled_servers};
 use crate::identity::local::LocalIdentity;
 
 /// The time between two contacts with a silent server, and between two announcements that are
@@ -198,7 +198,7 @@ async fn contact_silent_servers(identity: &LocalIdentity, gossip: &Gossip) {
 /// returns.
 pub(super) async fn report_address(identity: &LocalIdentity, address: &HostPort) {
     let (mut trust, mut reported_to) = (identity.watch_trust(), None);
-    let mut backoff = Backoff::default();
+    let mut backoff = BACKOFF;
     // Only servers that have an anchor have this call.
     while let Ok(mesh_id) = trust
         .wait_for(|it| it.anchor.is_some() && Some(it.mesh_id) != reported_to)
@@ -212,7 +212,7 @@ pub(super) async fn report_address(identity: &LocalIdentity, address: &HostPort)
                 break;
             }
         }
-        backoff.wait(identity.is_removed()).await;
+        pause(identity, backoff.next_delay()).await;
     }
 }
 

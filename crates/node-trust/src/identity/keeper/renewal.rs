@@ -4,16 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mesh_identity::client::{self, Renewal};
-use mesh_identity::{Certificate, Credentials, Trust, unix_now};
+use mesh_identity::{Certificate, Credentials, RenewalSchedule, Trust, unix_now};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::identity::keeper::backoff::{ATTEMPT_TIMEOUT, Backoff, shuffled_servers};
 use crate::identity::keeper::local_ca::LocalCa;
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, pause, shuffled_servers};
 use crate::identity::local::LocalIdentity;
 
-/// How often to read the wall clock, which can jump, and which runs while the machine is suspended.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a server goes without a leader before it asks the others whether it has missed a
 /// rotation, and how often it then asks. Elections take less.
 const LEADERLESS_INTERVAL: Duration = Duration::from_secs(3);
@@ -22,13 +20,13 @@ const STORE_OPEN_WAIT: Duration = Duration::from_secs(3);
 
 /// Renews an agent's certificate.
 pub(super) async fn run_on_agent(identity: &LocalIdentity) {
-    let mut schedule = Schedule::new(identity);
+    let mut renewer = Renewer::new(identity);
     loop {
-        if schedule.is_due() {
+        if renewer.is_due() {
             let result = renew_remotely(identity, Goal::Certificate).await;
-            schedule.record(identity, result).await;
+            renewer.record(identity, result).await;
         } else {
-            schedule.wait().await;
+            renewer.wait().await;
         }
     }
 }
@@ -44,23 +42,23 @@ pub(super) async fn run_on_server(identity: &LocalIdentity, ca: &LocalCa) {
 async fn renew_server(identity: &LocalIdentity, ca: &LocalCa) {
     // Its own store is the quickest source, and the only one when the whole mesh starts.
     let _ = tokio::time::timeout(STORE_OPEN_WAIT, ca.store.opened()).await;
-    let mut schedule = Schedule::new(identity);
+    let mut renewer = Renewer::new(identity);
     // Only a certificate that this process signed is sure to have the hosts that it advertises.
     let mut has_current_hosts = false;
     loop {
-        let is_due = schedule.is_due();
+        let is_due = renewer.is_due();
         if (is_due || !has_current_hosts)
             && let Some(certificate) = ca.issue(identity)
         {
             let result = accept(identity, certificate, Trust::clone(&identity.trust()));
             has_current_hosts = true;
-            schedule.record(identity, result).await;
+            renewer.record(identity, result).await;
         } else if is_due {
             let result = renew_remotely(identity, Goal::Certificate).await;
             has_current_hosts = false;
-            schedule.record(identity, result).await;
+            renewer.record(identity, result).await;
         } else {
-            schedule.wait().await;
+            renewer.wait().await;
         }
     }
 }
@@ -78,7 +76,7 @@ async fn catch_up_while_leaderless(identity: &LocalIdentity, ca: &LocalCa) {
             let factor = if identity.is_removed() { 20 } else { 1 };
             next_attempt = Instant::now() + factor * LEADERLESS_INTERVAL;
         }
-        tokio::time::sleep(CLOCK_INTERVAL).await;
+        tokio::time::sleep(RenewalSchedule::CLOCK_INTERVAL).await;
     }
 }
 
@@ -166,31 +164,29 @@ fn accept(identity: &LocalIdentity, certificate: Certificate, trust: Trust) -> R
     identity.counters().renewals.fetch_add(1, Ordering::Relaxed);
     tracing::debug!(expires, "renewed this node's certificate");
     if identity.credentials().needs_renewal(unix_now()) {
-        let problem = "the new certificate is already due for renewal; check that the clocks of \
-                       this machine and of the servers agree";
-        return Err(problem.to_owned());
+        return Err(RenewalSchedule::ALREADY_DUE.to_owned());
     }
     Ok(())
 }
 
 /// Decides when to attempt a renewal, and reports failures.
-struct Schedule {
+struct Renewer {
     changes: watch::Receiver<Credentials>,
     /// The certificate, unless its root is being retired. Checking that costs a signature
     /// verification, so it is done only when the credentials change.
     usable: Option<Certificate>,
-    backoff: Backoff,
+    schedule: RenewalSchedule,
     has_warned: bool,
 }
 
-impl Schedule {
+impl Renewer {
     fn new(identity: &LocalIdentity) -> Self {
         let mut changes = identity.watch_credentials();
         changes.mark_changed();
         Self {
             changes,
             usable: None,
-            backoff: Backoff::default(),
+            schedule: RenewalSchedule::default(),
             has_warned: false,
         }
     }
@@ -208,7 +204,9 @@ impl Schedule {
 
     /// Waits until a renewal may have become due.
     async fn wait(&mut self) {
-        if let Ok(Ok(())) = tokio::time::timeout(CLOCK_INTERVAL, self.changes.changed()).await {
+        if let Ok(Ok(())) =
+            tokio::time::timeout(RenewalSchedule::CLOCK_INTERVAL, self.changes.changed()).await
+        {
             self.changes.mark_changed();
         }
     }
@@ -217,7 +215,7 @@ impl Schedule {
     async fn record(&mut self, identity: &LocalIdentity, result: Result<(), String>) {
         identity.problems().renewal = result.clone().err();
         if result.is_ok() {
-            self.backoff = Backoff::default();
+            self.schedule = RenewalSchedule::default();
             if std::mem::take(&mut self.has_warned) {
                 tracing::info!("renewed this node's certificate");
             }
@@ -234,6 +232,7 @@ impl Schedule {
             self.has_warned = true;
             tracing::warn!("{warning}");
         }
-        self.backoff.wait(identity.is_removed()).await;
+        let now = Instant::now();
+        pause(identity, self.schedule.fail(now) - now).await;
     }
 }

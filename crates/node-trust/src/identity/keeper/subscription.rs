@@ -10,8 +10,8 @@ use model::NodeId;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 
-use crate::identity::keeper::backoff::{ATTEMPT_TIMEOUT, Backoff, Target, shuffled_servers};
 use crate::identity::keeper::renewal;
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, BACKOFF, Target, pause, shuffled_servers};
 use crate::identity::local::LocalIdentity;
 
 /// How often the server is pinged, and how long it has to respond.
@@ -19,7 +19,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Follows one server for as long as it responds, and then the next.
 pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
-    let mut backoff = Backoff::default();
+    let mut backoff = BACKOFF;
     let mut last_tried = None;
     loop {
         let (mut was_subscribed, trust) = (false, identity.trust());
@@ -35,12 +35,12 @@ pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
             }
         }
         if was_subscribed {
-            backoff = Backoff::default();
+            backoff.reset();
         } else {
             // The servers may have dropped this agent's root, or removed the agent.
             renewal::catch_up(identity).await;
         }
-        backoff.wait(identity.is_removed()).await;
+        pause(identity, backoff.next_delay()).await;
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use lifecycle::Backoff;
 use model::NodeId;
 use node_base::state::store::StoreHandle;
 use store_raft::{Leader, Member, RaftStatus, Role, Store};
@@ -18,9 +19,8 @@ use super::DataKeys;
 
 /// The Raft status changes with every write, so the topology is checked at most this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The back-off before retrying members that did not respond.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The delay before retrying members that did not respond.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 
 /// The part of the Raft status that determines which nodes exchange keys.
 #[derive(PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub async fn replicate(keys: DataKeys, store: StoreHandle) {
         member_versions: BTreeMap::new(),
         synced_version: None,
     };
-    let (mut term, mut backoff) = (None, BACKOFF_MIN);
+    let (mut term, mut backoff) = (None, BACKOFF);
     loop {
         versions.borrow_and_update();
         let topology = Topology::of(&status.borrow_and_update());
@@ -92,9 +92,9 @@ pub async fn replicate(keys: DataKeys, store: StoreHandle) {
             std::future::pending().await
         };
         tokio::select! {
-            () = topology_changed => backoff = BACKOFF_MIN,
-            Ok(()) = versions.changed() => backoff = BACKOFF_MIN,
-            () = tokio::time::sleep(backoff), if !is_done => backoff = (2 * backoff).min(BACKOFF_MAX),
+            () = topology_changed => backoff.reset(),
+            Ok(()) = versions.changed() => backoff.reset(),
+            () = backoff.wait(), if !is_done => {}
         }
     }
 }

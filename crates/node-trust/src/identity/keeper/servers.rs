@@ -2,35 +2,26 @@
 
 use std::time::Duration;
 
+use lifecycle::Backoff;
 use mesh_identity::{IdentityId, Server};
 use model::HostPort;
 use rand::seq::SliceRandom as _;
 
 use crate::identity::local::LocalIdentity;
 
-const DELAY_MIN: Duration = Duration::from_millis(200);
-/// Bounds the time that a node needs to return once a server is reachable again.
-const DELAY_MAX: Duration = Duration::from_secs(5);
+/// The maximum bounds the time that a node needs to return once a server is reachable again.
+pub(super) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// A removed node keeps asking, because a restore from a snapshot can bring its identity back.
 const REMOVED_DELAY: Duration = Duration::from_secs(60);
 /// The time for one attempt on one server.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Exponential back-off with jitter.
-#[derive(Default)]
-pub(super) struct Backoff {
-    delay: Duration,
-}
-
-impl Backoff {
-    pub(super) async fn wait(&mut self, is_removed: bool) {
-        self.delay = (2 * self.delay).clamp(DELAY_MIN, DELAY_MAX);
-        let delay = if is_removed {
-            REMOVED_DELAY
-        } else {
-            self.delay
-        };
-        tokio::time::sleep(delay.mul_f64(rand::random_range(0.5..1.0))).await;
+/// Sleeps for `delay`, or much longer on a node that was removed.
+pub(super) async fn pause(identity: &LocalIdentity, delay: Duration) {
+    match identity.is_removed() {
+        true => Backoff::new(REMOVED_DELAY, REMOVED_DELAY).wait().await,
+        false => tokio::time::sleep(delay).await,
     }
 }
 
