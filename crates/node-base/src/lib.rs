@@ -8,6 +8,7 @@ pub mod blocking;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod last_known_good;
+pub mod leader;
 pub mod net;
 pub mod options;
 pub mod state;

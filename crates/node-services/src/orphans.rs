@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use model::ENDPOINT_PREFIX;
 use node_base::blocking;
+use node_base::leader::{Term, while_leader};
 use node_trust::identity::authority::Authority;
 use node_trust::identity::stored;
 use proxy_config::{Registration, parse_registration_key};
@@ -17,22 +18,25 @@ use tonic::Status;
 
 use crate::ids::lease_id;
 
-/// How often a server that has not swept since the last removal checks whether it leads.
+/// The wait after a sweep that failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sweeps after each removal while this server leads. Never returns.
 pub async fn run(authority: Authority) {
+    while_leader(authority.server.store(), |term| lead(term, &authority)).await;
+}
+
+async fn lead(term: Term, authority: &Authority) {
     let (mut registry, mut swept) = (authority.registry.clone(), None);
-    loop {
+    while term.is_current() {
         let current = registry.borrow_and_update().clone();
         let last_removal = current.and_then(|it| Some(it.trust.removals.iter().last()?.id));
-        if last_removal != swept && authority.records.is_leader() && sweep(&authority).await.is_ok()
-        {
+        if last_removal != swept && sweep(authority).await.is_ok() {
             swept = last_removal;
         }
         tokio::select! {
             Ok(()) = registry.changed() => {}
-            () = tokio::time::sleep(RETRY_INTERVAL) => {}
+            _ = term.sleep(RETRY_INTERVAL) => {}
         }
     }
 }

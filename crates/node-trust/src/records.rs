@@ -9,6 +9,7 @@ use proxy_secrets::PrivateKeys;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Image};
 use store_raft::Role;
+use store_raft::Store;
 use store_server::{CommandResponse, LeaderDeadline, Limits, StoreServer};
 use tls::{LoadError, PemSource};
 use tonic::Status;
@@ -65,6 +66,10 @@ impl Records {
     /// This server's newest image, which may be stale.
     pub fn local_image(&self) -> Image {
         self.server.store().image()
+    }
+
+    pub fn store(&self) -> &Store {
+        self.server.store()
     }
 
     pub fn is_leader(&self) -> bool {

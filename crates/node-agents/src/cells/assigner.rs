@@ -7,6 +7,7 @@ use mesh_gossip::Peers;
 use mesh_identity::Role;
 use model::Version;
 use node_base::blocking;
+use node_base::leader::{Term, while_leader};
 use node_trust::identity::authority::Authority;
 use node_trust::identity::registry::Registry;
 use node_trust::records::Change;
@@ -21,26 +22,36 @@ use crate::cells::plan::{self, Census, Support};
 const SINCE: Version = Version { major: 0, minor: 3 };
 /// How long a new server waits for gossip to show it any older agents.
 const START_DELAY: Duration = Duration::from_secs(2);
-/// How often leadership and the nodes' versions are checked.
+/// How often the nodes' versions are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a change, in which further joins are collected.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs on every server, and acts only on the leader. Never returns.
 pub async fn run(authority: Authority, peers: watch::Receiver<Arc<Peers>>, cell_size: usize) {
+    sleep(START_DELAY).await;
+    let task = |term| assign(term, &authority, &peers, cell_size);
+    while_leader(authority.server.store(), task).await;
+}
+
+async fn assign(
+    term: Term,
+    authority: &Authority,
+    peers: &watch::Receiver<Arc<Peers>>,
+    cell_size: usize,
+) {
     let (records, mut registries) = (&authority.records, authority.registry.clone());
     // The inputs that the stored cells were last found to match.
     let mut settled: Option<(Arc<Registry>, Support)> = None;
-    sleep(START_DELAY).await;
-    loop {
+    while term.is_current() {
         if settled.is_some() {
             // The authority keeps the sender alive.
             let _ = timeout(POLL_INTERVAL, registries.changed()).await;
         }
         let registry = registries.borrow_and_update().clone();
-        let Some(registry) = registry.filter(|_| records.is_leader()) else {
+        let Some(registry) = registry.filter(|_| term.is_current()) else {
             settled = None;
-            sleep(POLL_INTERVAL).await;
+            term.sleep(POLL_INTERVAL).await;
             continue;
         };
         let (image, current) = (records.local_image(), peers.borrow().clone());

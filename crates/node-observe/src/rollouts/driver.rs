@@ -6,12 +6,12 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use node_base::blocking;
+use node_base::leader::{Term, while_leader};
 use node_config::history::{self, Author, Undo};
 use node_config::staging::record::{self, Current};
 use node_trust::records::Records;
 use rollout::{Controller, Now, Rollout, State};
 use store_mvcc::Image;
-use store_raft::Role;
 use store_server::{LeaderDeadline, Limits, StoreServer};
 use tokio::time::sleep;
 use tonic::{Code, Status};
@@ -42,33 +42,36 @@ struct Memory {
 impl Driver {
     /// Never returns.
     pub async fn run(self) {
-        loop {
+        while_leader(self.records.store(), |term| self.lead(term)).await;
+    }
+
+    async fn lead(&self, term: Term) {
+        while term.is_current() {
             // Agents that are still reconnecting would look lost.
             let is_ready = !self.sources.peers.borrow().is_incomplete;
-            if let Some(term) = self.term().filter(|_| is_ready)
+            if is_ready
+                && self.has_quorum()
                 && let Some(current) = record::current(&self.records.local_image())
             {
-                self.drive(term, current.rollout.change.version).await;
+                self.drive(&term, current.rollout.change.version).await;
             }
-            sleep(IDLE_INTERVAL).await;
+            term.sleep(IDLE_INTERVAL).await;
         }
     }
 
-    /// The term in which this server leads with a quorum.
-    fn term(&self) -> Option<u64> {
-        let status = self.server.store().status();
-        (status.role == Role::Leader && status.quorum).then_some(status.term)
+    fn has_quorum(&self) -> bool {
+        self.server.store().status().quorum
     }
 
-    /// Returns when the roll-out of `version` has finished, or `term` is over.
-    async fn drive(&self, term: u64, version: u64) {
+    /// Returns when the roll-out of `version` has finished, or the term or its quorum is lost.
+    async fn drive(&self, term: &Term, version: u64) {
         let mut memory = Memory {
             started: Instant::now(),
             controller: Controller::default(),
             observer: Observer::new(record::all(&self.records.local_image())),
         };
         let mut logged_error = None;
-        while self.term() == Some(term) {
+        while term.is_current() && self.has_quorum() {
             let image = self.records.local_image();
             let Some(current) = record::current(&image).filter(|it| it.version().0 == version)
             else {

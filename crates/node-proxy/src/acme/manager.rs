@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use node_base::blocking;
+use node_base::leader::{Term, while_leader};
 use node_config::cache::ConfigCache;
 use node_trust::records::{self, Change, Record, Records};
 use node_trust::secrets::data_keys::DataKeys;
@@ -97,18 +98,13 @@ impl Manager {
 
     /// Never returns.
     pub async fn run(self) {
-        loop {
-            if self.records.is_leader() {
-                self.lead().await;
-            }
-            sleep(TICK).await;
-        }
+        while_leader(self.records.store(), |term| self.lead(term)).await;
     }
 
-    async fn lead(&self) {
+    async fn lead(&self, term: Term) {
         let (elected, mut attempts) = (Instant::now(), Attempts::default());
         let (mut seen, mut next_plan) = (self.records.local_image(), 0);
-        while self.records.is_leader() {
+        while term.is_current() {
             let image = self.records.local_image();
             let is_changed = image.config_revision() != seen.config_revision()
                 || records::changed(&seen, &image, PREFIX);
@@ -124,7 +120,7 @@ impl Manager {
                     now() + 1
                 });
             }
-            sleep(TICK).await;
+            term.sleep(TICK).await;
         }
     }
 

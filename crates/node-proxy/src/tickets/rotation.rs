@@ -7,6 +7,7 @@ use std::time::Duration;
 use mesh_identity::{Removals, Role, record_key, unix_now};
 use model::Version;
 use node_base::blocking;
+use node_base::leader::{Term, while_leader};
 use node_config::cache::ConfigCache;
 use node_trust::identity::stored::{self, Versioned};
 use node_trust::records::{self, Change, Records};
@@ -34,12 +35,12 @@ pub struct TicketRotation {
 impl TicketRotation {
     /// Never returns.
     pub async fn run(self) {
+        while_leader(self.records.store(), |term| self.lead(term)).await;
+    }
+
+    async fn lead(&self, term: Term) {
         let (mut revision, mut has_tls, mut failures) = (None, false, 0_u32);
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.records.is_leader() {
-                continue;
-            }
+        while term.sleep(POLL_INTERVAL).await {
             let image = self.records.local_image();
             if revision != Some(image.config_revision()) {
                 revision = Some(image.config_revision());

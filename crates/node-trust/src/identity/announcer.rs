@@ -7,9 +7,10 @@ use futures_util::future::join_all;
 use mesh_gossip::{Gossip, Liveness, Peers};
 use mesh_identity::{Announcement, IdentityRecord, record_key};
 use model::HostPort;
+use node_base::leader::{Term, while_leader};
 use rand::seq::IteratorRandom as _;
 use tokio::net::lookup_host;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::identity::authority::Authority;
 use crate::records;
@@ -20,16 +21,16 @@ const NODES_MAX: usize = 128;
 
 /// Announces the client address `server` while this server leads. Never returns.
 pub async fn run(authority: Authority, gossip: Arc<Gossip>, server: HostPort) {
-    loop {
-        sleep(INTERVAL).await;
+    let task = |term| announce(term, &authority, &gossip, &server);
+    while_leader(authority.server.store(), task).await;
+}
+
+async fn announce(term: Term, authority: &Authority, gossip: &Gossip, server: &HostPort) {
+    while term.sleep(INTERVAL).await {
         let Ok(registry) = authority.registry() else {
             continue;
         };
-        let Some(keys) = registry
-            .gossip_keys
-            .as_ref()
-            .filter(|_| authority.records.is_leader())
-        else {
+        let Some(keys) = &registry.gossip_keys else {
             continue;
         };
         let (peers, own) = (
@@ -45,7 +46,7 @@ pub async fn run(authority: Authority, gossip: Arc<Gossip>, server: HostPort) {
             mesh_id: registry.trust.mesh_id,
             restoration: restoration.and_then(|record| record.decode()),
         };
-        let (payload, gossip) = (&announcement.encode(keys), &gossip);
+        let payload = &announcement.encode(keys);
         let sends = lost.into_iter().map(|node| async move {
             for address in lookup_host(node.to_string()).await.into_iter().flatten() {
                 gossip.send_beacon(address, payload);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use mesh_identity::{Stage, record_key, unix_now};
 use node_base::audit::AuditLog;
+use node_base::leader::{Term, while_leader};
 use serde_json::json;
 use store_mvcc::Image;
 use tonic::Status;
@@ -54,13 +55,12 @@ impl Snapshot {
 
 impl KeyRotation {
     pub async fn run(self) {
+        while_leader(self.records.store(), |term| self.lead(term)).await;
+    }
+
+    async fn lead(&self, term: Term) {
         let (mut snapshot, mut failures) = (None, 0_u32);
-        loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if !self.records.is_leader() {
-                snapshot = None;
-                continue;
-            }
+        while term.sleep(POLL_INTERVAL).await {
             snapshot = Snapshot::refresh(snapshot, self.records.local_image());
             // During an adoption, members that have not restarted cannot follow new keys.
             let Some(current) = snapshot.as_ref().filter(|it| !it.ca.value.adopting) else {

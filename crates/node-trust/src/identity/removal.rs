@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use mesh_identity::{IdentityId, IdentityRecord, Pace, Removals, Role, record_key, unix_now};
 use model::{NodeId, NodeName};
 use node_base::blocking;
+use node_base::leader::{Term, while_leader};
 use store_api::verdict::Proposed;
 use store_mvcc::Image;
 use store_server::MemberRemoval;
@@ -99,17 +100,21 @@ impl MemberRemoval for Authority {
 
 /// Revokes the servers that have left the store cluster, while this server leads. Never returns.
 pub async fn finish_departures(authority: Authority) {
+    let task = |term| advance_departures(term, &authority);
+    while_leader(authority.server.store(), task).await;
+}
+
+async fn advance_departures(term: Term, authority: &Authority) {
     let mut registry = authority.registry.clone();
     let mut progress: BTreeMap<IdentityId, Departure> = BTreeMap::new();
-    loop {
+    while term.is_current() {
         let current = registry.borrow_and_update().clone();
         let pending = current.map(|it| it.departures.clone()).unwrap_or_default();
-        let is_leader = authority.records.is_leader();
-        progress.retain(|id, _| is_leader && pending.contains(id));
-        for &id in pending.iter().filter(|_| is_leader) {
+        progress.retain(|id, _| pending.contains(id));
+        for &id in &pending {
             let departure = progress.entry(id).or_insert_with(Departure::new);
-            if let Err(status) = departure.advance(&authority, id).await
-                && authority.records.is_leader()
+            if let Err(status) = departure.advance(authority, id).await
+                && term.is_current()
             {
                 tracing::warn!(
                     fault = status.message(),
@@ -118,9 +123,12 @@ pub async fn finish_departures(authority: Authority) {
             }
         }
         if !pending.is_empty() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        } else if registry.changed().await.is_err() {
-            return std::future::pending().await;
+            term.sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        tokio::select! {
+            Ok(()) = registry.changed() => {}
+            () = term.ended() => {}
         }
     }
 }
