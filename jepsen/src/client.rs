@@ -2,11 +2,12 @@
 //! acknowledged writes in a ledger shared by all workloads. It never retries.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use store_api::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op, response_op,
@@ -154,9 +155,8 @@ impl RecordingClient {
     }
 }
 
-/// Locks a mutex, ignoring poisoning.
 pub(crate) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
+    shared.lock()
 }
 
 fn written(request: &PutRequest) -> Change {

@@ -3,11 +3,12 @@
 
 use std::iter;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -19,15 +20,13 @@ use crate::client::{Ledger, lock};
 use crate::clock::Clock;
 use crate::cluster::setup::Setup;
 use crate::cluster::{self, Cluster, Corruption, Node, undetected};
-use crate::console;
 use crate::disk::Library;
-use crate::elections;
 use crate::nemesis::schedule::{FaultKind, generate};
 use crate::nemesis::{self, FaultRecord};
 use crate::network::Network;
-use crate::report;
 use crate::verdict::{Counts, Verdict, WorkloadResult};
 use crate::workload::{NodeInfo, TestContext, Workload};
+use crate::{console, elections, report};
 
 /// How long the nodes may take to bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);

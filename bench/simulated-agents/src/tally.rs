@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 #[derive(Default)]
@@ -26,20 +26,14 @@ impl Tally {
 
     pub(crate) fn receive(&self, revision: u64) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let mut revisions = self
-            .revisions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut revisions = self.revisions.lock();
         let (agents, last) = revisions.entry(revision).or_default();
         (*agents, *last) = (*agents + 1, now.unwrap_or_default().as_secs_f64());
     }
 
     /// The open connections, and the newest revision with its agents and time.
     pub(crate) fn report(&self) -> Value {
-        let revisions = self
-            .revisions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let revisions = self.revisions.lock();
         let (revision, (agents, time)) = revisions.last_key_value().unwrap_or((&0, &(0, 0.0)));
         let open = self.open.load(Ordering::Relaxed);
         json!({"open": open, "revision": revision, "agents": agents, "time": time})

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
@@ -89,12 +90,12 @@ impl Traffic {
 
     /// The counts for `node` so far.
     pub(crate) fn tally(&self, node: usize) -> Tally {
-        lock(&self.tallies[node]).clone()
+        self.tallies[node].lock().clone()
     }
 
     /// Sets whether `node` is expected to be up.
     pub(crate) fn expect(&self, node: usize, expected: bool) {
-        let mut tally = lock(&self.tallies[node]);
+        let mut tally = self.tallies[node].lock();
         tally.expected = expected;
         tally.epoch += 1;
     }
@@ -102,36 +103,35 @@ impl Traffic {
     /// Resets the per-upstream counts.
     pub(crate) fn reset_upstream_counts(&self) {
         for tally in &self.tallies {
-            lock(tally).by_upstream.clear();
+            tally.lock().by_upstream.clear();
         }
     }
 
     /// Successful requests across all nodes.
     pub(crate) fn succeeded(&self) -> u64 {
-        self.tallies.iter().map(|tally| lock(tally).succeeded).sum()
+        self.tallies
+            .iter()
+            .map(|tally| tally.lock().succeeded)
+            .sum()
     }
-}
-
-fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
-    tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn send_forever(address: SocketAddr, tally: Arc<Mutex<Tally>>) {
     let mut connection = None;
     loop {
         let (expected, epoch) = {
-            let tally = lock(&tally);
+            let tally = tally.lock();
             (tally.expected, tally.epoch)
         };
         let started = Instant::now();
         let result = tokio::time::timeout(TIMEOUT, request(address, &mut connection)).await;
         let result = result.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
         match result {
-            Ok(upstream) => lock(&tally).record_success(upstream),
+            Ok(upstream) => tally.lock().record_success(upstream),
             Err(error) => {
                 connection = None;
                 let description = format!("{address}: {error} after {:?}", started.elapsed());
-                lock(&tally).record_failure(epoch, expected, description);
+                tally.lock().record_failure(epoch, expected, description);
             }
         }
         tokio::time::sleep(PAUSE).await;

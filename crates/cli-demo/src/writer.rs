@@ -2,10 +2,11 @@
 //!
 //! A write with an unknown outcome is not recorded.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use store_api::etcdserverpb::PutRequest;
 use store_client::Client;
 use tokio::task::JoinHandle;
@@ -53,10 +54,7 @@ impl Writer {
         self.stopping.store(true, Ordering::Release);
         // A panic in the task would already have failed a step that waits for writes.
         let _ = self.task.await;
-        self.acknowledged
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.acknowledged.lock().clone()
     }
 }
 
@@ -76,10 +74,7 @@ async fn write_until(
             ..PutRequest::default()
         };
         if client.put(request).await.is_ok() {
-            acknowledged
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(key);
+            acknowledged.lock().push(key);
             count.fetch_add(1, Ordering::Release);
         }
         tokio::time::sleep(PAUSE).await;

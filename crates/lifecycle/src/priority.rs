@@ -1,8 +1,9 @@
 //! Runs background work at a lower scheduling priority.
 
 use std::panic::resume_unwind;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 /// The `nice` value of background threads. They get about a quarter of the CPU time of a normal
 /// thread, so they make progress even when all cores are busy.
@@ -21,7 +22,7 @@ pub fn lower_thread_priority() {
 pub fn run_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let slot = Mutex::new(Some(work));
     let run = || {
-        let work = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let work = slot.lock().take();
         work.expect("the work runs only once")()
     };
     let run_niced = || {

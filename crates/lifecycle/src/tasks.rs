@@ -5,10 +5,10 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
-
 use tokio::task::{AbortHandle, JoinHandle};
 
 /// A task that exited unexpectedly.
@@ -61,17 +61,17 @@ impl Tasks {
             };
             tasks.record(TaskFailure { task: name, error });
         });
-        self.lock().running.push(Running { work, watcher });
+        self.inner.lock().running.push(Running { work, watcher });
     }
 
     /// The failures so far, oldest first.
     pub fn failures(&self) -> Vec<TaskFailure> {
-        self.lock().failures.borrow().clone()
+        self.inner.lock().failures.borrow().clone()
     }
 
     /// Subscribes to the list of failures.
     pub fn watch_failures(&self) -> watch::Receiver<Vec<TaskFailure>> {
-        self.lock().failures.subscribe()
+        self.inner.lock().failures.subscribe()
     }
 
     /// Waits for the first failure. Never returns if there is none.
@@ -86,7 +86,7 @@ impl Tasks {
 
     /// From now on, a task that exits is not a failure.
     pub fn expect_exits(&self) {
-        self.lock().stopping = true;
+        self.inner.lock().stopping = true;
     }
 
     /// Aborts every task, without waiting for them to release their resources.
@@ -104,7 +104,7 @@ impl Tasks {
 
     fn abort(&self) -> Vec<JoinHandle<()>> {
         self.expect_exits();
-        let running = std::mem::take(&mut self.lock().running);
+        let running = std::mem::take(&mut self.inner.lock().running);
         let abort = |task: Running| {
             task.work.abort();
             task.watcher
@@ -114,7 +114,7 @@ impl Tasks {
 
     /// Records a failure. Also used for tasks that were spawned elsewhere.
     pub fn record(&self, failure: TaskFailure) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if !inner.stopping {
             tracing::error!(
                 task = failure.task,
@@ -123,10 +123,6 @@ impl Tasks {
             );
             inner.failures.send_modify(|errors| errors.push(failure));
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mesh_health::PeerReports;
 use model::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::cell::CellId;
@@ -74,7 +75,7 @@ struct Entry {
 
 impl RelayQueue {
     pub(crate) fn push(&self, id: NodeId, node: Option<Relayed>) {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         if pending.is_empty() {
             self.filled.notify_one();
         }
@@ -82,7 +83,7 @@ impl RelayQueue {
     }
 
     pub(crate) fn take(&self) -> BTreeMap<NodeId, Option<Relayed>> {
-        std::mem::take(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.pending.lock())
     }
 }
 

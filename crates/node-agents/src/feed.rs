@@ -17,10 +17,13 @@ mod view;
 mod views;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use agent_view::Used;
+use catalog::Catalog;
 use control_api::agent::{self as pb, feed_server, selective_feed_server};
+use entry::Resealer;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, pending, try_unfold};
 use lifecycle::Shutdown;
@@ -32,19 +35,16 @@ use node_config::cache::ConfigCache;
 use node_config::staging::record::{self, Current};
 use node_trust::identity::verifier::MeshCaller;
 use node_trust::secrets::data_keys::{AgentKey, DataKeys};
+use pages::Pages;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 use proxy_config::compiled::TargetNode;
 use store_mvcc::Image;
 use store_raft::Store;
+use subscription::{NO_QUORUM, Subscription};
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, Streaming};
-
-use agent_view::Used;
-use catalog::Catalog;
-use entry::Resealer;
-use pages::Pages;
-use subscription::{NO_QUORUM, Subscription};
 use views::{ViewStream, Views};
 
 /// How long a call waits for this server to reach the agent's revision.
@@ -285,7 +285,7 @@ pub fn target(agent: &IdentityRecord) -> TargetNode {
 
 impl Shared {
     fn streams(&self) -> MutexGuard<'_, BTreeMap<IdentityId, usize>> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 //! The JSON fields `fault`, `store_fault` and `answered_by` are deprecated. They stay for
 //! compatibility with Skein 0.1, beside `error`, `store_error` and `reported_by`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use admin::{AdminSource, Readiness, ViewFuture};
 use control_api::v1;
@@ -13,6 +13,7 @@ use node_base::state::active_config::{ActiveConfig, ListenerStatus};
 use node_base::state::phase::PhaseHandle;
 use node_observe::status::handle::StatusHandle;
 use node_observe::views::Views;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::encoding::text::encode;
 use serde_json::{Value, json};
 use telemetry::Registry;
@@ -32,7 +33,7 @@ pub struct AdminPages {
 
 impl AdminPages {
     pub fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 mod gate;
 mod guards;
 
-use std::sync::{Arc, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use admin::{AdminServer, AdminSource};
@@ -22,6 +22,7 @@ use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use futures_util::future::join_all;
+use gate::Gate;
 use lifecycle::{Executor, Shutdown, ShutdownTrigger, Tasks};
 use node_base::audit::record_calls;
 use node_base::net::certificates::Certificates;
@@ -40,6 +41,7 @@ use node_services::keys::envelope::Envelopes;
 use node_trust::identity::adoption::{Adoption, Transition};
 use node_trust::records::Records;
 use node_trust::secrets::data_keys::DataKeys;
+use parking_lot::MutexGuard;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use rpc::{MessageLimits, Protocols, Services};
@@ -57,7 +59,6 @@ use crate::control::changes::submit::ProposalService;
 use crate::control::config::ConfigService;
 use crate::control::keys::KeysService;
 use crate::control::mesh::MeshService;
-use gate::Gate;
 pub use guards::Guards;
 
 /// The message size limits of the control API.

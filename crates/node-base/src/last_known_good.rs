@@ -12,17 +12,16 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
-
-use model::{ConfigRevision, MeshId};
-use proxy_config::compiled::Edition;
-use proxy_config::{ConfigSet, Resource};
-use serde::{Deserialize, Serialize};
 
 use file::{LoadError, read, write};
 use journal::{Journal, JournalEntry};
+use model::{ConfigRevision, MeshId};
+use parking_lot::Mutex;
 use previous::{Undo, UndoWriter};
+use proxy_config::compiled::Edition;
+use proxy_config::{ConfigSet, Resource};
+use serde::{Deserialize, Serialize};
 
 /// The file's name in the data directory.
 pub(crate) const FILE: &str = "last-known-good.json";
@@ -86,8 +85,8 @@ impl ConfigWriter {
 
     /// Sets the edition for the following saves. Only the base file holds it.
     pub fn set_first_edition(&self, edition: Edition) {
-        if std::mem::replace(&mut *lock(&self.first_edition), edition) != edition {
-            *lock(&self.written) = None;
+        if std::mem::replace(&mut *self.first_edition.lock(), edition) != edition {
+            *self.written.lock() = None;
         }
     }
 
@@ -115,7 +114,11 @@ impl ConfigWriter {
     }
 
     fn with_undo_writer<T>(&self, work: impl FnOnce(&mut UndoWriter) -> T) -> T {
-        work(lock(&self.undo).get_or_insert_with(|| UndoWriter::open(&self.data_dir)))
+        work(
+            self.undo
+                .lock()
+                .get_or_insert_with(|| UndoWriter::open(&self.data_dir)),
+        )
     }
 
     /// What leads back from `resources` to the saved config, if that is another version of the same
@@ -126,7 +129,7 @@ impl ConfigWriter {
         mesh_id: Option<MeshId>,
         revision: ConfigRevision,
     ) -> Option<Undo> {
-        let (saved_mesh_id, to, previous) = match &*lock(&self.written) {
+        let (saved_mesh_id, to, previous) = match &*self.written.lock() {
             Some(written) => {
                 let previous = changes(resources, &written.resources);
                 (written.mesh_id, written.revision, previous)
@@ -153,7 +156,7 @@ impl ConfigWriter {
         mesh_id: Option<MeshId>,
         config_revision: ConfigRevision,
     ) -> std::io::Result<()> {
-        let mut guard = lock(&self.written);
+        let mut guard = self.written.lock();
         if let Some(mut written) = guard.take() {
             let entry = JournalEntry {
                 mesh_id,
@@ -178,7 +181,7 @@ impl ConfigWriter {
         let base = LastKnownGood {
             mesh_id,
             config_revision,
-            first_edition: *lock(&self.first_edition),
+            first_edition: *self.first_edition.lock(),
             resources: all,
         };
         let (checksum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;
@@ -194,7 +197,7 @@ impl ConfigWriter {
 
     /// Merges the journal into the base file, which is the only one that older versions read.
     pub fn compact(&self) -> std::io::Result<()> {
-        let mut guard = lock(&self.written);
+        let mut guard = self.written.lock();
         let path = self.data_dir.join(FILE);
         // An unreadable file was already reported at startup.
         let Ok(Some((base, checksum))) = read::<LastKnownGood>(path.clone(), HEADER) else {
@@ -207,10 +210,6 @@ impl ConfigWriter {
         }
         Ok(())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn text(resource: &Resource) -> String {

@@ -4,9 +4,10 @@
 //! proportional to what changed. During a staged roll-out it also holds the previous config, so that
 //! a config and the decision about which nodes may run it always come from the same image.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use model::{CONFIG_PREFIX, ConfigRevision, NodeName};
+use parking_lot::{Mutex, MutexGuard};
 use planted::Bug;
 use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
@@ -71,7 +72,7 @@ impl ConfigCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, CachedConfig> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cached.lock()
     }
 }
 

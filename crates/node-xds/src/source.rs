@@ -1,7 +1,7 @@
 //! Admits xDS clients: authenticates each, and subscribes it to the config for its profile.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -10,6 +10,7 @@ use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
 use node_base::state::store::StoreHandle;
 use node_config::staging::record;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::codegen::http::Extensions;
@@ -34,7 +35,7 @@ pub struct NodeSource {
 
 impl NodeSource {
     pub(crate) fn expiries(&self) -> MutexGuard<'_, HashMap<String, u64>> {
-        self.expiries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.expiries.lock()
     }
 
     fn earlier_clusters(&self, profile: Profile) -> EarlierClusters {

@@ -1,7 +1,7 @@
 //! Assembles a node: creates its shared state and connects the handles to it. Spawns no task of the
 //! node; `control_plane` does.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use lifecycle::{Executor, Tasks};
@@ -33,6 +33,7 @@ use node_services::health::Hosts;
 use node_trust::identity::adoption::Adoption;
 use node_trust::records::Records;
 use node_trust::secrets::data_keys::Transit;
+use parking_lot::Mutex;
 use proxy_server::health_check::HealthChecker;
 use store_raft::Store;
 use store_server::StoreServer;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use http::uri::{Authority, Scheme};
@@ -11,6 +11,7 @@ use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use model::CaSource;
+use parking_lot::Mutex;
 
 use crate::connect::{Connector, Origin};
 use crate::guard::{Guard, Permits};
@@ -106,7 +107,7 @@ impl Client {
     }
 
     fn pool(&self, origin: Origin) -> Arc<Pool> {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.lock();
         pools.retain(|_, pool| pool.is_permitted());
         if pools.len() >= ORIGINS_MAX && !pools.contains_key(&origin) {
             pools.clear();

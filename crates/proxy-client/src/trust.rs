@@ -1,10 +1,11 @@
 //! The CAs that a client trusts. Their file is read off the runtime, and again as it is used, so
 //! that a rotated CA needs no restart.
 
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use model::CaSource;
+use parking_lot::Mutex;
 use tls::{ClientContext, ClientSettings, PemSource, RELOAD_INTERVAL, Version};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
@@ -61,8 +62,7 @@ impl Trust {
 
     /// Returns true at most once per [`RELOAD_INTERVAL`].
     fn claim_reload(&self) -> bool {
-        let last_read = self.last_read.lock();
-        let mut last_read = last_read.unwrap_or_else(PoisonError::into_inner);
+        let mut last_read = self.last_read.lock();
         let is_due = last_read.elapsed() >= RELOAD_INTERVAL;
         if is_due {
             *last_read = Instant::now();

@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, MutexGuard};
 use proxy_config::DnsName;
 use proxy_config::compiled::{AddressCounts, DiscoveryTarget, Endpoint, EndpointSource, Labels};
 use serde::{Deserialize, Serialize};
@@ -127,9 +128,8 @@ impl DnsDiscovery {
         }
     }
 
-    /// Ignores poisoning: entries are updated independently, so a panic leaves them consistent.
     fn table(&self) -> MutexGuard<'_, NameTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Adds a reference to each name. A name is resolved until all its references are removed.

@@ -7,11 +7,12 @@
 #[path = "../../../tests/integration/harness/dns.rs"]
 mod dns;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dns::{DnsBehavior, DnsServer};
 use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, TargetNode};
 use proxy_config::{DnsName, ENDPOINTS_MAX, compile, parse_documents};
 use proxy_dns::{DnsDiscovery, RefreshTimings, Resolver, SavedName};
@@ -49,7 +50,7 @@ impl Fixture {
         let sink = updates.clone();
         let resolver = Resolver::new(vec![server.address]).with_timeout(Duration::from_secs(2));
         let names = DnsDiscovery::new(resolver, times, before, move |moved| {
-            sink.lock().unwrap().extend(moved);
+            sink.lock().extend(moved);
         });
         let names = Arc::new(names);
         let running = names.clone();
@@ -63,7 +64,7 @@ impl Fixture {
 
     /// The last reported endpoints of a name, in short form.
     fn endpoints(&self, name: &str) -> Vec<String> {
-        let updates = self.updates.lock().unwrap();
+        let updates = self.updates.lock();
         let origin = DiscoveryTarget::Name(name.parse().unwrap());
         let last = updates.iter().rev().find(|(updated, _)| *updated == origin);
         let short = |endpoint: &Endpoint| match (endpoint.priority, endpoint.weight) {
@@ -111,16 +112,16 @@ async fn a_host_resolves_to_all_its_addresses_and_follows_changes() {
         ["10.0.0.1:80", "10.0.0.2:80"]
     );
     assert_eq!(fixture.endpoints("six.test:81"), ["[2001:db8::1]:81"]);
-    let endpoints = fixture.updates.lock().unwrap()[1].1.clone();
+    let endpoints = fixture.updates.lock()[1].1.clone();
     assert!(endpoints[0].hostname.as_deref().unwrap().ends_with(".test"));
     // The server rotates its records, which is not a change.
-    let (queries, changes) = (server.questions(), fixture.updates.lock().unwrap().len());
+    let (queries, changes) = (server.questions(), fixture.updates.lock().len());
     let deadline = Instant::now() + TIMEOUT;
     while server.questions() < queries + 12 {
         assert!(Instant::now() < deadline, "the name was not resolved again");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(fixture.updates.lock().unwrap().len(), changes);
+    assert_eq!(fixture.updates.lock().len(), changes);
     server.host("api.test", &["10.0.0.3", "10.0.0.1"]);
     fixture
         .until("api.test:80", &["10.0.0.1:80", "10.0.0.3:80"])
@@ -183,7 +184,7 @@ async fn a_service_has_hosts_ports_ranks_and_weights() {
     let all = ["10.0.0.1:8000 0/5", "10.0.0.2:8002", "10.0.0.2:8001 1/1"];
     assert_eq!(fixture.endpoints(name), all);
     // The name to verify comes from the config, so a forged response cannot choose it.
-    let endpoints = fixture.updates.lock().unwrap()[0].1.clone();
+    let endpoints = fixture.updates.lock()[0].1.clone();
     assert_eq!(endpoints[0].hostname.as_deref(), Some("shop.test"));
     // A target of "." means that the service is not available.
     server.service("_http._tcp.shop.test", &[(0, 0, 0, "")]);
@@ -208,7 +209,7 @@ async fn the_addresses_of_an_srv_target_share_its_weight() {
     let set = parse_documents("in", &text).unwrap().into_iter().collect();
     let checked = compile(&set, &target(), None, Default::default());
     let cluster = checked.config.clusters.values().next().unwrap();
-    let found = fixture.updates.lock().unwrap()[0].1.clone();
+    let found = fixture.updates.lock()[0].1.clone();
     let cluster = cluster.with_discovered(|_| Some(&found));
     let weights: Vec<u32> = cluster
         .endpoints

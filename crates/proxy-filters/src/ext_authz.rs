@@ -15,11 +15,12 @@ mod tests;
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode, Uri};
+use parking_lot::Mutex;
 use proxy_client::{Client, ClientOptions, Error, Limits};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::ext_authz::{ExtAuthz, Protocol, Service};
@@ -77,8 +78,7 @@ struct Factory {
 
 impl Factory {
     fn warn(&self, cause: &str) {
-        let last = self.last_warning.lock();
-        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_warning.lock();
         if last.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
             *last = Some(Instant::now());
             tracing::warn!(filter = %self.id, error = cause, "an authorization check failed");

@@ -5,14 +5,17 @@ mod status;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use file::KeyFile;
 use http::header;
+use parking_lot::Mutex;
 use proxy_client::{Client, ClientOptions, Limits, Permits};
 use proxy_config::filter::jwt::{KeySet, RemoteJwks, SkippedKeys};
 use serde::Deserialize;
+use status::{Fetched, Status};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -21,8 +24,6 @@ use tokio::time::{Instant, timeout};
 use crate::api::factory::StartError;
 use crate::api::metrics::{Metric, MetricSink, MetricValue};
 use crate::discovery;
-use file::KeyFile;
-use status::{Fetched, Status};
 
 /// The maximum size of a key server's response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -53,7 +54,7 @@ impl KeySets {
         permits: Option<Permits>,
         cache_dir: Option<&Path>,
     ) -> Result<Arc<RemoteKeys>, StartError> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|keys| keys.strong_count() > 0);
         let mut running = all
             .iter()

@@ -6,7 +6,9 @@
 use std::collections::hash_map::{Entry, HashMap};
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Workers rarely need the same shard at once.
 const SHARDS: usize = 32;
@@ -35,7 +37,7 @@ impl KeyCounts {
     pub fn acquire(&self, key: impl Hash, max: u32) -> Option<CountPermit> {
         let key = self.hasher.hash_one(key);
         let shard = self.shards[key as usize % SHARDS].clone();
-        match lock(&shard).entry(key) {
+        match shard.lock().entry(key) {
             Entry::Occupied(count) if *count.get() >= max => return None,
             entry => *entry.or_default() += 1,
         }
@@ -46,14 +48,14 @@ impl KeyCounts {
     pub(crate) fn total(&self) -> u32 {
         self.shards
             .iter()
-            .map(|it| lock(it).values().sum::<u32>())
+            .map(|it| it.lock().values().sum::<u32>())
             .sum()
     }
 }
 
 impl Drop for CountPermit {
     fn drop(&mut self) {
-        let mut counts = lock(&self.shard);
+        let mut counts = self.shard.lock();
         if let Entry::Occupied(mut count) = counts.entry(self.key) {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -65,10 +67,6 @@ impl Drop for CountPermit {
             counts.shrink_to(2 * needed);
         }
     }
-}
-
-fn lock(shard: &Shard) -> MutexGuard<'_, HashMap<u64, u32>> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Identifies a client for a limit. An IPv6 client usually has a whole /64. IPv4 addresses get the
@@ -91,7 +89,7 @@ mod tests {
         let counts = KeyCounts::default();
         let permits = Vec::from_iter((0..30_000).map(|key| counts.acquire(key, 1).unwrap()));
         drop(permits);
-        for shard in counts.shards.iter().map(|it| lock(it)) {
+        for shard in counts.shards.iter().map(|it| it.lock()) {
             assert!(shard.is_empty() && shard.capacity() <= 8 * CAPACITY_MIN);
         }
     }

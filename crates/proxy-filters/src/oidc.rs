@@ -11,14 +11,20 @@ mod sessions;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use cookies::Cookies;
+use flow::{Flow, failure_reply, site};
 use http::{HeaderName, HeaderValue, header};
+use parking_lot::Mutex;
+use provider::{Failure, Provider};
 use proxy_client::{Client, ClientOptions};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::jwt::find_claim;
 use proxy_config::filter::oidc::Oidc;
 use proxy_config::secret::trim_value;
+use sealed::{Keys, Session};
+use sessions::{Refreshed, Sessions};
 use tokio::runtime::Handle;
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
@@ -29,11 +35,6 @@ use crate::api::request::{Claims, Request};
 use crate::jwt::{TokenCache, claim_header};
 use crate::node::NodeContext;
 use crate::session_store::{SessionId, UserId, now};
-use cookies::Cookies;
-use flow::{Flow, failure_reply, site};
-use provider::{Failure, Provider};
-use sealed::{Keys, Session};
-use sessions::{Refreshed, Sessions};
 
 /// The total length of the cookies that one worker caches for one filter.
 const CACHE_BYTES_MAX: usize = 2 << 20;

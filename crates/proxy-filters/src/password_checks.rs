@@ -98,8 +98,9 @@ impl PasswordChecks {
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::sync::{Mutex, mpsc};
+    use std::sync::mpsc;
 
+    use parking_lot::Mutex;
     use tokio::sync::oneshot;
     use tokio::task::{JoinHandle, yield_now};
 
@@ -141,7 +142,7 @@ mod tests {
         let tasks = [CLIENT, CLIENT, CLIENT, other].map(|client| {
             let order = order.clone();
             spawn(&checks, client, move || {
-                order.lock().unwrap().push(client);
+                order.lock().push(client);
                 true
             })
         });
@@ -153,7 +154,7 @@ mod tests {
         for task in tasks {
             assert_eq!(task.await.unwrap(), Ok(true));
         }
-        assert_eq!(*order.lock().unwrap(), [other, CLIENT, CLIENT, CLIENT]);
+        assert_eq!(*order.lock(), [other, CLIENT, CLIENT, CLIENT]);
     }
 
     #[tokio::test]

@@ -11,15 +11,15 @@ mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-
-use tokio::sync::Notify;
 
 use inbox::Inbox;
 use limit::SharedLimit;
 use outbox::{DueLimit, Outbox};
+use parking_lot::Mutex;
 pub use summary::{Summarizer, Summary};
+use tokio::sync::Notify;
 
 /// Connects this node's mesh-wide rate limits to gossip.
 pub struct ShareExchange {
@@ -62,7 +62,7 @@ impl ShareExchange {
 
     /// Whether this node runs any mesh-wide limit.
     pub fn has_limits(&self) -> bool {
-        !lock(&self.registry).limits.is_empty()
+        !self.registry.lock().limits.is_empty()
     }
 
     /// Waits until there may be usage to report.
@@ -73,10 +73,10 @@ impl ShareExchange {
     /// Adds new usage to this node's report, which takes at most `bytes` and changes once per
     /// `interval` on average.
     pub fn report(&self, bytes: usize, interval: Duration, now: Instant) -> Publication {
-        let ids = std::mem::take(&mut lock(&self.registry).due);
+        let ids = std::mem::take(&mut self.registry.lock().due);
         let find = |id| self.limit(id).map(|limit| DueLimit { id, limit });
         let due: Vec<_> = ids.into_iter().filter_map(find).collect();
-        let mut outbox = lock(&self.outbox);
+        let mut outbox = self.outbox.lock();
         Publication {
             report: outbox.update(&due, bytes, now),
             not_before: outbox.schedule(interval, now),
@@ -87,7 +87,7 @@ impl ShareExchange {
     /// Applies what is new in the current reports of all live peers. Usage of a limit that this
     /// node does not run is ignored.
     pub fn receive(&self, reports: &[Arc<str>], now: Instant) {
-        let batches = lock(&self.inbox).new_batches(reports, now);
+        let batches = self.inbox.lock().new_batches(reports, now);
         // A peer's copy of a bucket may include the usage that a third node reports here. So all
         // usage is charged before any copy is compared.
         for apply in [<dyn SharedLimit>::charge, <dyn SharedLimit>::reconcile] {
@@ -108,12 +108,12 @@ impl ShareExchange {
 
     /// Adds a limit. It replaces one with the same id, which only old requests still use.
     pub(crate) fn register(&self, id: u64, limit: Weak<dyn SharedLimit>) {
-        lock(&self.registry).limits.insert(id, limit);
+        self.registry.lock().limits.insert(id, limit);
     }
 
     /// Removes a limit that has been dropped, unless another has replaced it.
     pub(crate) fn unregister(&self, id: u64) {
-        let mut registry = lock(&self.registry);
+        let mut registry = self.registry.lock();
         let limit = registry.limits.get(&id);
         if limit.is_none_or(|limit| limit.strong_count() == 0) {
             registry.limits.remove(&id);
@@ -123,12 +123,12 @@ impl ShareExchange {
 
     /// Records that a limit has keys to report.
     pub(crate) fn mark_due(&self, id: u64) {
-        lock(&self.registry).due.insert(id);
+        self.registry.lock().due.insert(id);
         self.became_due.notify_one();
     }
 
     fn limit(&self, id: u64) -> Option<Arc<dyn SharedLimit>> {
-        lock(&self.registry).limits.get(&id)?.upgrade()
+        self.registry.lock().limits.get(&id)?.upgrade()
     }
 }
 
@@ -143,8 +143,4 @@ impl fmt::Debug for ShareExchange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ShareExchange").finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

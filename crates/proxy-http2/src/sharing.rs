@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::fmt::Debug;
 use std::ops::DerefMut;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::state::State;
 
@@ -45,6 +47,6 @@ impl Sharing for AnyThread {
     #[inline]
     fn state(&self) -> impl DerefMut<Target = State> {
         // Handles are still dropped after a panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -8,10 +8,11 @@ pub(crate) mod managed;
 pub(crate) mod settings;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
+use parking_lot::Mutex;
 use proxy_config::compiled::{ClusterTls, CompiledConfig, Listener, ResourceName};
 use proxy_secrets::PrivateKeys;
 use tls::{
@@ -103,7 +104,7 @@ impl Certificates {
         let mut acceptors = BTreeMap::new();
         for (listener, tls) in configured {
             let name = &listener.name;
-            let current = lock(&self.loaded).acceptors.get(name).cloned();
+            let current = self.loaded.lock().acceptors.get(name).cloned();
             if let Some(current) = current
                 .as_ref()
                 .filter(|current| self.is_loaded_for(current, listener))
@@ -124,7 +125,7 @@ impl Certificates {
             });
             if let Ok(acceptor) = &acceptor {
                 let entry = (listener.clone(), acceptor.clone());
-                lock(&self.loaded).last_loaded.insert(name.clone(), entry);
+                self.loaded.lock().last_loaded.insert(name.clone(), entry);
             }
             acceptors.insert(name.clone(), acceptor);
         }
@@ -134,7 +135,7 @@ impl Certificates {
     /// Whether `acceptor` was loaded for a listener with the same TLS config. This avoids comparing
     /// the resolved settings, which requires decrypting every private key.
     fn is_loaded_for(&self, acceptor: &Arc<ServerContext>, listener: &Listener) -> bool {
-        let loaded = lock(&self.loaded);
+        let loaded = self.loaded.lock();
         let entry = loaded.last_loaded.get(&listener.name);
         entry.is_some_and(|(loaded_for, loaded_acceptor)| {
             Arc::ptr_eq(loaded_acceptor, acceptor) && loaded_for.tls == listener.tls
@@ -143,7 +144,7 @@ impl Certificates {
 
     /// Sets the active acceptors, whose files are polled from now on.
     pub(crate) fn set_listeners(&self, listeners: BTreeMap<ResourceName, Arc<ServerContext>>) {
-        let mut loaded = lock(&self.loaded);
+        let mut loaded = self.loaded.lock();
         loaded
             .last_loaded
             .retain(|name, _| listeners.contains_key(name));
@@ -160,7 +161,7 @@ impl Certificates {
     ) {
         for change in config.clusters.changed_since(&before.clusters) {
             if let Some(before) = change.before {
-                lock(&self.loaded).clusters.remove(&before.key);
+                self.loaded.lock().clusters.remove(&before.key);
             }
             let Some(cluster) = change.after else {
                 continue;
@@ -175,22 +176,23 @@ impl Certificates {
                 error: None,
             };
             entry.activate(entry.load(&*self.keys));
-            lock(&self.loaded)
+            self.loaded
+                .lock()
                 .clusters
                 .insert(cluster.key.clone(), entry);
         }
         retry_clusters(&self.loaded, &*self.keys);
-        lock(&self.loaded).publish_errors();
+        self.loaded.lock().publish_errors();
     }
 
     /// The clusters whose TLS cannot be loaded, now and after each change.
     pub(crate) fn cluster_errors(&self) -> watch::Receiver<Vec<ClusterError>> {
-        lock(&self.loaded).errors.subscribe()
+        self.loaded.lock().errors.subscribe()
     }
 
     /// The certificate status of each TLS listener.
     pub(crate) fn listener_statuses(&self) -> Vec<CertificateStatus> {
-        let loaded = lock(&self.loaded);
+        let loaded = self.loaded.lock();
         let listeners = loaded.acceptors.iter();
         let status = |(name, acceptor): (&ResourceName, &Arc<ServerContext>)| {
             let (reloads, reload_error) = acceptor.reload_status();
@@ -206,7 +208,7 @@ impl Certificates {
 
     /// The certificate status of each TLS cluster.
     pub(crate) fn cluster_statuses(&self) -> Vec<CertificateStatus> {
-        let loaded = lock(&self.loaded);
+        let loaded = self.loaded.lock();
         let status = |entry: &ClusterEntry| {
             let connector = entry.shared.connector();
             let expiry = connector.as_ref().and_then(|connector| connector.expiry());
@@ -279,10 +281,6 @@ impl ClusterEntry {
     }
 }
 
-fn lock(loaded: &Mutex<Loaded>) -> MutexGuard<'_, Loaded> {
-    loaded.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Polls all certificate files until the [`Certificates`] are dropped.
 fn watch_files(weak: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn PrivateKeys) {
     loop {
@@ -291,11 +289,12 @@ fn watch_files(weak: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn
             return;
         };
         // The lock is not held while files are read.
-        let listeners: Vec<_> = lock(&loaded).acceptors.values().cloned().collect();
+        let listeners: Vec<_> = loaded.lock().acceptors.values().cloned().collect();
         for acceptor in listeners {
             acceptor.reload();
         }
-        let clusters: Vec<_> = lock(&loaded)
+        let clusters: Vec<_> = loaded
+            .lock()
             .clusters
             .values()
             .map(|entry| entry.shared.connector())
@@ -310,7 +309,7 @@ fn watch_files(weak: &Weak<Mutex<Loaded>>, reload_interval: Duration, keys: &dyn
 /// Retries every cluster whose TLS settings failed to load: a file or a data key may have arrived.
 fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     let failed: Vec<_> = {
-        let loaded = lock(loaded);
+        let loaded = loaded.lock();
         let failed = loaded
             .clusters
             .iter()
@@ -322,7 +321,7 @@ fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
     for (key, entry) in &failed {
         let result = entry.load(keys);
         // A newer config or another retry may have won the race.
-        if let Some(current) = lock(loaded).clusters.get_mut(key)
+        if let Some(current) = loaded.lock().clusters.get_mut(key)
             && Arc::ptr_eq(&current.desired, &entry.desired)
             && current.error.is_some()
         {
@@ -330,7 +329,7 @@ fn retry_clusters(loaded: &Mutex<Loaded>, keys: &dyn PrivateKeys) {
         }
     }
     if !failed.is_empty() {
-        lock(loaded).publish_errors();
+        loaded.lock().publish_errors();
     }
 }
 
@@ -354,7 +353,7 @@ mod tests {
     impl PrivateKeys for LockProbe {
         fn open(&self, _: &ResourceName, _: &PrivateKey) -> Result<Arc<str>, LoadError> {
             if let Some(loaded) = self.loaded.upgrade() {
-                let _ = self.is_unlocked.try_send(loaded.try_lock().is_ok());
+                let _ = self.is_unlocked.try_send(loaded.try_lock().is_some());
             }
             let source = PemSource::inline("private_key", "Secret/shop", "");
             Err(source.error("it has not arrived yet", "wait for it"))
@@ -399,7 +398,8 @@ mod tests {
     #[test]
     fn the_lock_is_free_while_a_cluster_is_retried() {
         let loaded = Arc::<Mutex<Loaded>>::default();
-        lock(&loaded)
+        loaded
+            .lock()
             .clusters
             .insert("shop".into(), failed_cluster());
         let (sender, was_unlocked) = sync_channel(1);

@@ -7,10 +7,10 @@ mod response;
 mod task;
 mod zipkin;
 
-use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::Arc;
+use std::{io, thread};
 
+use parking_lot::{Mutex, MutexGuard};
 use proxy_config::compiled::Tracing;
 use tokio::runtime::Builder;
 use tokio::sync::{oneshot, watch};
@@ -88,7 +88,7 @@ impl Exporter {
     }
 
     fn thread(&self) -> MutexGuard<'_, Thread> {
-        self.thread.lock().unwrap_or_else(PoisonError::into_inner)
+        self.thread.lock()
     }
 }
 

@@ -10,9 +10,10 @@ mod scheduler;
 mod worker;
 
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
+use parking_lot::Mutex;
 use proxy_filters::{Filter, FilterFactory, MetricSink, WorkerContext};
 
 use self::headers::RequestFilter;
@@ -49,7 +50,7 @@ impl Factory {
 
 impl FilterFactory for Factory {
     fn for_worker(self: Arc<Self>, worker: &WorkerContext) -> Rc<dyn Filter> {
-        let vm = (self.started.lock().unwrap_or_else(PoisonError::into_inner)).pop();
+        let vm = (self.started.lock()).pop();
         let worker = Worker::new(self.plugin.clone(), worker.clone(), vm);
         Rc::new(WorkerFilter(Rc::new(worker)))
     }

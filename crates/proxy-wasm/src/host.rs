@@ -4,9 +4,10 @@ mod recent_checks;
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use proxy_config::compiled::ResourceName;
 use proxy_config::filter::FilterId;
 use proxy_config::filter::wasm::{MEMORY_BYTES_MAX, Wasm, WasmSettings};
@@ -53,7 +54,7 @@ pub fn check_configs<'a>(
     let check = |filter: &Wasm| {
         let settings = filter.settings.clone();
         // Locked during the check, so that a retry waits for its result.
-        let mut recent = RECENT.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = RECENT.lock();
         recent.get_or(Subject { digest, settings }, Instant::now(), || {
             Vm::start(&isolated(&module, filter.settings.clone())).map(drop)
         })
@@ -143,7 +144,7 @@ impl<K: Clone + Eq + Hash, V> InUse<K, V> {
         key: &K,
         create: impl FnOnce() -> Result<V, LoadError>,
     ) -> Result<Arc<V>, LoadError> {
-        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.0.lock();
         if let Some(value) = values.get(key).and_then(Weak::upgrade) {
             return Ok(value);
         }

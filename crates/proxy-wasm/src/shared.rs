@@ -4,7 +4,7 @@ pub(crate) mod data;
 pub(crate) mod metrics;
 pub(crate) mod queues;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::data::SharedData;
 use self::queues::Queues;
@@ -18,10 +18,10 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn data(&self) -> MutexGuard<'_, SharedData> {
-        self.data.lock().unwrap_or_else(PoisonError::into_inner)
+        self.data.lock()
     }
 
     pub(crate) fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 }

@@ -7,10 +7,13 @@ mod policy;
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use filter::Filter;
 use model::{EgressHosts, EgressRule};
+use parking_lot::Mutex;
+use policy::Policy;
 use socket2::{Protocol, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -18,8 +21,6 @@ use tokio::sync::watch;
 use crate::namespace::Namespace;
 use crate::packet::Packet;
 use crate::sockets::{domain_of, loopback_addresses};
-use filter::Filter;
-use policy::Policy;
 
 /// A denied destination is logged once in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -125,7 +126,7 @@ impl Egress {
             name.map(|it| format!(" ({})", it.escape_debug()))
                 .unwrap_or_default()
         };
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         if logged.len() < LOGGED_MAX && !logged.contains_key(&destination) {
             logged.insert(destination, Instant::now());

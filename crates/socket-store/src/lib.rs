@@ -9,7 +9,9 @@ mod manager;
 mod store;
 
 use std::os::fd::BorrowedFd;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub use endpoint::{Endpoint, Transport};
 use manager::Systemd;
@@ -53,5 +55,5 @@ pub fn retain(owner: &str, is_served: impl Fn(Endpoint) -> bool) {
 }
 
 fn lock() -> Option<MutexGuard<'static, Store<Systemd>>> {
-    Some(STORE.get()?.lock().unwrap_or_else(PoisonError::into_inner))
+    Some(STORE.get()?.lock())
 }

@@ -4,9 +4,10 @@
 //! same way and under one deadline.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tls::Dialer;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -230,9 +231,7 @@ impl Client {
     }
 
     fn failover(&self) -> MutexGuard<'_, Option<Failover>> {
-        self.last_failover
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.last_failover.lock()
     }
 
     /// Makes the call on one endpoint. If the token is rejected, which happens before anything is

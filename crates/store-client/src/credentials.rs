@@ -4,9 +4,10 @@
 //! disabled, calls are sent without a token. The password is never logged.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use store_api::errors;
 use store_api::etcdserverpb::AuthenticateRequest;
 use store_api::etcdserverpb::auth_client::AuthClient;
@@ -92,7 +93,7 @@ impl Authenticator {
         let Some(credentials) = &self.credentials else {
             return Ok(None);
         };
-        let known = self.lock().clone();
+        let known = self.state.lock().clone();
         match known {
             State::Token(token) if !refresh => return Ok(Some(token)),
             State::AuthDisabled if !refresh => return Ok(None),
@@ -128,7 +129,7 @@ impl Authenticator {
             }
             Err(status) => return Err(Proposed::No.mark(status)),
         };
-        *self.lock() = state.clone();
+        *self.state.lock() = state.clone();
         Ok(match state {
             State::Token(token) => Some(token),
             State::AuthDisabled | State::Unknown => None,
@@ -155,9 +156,5 @@ impl Authenticator {
             request.metadata_mut().insert(TOKEN_KEY, token);
         }
         Ok(request)
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

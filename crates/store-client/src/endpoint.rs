@@ -4,10 +4,11 @@
 //! call.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tls::Dialer;
 use tokio::time::{Instant, timeout};
 use tonic::codegen::http::Uri;
@@ -98,18 +99,12 @@ impl Endpoint {
 
     /// Whether a call may use it without a probe.
     pub(crate) fn is_verified(&self) -> bool {
-        let at = self
-            .verified_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let at = self.verified_at.lock();
         at.is_some_and(|at| at.elapsed() < VERIFIED_FOR)
     }
 
     pub(crate) fn set_verified(&self, verified: bool) {
-        let mut at = self
-            .verified_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut at = self.verified_at.lock();
         *at = verified.then(Instant::now);
     }
 }

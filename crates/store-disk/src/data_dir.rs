@@ -7,10 +7,11 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use model::{MeshId, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::codec::{self, CodecError, Format};
 use crate::data_dir::corruption_marker::CORRUPTION_MARKER_FILE;
@@ -247,10 +248,7 @@ impl DataDir {
 
     fn metadata(&self) -> MutexGuard<'_, Metadata> {
         // The metadata is updated only after its file, so it is consistent even after a panic.
-        self.inner
-            .metadata
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.metadata.lock()
     }
 }
 

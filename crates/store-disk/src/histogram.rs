@@ -1,7 +1,9 @@
 //! A histogram of durations with exponential buckets, independent of any metrics library.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Sixteen bounded buckets and one overflow bucket.
 const BUCKETS: usize = 17;
@@ -62,13 +64,13 @@ impl SharedHistogram {
     }
 
     pub(crate) fn observe(&self, duration: Duration) {
-        let mut histogram = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut histogram = self.0.lock();
         histogram.observe(duration);
     }
 
     /// The counts so far.
     pub fn snapshot(&self) -> Histogram {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

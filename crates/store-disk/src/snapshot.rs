@@ -9,13 +9,13 @@
 //! block:  crc32 u32 | payload bytes u32 | ordinal u32 | kind u8 | zeros to 16 | payload
 //! ```
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
 use bincode::{Decode, Encode};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use crate::codec::Format;
@@ -200,11 +200,7 @@ impl SnapshotStore {
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        // Every update leaves the catalog consistent, so poisoning is harmless.
-        self.inner
-            .catalog
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.catalog.lock()
     }
 }
 

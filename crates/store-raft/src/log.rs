@@ -8,13 +8,14 @@ mod durable;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 use planted::Bug;
 use prost::Message;
 use store_api::skeinpb as pb;
@@ -54,10 +55,7 @@ impl LogStore {
 
     /// How long the last vote took to become durable.
     pub(crate) fn vote_time(&self) -> Duration {
-        *self
-            .vote_time
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *self.vote_time.lock()
     }
 
     pub(crate) fn durable(&self) -> Arc<DurableIndex> {
@@ -308,10 +306,7 @@ impl RaftLogStorage<Types> for LogStore {
         let vote = encode(&wire::vote_to_pb(vote));
         let started = Instant::now();
         completed(|done| self.wal.save_vote(vote, done)).await?;
-        *self
-            .vote_time
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = started.elapsed();
+        *self.vote_time.lock() = started.elapsed();
         Ok(())
     }
 

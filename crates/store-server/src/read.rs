@@ -3,10 +3,11 @@
 //! On a follower, one call to the leader serves all reads that started before it was sent.
 //! Freshness never depends on a leader lease or a clock.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
+use parking_lot::{Mutex, MutexGuard};
 use planted::Bug;
 use store_api::errors;
 use store_mvcc::Image;
@@ -136,7 +137,7 @@ impl Reader {
 
 impl Inner {
     fn lock_next(&self) -> MutexGuard<'_, Option<WeakShared<ReadIndexCall>>> {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner)
+        self.next.lock()
     }
 
     async fn request_read_index(self: Arc<Self>, deadline: Instant) -> Result<u64, Status> {

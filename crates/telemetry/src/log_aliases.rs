@@ -86,7 +86,7 @@ fn value_length(json: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::sync::Mutex;
+    use std::sync::Arc;
 
     use super::*;
 
@@ -98,7 +98,7 @@ mod tests {
             .flatten_event(true)
             .with_target(false)
             .map_event_format(WithAliases)
-            .with_writer(Mutex::new(writer))
+            .with_writer(Arc::new(writer))
             .finish();
         tracing::subscriber::with_default(subscriber, log);
         let mut line = String::new();

@@ -33,7 +33,7 @@ fn needs_escape(character: char) -> bool {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::sync::Mutex;
+    use std::sync::Arc;
 
     use super::*;
 
@@ -43,7 +43,7 @@ mod tests {
         let subscriber = tracing_subscriber::fmt()
             .with_ansi(false)
             .fmt_fields(EscapedFields)
-            .with_writer(Mutex::new(writer))
+            .with_writer(Arc::new(writer))
             .finish();
         let name = "a\u{1b}[2J\nINFO forged\u{202e}é";
         tracing::subscriber::with_default(subscriber, || tracing::info!(%name, "user {name}"));

@@ -4,9 +4,11 @@
 //! Raft.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Lines that arrive while this many bytes are waiting are dropped and counted.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
@@ -53,8 +55,8 @@ impl LogQueue {
     pub(crate) fn wait_until_written(&self, limit: Duration) -> bool {
         let is_pending = |state: &mut State| state.bytes > 0;
         let changed = &self.0.changed;
-        let waited = changed.wait_timeout_while(self.0.lock(), limit, is_pending);
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        let waited = changed.wait_while_for(&mut self.0.lock(), is_pending, limit);
+        !waited.timed_out()
     }
 
     /// Queues one line, or drops it.
@@ -72,15 +74,17 @@ impl LogQueue {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn drain(&self, mut sink: impl Write, report_gap: impl Fn(u64)) {
         let mut reported = 0;
         loop {
             let is_empty = |state: &mut State| state.lines.is_empty();
-            let waited = self.changed.wait_while(self.lock(), is_empty);
-            let batch = std::mem::take(&mut waited.unwrap_or_else(PoisonError::into_inner).lines);
+            let mut state = self.lock();
+            self.changed.wait_while(&mut state, is_empty);
+            let batch = std::mem::take(&mut state.lines);
+            drop(state);
             let mut is_writable = true;
             // One write per line, so that lines of several processes do not mix in a pipe.
             for line in &batch {

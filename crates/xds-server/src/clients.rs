@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::message::{Nack, Protocol};
@@ -52,13 +53,13 @@ impl Clients {
     }
 
     pub(crate) fn list(&self) -> Vec<ClientStatus> {
-        let all: Vec<_> = lock(&self.by_arrival).values().cloned().collect();
-        all.iter().map(|status| lock(status).clone()).collect()
+        let all: Vec<_> = self.by_arrival.lock().values().cloned().collect();
+        all.iter().map(|status| status.lock().clone()).collect()
     }
 
     pub(crate) fn add(&self, status: ClientStatus) -> Registration {
         let status = Arc::new(Mutex::new(status));
-        let mut all = lock(&self.by_arrival);
+        let mut all = self.by_arrival.lock();
         let key = all.last_key_value().map_or(0, |(last, _)| last + 1);
         all.insert(key, status.clone());
         self.count.inc();
@@ -79,24 +80,20 @@ pub(crate) struct Registration {
 
 impl Registration {
     pub(crate) fn report(&self, progress: Progress) {
-        let mut status = lock(&self.status);
+        let mut status = self.status.lock();
         status.revision = progress.revision;
         status.is_synced = progress.is_synced;
         status.nacks = progress.nacks;
     }
 
     pub(crate) fn report_listeners(&self, names: Arc<[Arc<str>]>) {
-        lock(&self.status).listeners = names;
+        self.status.lock().listeners = names;
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        lock(&self.clients.by_arrival).remove(&self.key);
+        self.clients.by_arrival.lock().remove(&self.key);
         self.clients.count.dec();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

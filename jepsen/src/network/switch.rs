@@ -6,9 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, RwLock};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tun_rs::SyncDevice;
@@ -85,11 +86,11 @@ impl Switch {
     }
 
     pub(super) fn link(&self, from: usize, to: usize) -> Link {
-        self.links.read().unwrap_or_else(PoisonError::into_inner)[from][to]
+        self.links.read()[from][to]
     }
 
     pub(super) fn change(&self, change: impl Fn(usize, usize, &mut Link)) {
-        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.write();
         for (from, row) in links.iter_mut().enumerate() {
             for (to, link) in row.iter_mut().enumerate() {
                 change(from, to, link);
@@ -130,7 +131,7 @@ impl Switch {
                 self.send(to, packet);
                 continue;
             }
-            let mut waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.delayed.lock();
             if waiting.len() < DELAYED_MAX {
                 waiting.push(Reverse((Instant::now() + total_delay, to, packet.to_vec())));
                 self.wakeup.notify_one();
@@ -145,7 +146,7 @@ impl Switch {
 
     /// Sends delayed packets when they are due.
     fn deliver(&self) {
-        let mut waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.delayed.lock();
         loop {
             let now = Instant::now();
             let next = waiting.peek().map(|Reverse((due, ..))| *due);
@@ -153,13 +154,12 @@ impl Switch {
                 if let Some(Reverse((_, to, packet))) = waiting.pop() {
                     drop(waiting);
                     self.send(to, &packet);
-                    waiting = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
+                    waiting = self.delayed.lock();
                 }
                 continue;
             }
             let pause = next.map_or(Duration::from_secs(1), |due| due - now);
-            let woken = self.wakeup.wait_timeout(waiting, pause);
-            waiting = woken.unwrap_or_else(PoisonError::into_inner).0;
+            self.wakeup.wait_for(&mut waiting, pause);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::error::Error as _;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bollard::errors::Error;
@@ -15,6 +15,7 @@ use bollard::models::{
 use bollard::query_parameters::{EventsOptions, InspectImageOptions};
 use futures_util::{Stream, StreamExt};
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use service_netns::labels::{self, Labels};
 
 use super::health::{Condition, StopPolicy};
@@ -123,7 +124,7 @@ impl Engine {
             until: None,
             filters: Some(HashMap::from([filter])),
         }));
-        *self.lock() = Some(client);
+        *self.client.lock() = Some(client);
         Ok(events.map(|message| Ok(Event::of(message?))))
     }
 
@@ -163,12 +164,8 @@ impl Engine {
 
     fn client(&self) -> Result<bollard::Docker, EngineError> {
         self.check_owner()?;
-        let client = self.lock().clone();
+        let client = self.client.lock().clone();
         client.ok_or_else(|| EngineError::Unreachable("not connected".to_owned()))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<bollard::Docker>> {
-        self.client.lock().expect("no holder of the lock panics")
     }
 }
 

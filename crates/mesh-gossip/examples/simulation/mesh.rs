@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_gossip::{
@@ -10,6 +10,7 @@ use mesh_gossip::{
     NamedAddrs, NodeMetadata, NodeState, Peers,
 };
 use model::{ConfigRevision, MeshId, NodeId};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -82,13 +83,13 @@ impl Mesh {
     pub(crate) fn kill(&mut self) -> NodeId {
         let index = rand::random_range(SERVERS as usize..self.nodes.len());
         let node = self.nodes.swap_remove(index);
-        let mut failures = self.failures.lock().expect("no holder panics");
+        let mut failures = self.failures.lock();
         failures.killed.insert(node.id);
         node.id
     }
 
     pub(crate) fn false_alarms(&self) -> u64 {
-        self.failures.lock().expect("no holder panics").false_alarms
+        self.failures.lock().false_alarms
     }
 
     /// The time until `holds` has been true on every node, or `None` after [`TIMEOUT`].
@@ -127,7 +128,7 @@ async fn count_false_alarms(
     let mut before = Arc::<Peers>::default();
     while peers.changed().await.is_ok() {
         let now = Arc::clone(&peers.borrow_and_update());
-        let mut failures = failures.lock().expect("no holder panics");
+        let mut failures = failures.lock();
         for peer in now.iter().filter(|peer| peer.liveness == Liveness::Down) {
             let id = peer.metadata.identity.node_id;
             let was_alive = before

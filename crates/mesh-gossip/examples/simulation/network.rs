@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use mesh_gossip::DatagramSocket;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::ReadBuf;
 use tokio::sync::mpsc;
 
@@ -92,7 +93,7 @@ impl Network {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no holder panics")
+        self.0.lock()
     }
 }
 
@@ -122,7 +123,7 @@ impl DatagramSocket for Socket {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<SocketAddr>> {
-        let mut received = self.received.lock().expect("no holder panics");
+        let mut received = self.received.lock();
         let datagram = ready!(received.poll_recv(cx)).expect("the network keeps the sender");
         buffer.put_slice(&datagram.bytes);
         Poll::Ready(Ok(datagram.from))

@@ -8,13 +8,14 @@ use std::collections::{HashSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use parking_lot::Mutex;
 use tokio::io::ReadBuf;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -135,20 +136,20 @@ impl Link {
     }
 
     pub(crate) fn set_keys(&self, keys: KeyRing) {
-        *lock(&self.keys) = keys;
+        *self.keys.lock() = keys;
     }
 
     fn keys(&self) -> KeyRing {
-        lock(&self.keys).clone()
+        self.keys.lock().clone()
     }
 
     pub(crate) fn set_incarnation(&self, id: IncarnationId) {
-        *lock(&self.incarnation) = Some(id);
+        *self.incarnation.lock() = Some(id);
     }
 
     /// What has arrived since the last call.
     pub(crate) fn take_heard(&self) -> Heard {
-        std::mem::take(&mut lock(&self.for_detector))
+        std::mem::take(&mut self.for_detector.lock())
     }
 
     /// Sends a message of the failure detector without waiting. One that the socket cannot take is
@@ -172,11 +173,11 @@ impl Link {
     }
 
     fn receive_ping(&self, from: SocketAddr, message: PingMessage) {
-        let local = *lock(&self.incarnation);
+        let local = *self.incarnation.lock();
         if let Some((to, response)) = local.and_then(|local| message.respond(local, from)) {
             return self.send_ping(to, &response);
         }
-        let mut heard = lock(&self.for_detector);
+        let mut heard = self.for_detector.lock();
         match message {
             PingMessage::Pong(id) if heard.pongs.len() < HEARD_MAX => {
                 heard.pongs.insert(id);
@@ -232,7 +233,7 @@ impl Link {
     }
 
     fn remember_destination(&self, counter: u64, to: SocketAddr) {
-        let mut destinations = lock(&self.destinations);
+        let mut destinations = self.destinations.lock();
         if destinations.len() == DESTINATIONS_MAX {
             destinations.pop_front();
         }
@@ -240,7 +241,7 @@ impl Link {
     }
 
     fn destination(&self, nonce: Nonce) -> Option<SocketAddr> {
-        let destinations = lock(&self.destinations);
+        let destinations = self.destinations.lock();
         let found = destinations.iter().find(|(sent, _)| *sent == nonce.counter);
         found.map(|(_, to)| *to)
     }
@@ -251,10 +252,6 @@ impl Link {
         nonce.boot == self.boot
             && (sent.saturating_sub(REJECT_WINDOW) + 1..=sent).contains(&nonce.counter)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The chitchat transport of one cell. Every socket that it opens shares one link.

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mesh_gossip::{DEAD_NODE_GRACE_PERIOD, Gossip, Liveness, Peer, Position, Relayed, Via};
 use mesh_identity::IdentityId;
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// The verdicts of a live agent count for this long after its stream has closed.
@@ -100,7 +101,7 @@ impl Attached {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! An agent's end of the relay: follows its assignment, and applies what its source sends.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use control_api::agent::relay_client::RelayClient;
@@ -12,6 +12,7 @@ use mesh_health::{ClusterMap, Reports};
 use model::{NodeId, NodeName};
 use node_base::state::info::NodeInfo;
 use node_services::health::Hosts;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::gauge::Gauge;
 use proxy_filters::shares::ShareExchange;
 use telemetry::Registry;
@@ -192,7 +193,7 @@ impl Client {
     }
 
     fn servers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Relayed>> {
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.servers.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The state that a server's relay streams share, and the tasks that keep it current.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use control_api::agent as pb;
@@ -12,6 +12,7 @@ use node_base::blocking;
 use node_base::state::images::ImageStream;
 use node_base::state::records;
 use node_services::health::Hosts;
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use proxy_filters::shares::{ShareExchange, Summarizer, Summary};
 use store_raft::Store;
@@ -98,7 +99,7 @@ impl Hub {
     }
 
     pub(super) fn add_shares(&self, id: IdentityId, cell: CellId, report: &str) {
-        lock(&self.shares).insert(id, (cell, report.into()));
+        self.shares.lock().insert(id, (cell, report.into()));
         self.has_shares.notify_one();
     }
 
@@ -188,7 +189,7 @@ impl Hub {
             let local = own.borrow_and_update().clone();
             near.extend((!local.is_empty()).then(|| local.into()));
             let mut reports = BTreeMap::from([(CellId::SERVERS.0, near)]);
-            for (cell, report) in std::mem::take(&mut *lock(&self.shares)).into_values() {
+            for (cell, report) in std::mem::take(&mut *self.shares.lock()).into_values() {
                 reports.entry(cell.0).or_default().push(report);
             }
             if let Some(summary) = summarizer.summarize(&reports, Instant::now()) {
@@ -252,8 +253,4 @@ fn count(length: usize) -> u32 {
 
 fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

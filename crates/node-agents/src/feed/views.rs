@@ -2,9 +2,10 @@
 //! it, and the others wait for the result.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use node_base::blocking;
+use parking_lot::Mutex;
 use proxy_config::NodeClass;
 use proxy_config::compiled::TargetNode;
 use tokio::sync::watch;
@@ -37,7 +38,7 @@ pub(super) struct ViewStream {
 
 impl Views {
     fn of(&self, audience: &Audience) -> Arc<SharedView> {
-        let mut views = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut views = self.0.lock();
         views
             .get(audience)
             .and_then(Weak::upgrade)

@@ -2,9 +2,10 @@
 
 use std::any::Any;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use rpc::{Answering, Call, CallObserver, CommonName, Handler, Observer, Revoked};
 use serde_json::{Value, json};
 use store_api::errors;
@@ -105,7 +106,7 @@ impl CallRecord {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Writes the call's line if it needs one. Only the first result counts.

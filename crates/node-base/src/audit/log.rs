@@ -2,9 +2,10 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use serde_json::{Value, json};
@@ -165,13 +166,13 @@ impl Metrics {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns whether `condition` was met within `timeout`.
     fn wait(&self, timeout: Duration, condition: impl Fn(&State) -> bool) -> bool {
-        let waited = (self.changed).wait_timeout_while(self.lock(), timeout, |it| !condition(it));
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        let waited = (self.changed).wait_while_for(&mut self.lock(), |it| !condition(it), timeout);
+        !waited.timed_out()
     }
 
     fn write_until_closed(&self) {

@@ -1,10 +1,11 @@
 //! The recent events that this node has observed. They are kept in memory only.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use mesh_report::event::{Event, EventKind};
+use parking_lot::Mutex;
 
 /// Each kind has its own limit, so that flapping endpoints cannot displace an election.
 const EVENTS_PER_KIND_MAX: usize = 200;
@@ -22,7 +23,7 @@ impl EventLog {
         }
         let end = event.message.floor_char_boundary(MESSAGE_BYTES_MAX);
         event.message.truncate(end);
-        let mut kinds = self.lock();
+        let mut kinds = self.0.lock();
         let events = &mut kinds[event.kind as usize];
         if events.len() == EVENTS_PER_KIND_MAX {
             events.pop_front();
@@ -32,11 +33,7 @@ impl EventLog {
 
     /// The events, by kind and then oldest first.
     pub fn recent(&self) -> Vec<Event> {
-        self.lock().iter().flatten().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [VecDeque<Event>; EventKind::ALL.len()]> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().iter().flatten().cloned().collect()
     }
 }
 

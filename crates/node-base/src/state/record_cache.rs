@@ -1,8 +1,9 @@
 //! Decodes the [records](super::records) below one prefix, and keeps them until they change.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use store_mvcc::{Image, KeyRange, KeyValue};
 
@@ -32,7 +33,7 @@ struct Known<T> {
 impl<T: DeserializeOwned> RecordCache<T> {
     /// The records below `prefix` that have this shape, by key.
     pub fn list(&self, image: &Image, prefix: &str) -> Vec<Decoded<T>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let mut before = std::mem::take(&mut *known).into_iter().peekable();
         known.reserve(before.len() + 1);
         let mut listed = Vec::with_capacity(before.len() + 1);

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use proxy_config::{ConfigSet, Kind, ModuleDigest, ModuleId};
 use proxy_wasm::ModuleSource;
 use store_mvcc::Image;
@@ -124,7 +124,7 @@ impl ModuleCache {
     }
 
     fn images(&self) -> MutexGuard<'_, Option<watch::Receiver<Image>>> {
-        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+        self.images.lock()
     }
 }
 

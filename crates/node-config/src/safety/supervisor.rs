@@ -2,7 +2,6 @@
 //! [`Restrictions`].
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mesh_report::event::{Event, EventKind};
@@ -11,6 +10,7 @@ use model::{ConfigRevision, MeshId, NodeName};
 use node_base::last_known_good::previous;
 use node_base::state::event_log::{EventLog, now_ms};
 use node_base::state::hold::Failure;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::safety::ledger::{DEATHS_WITHOUT_FALLBACK_MAX, FAILURES_MAX, Ledger};
@@ -286,7 +286,7 @@ impl ConfigSupervisor {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

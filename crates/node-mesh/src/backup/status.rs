@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::AtomicI64;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use node_trust::secrets::envelope::KeyEnvelope;
 use node_trust::secrets::missing::Undecryptable;
+use parking_lot::Mutex;
 use store_mvcc::Image;
 
 use super::directory::{VerifiedFile, seconds};
@@ -51,14 +51,11 @@ pub enum Restorable {
 impl BackupStats {
     /// Returns `None` on a node without a schedule.
     pub fn status(&self) -> Option<BackupStatus> {
-        self.status
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.status.lock().clone()
     }
 
     pub(super) fn publish(&self, status: &BackupStatus) {
-        *self.status.lock().unwrap_or_else(PoisonError::into_inner) = Some(status.clone());
+        *self.status.lock() = Some(status.clone());
     }
 }
 

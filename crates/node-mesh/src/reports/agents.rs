@@ -1,7 +1,7 @@
 //! A server's end of `Reporting.Attach`: the streams over which it asks agents for their reports.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use control_api::report::{ReportCall, ReportReply, reporting_server};
@@ -11,6 +11,7 @@ use lifecycle::Shutdown;
 use mesh_identity::Role;
 use model::NodeName;
 use node_trust::identity::verifier::MeshCaller;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -35,7 +36,7 @@ struct QueuedCall {
 impl AttachedAgents {
     /// The report of the agent `name`.
     pub(super) async fn get(&self, name: &NodeName, parts: Bytes) -> Result<Bytes, FetchError> {
-        let calls = self.lock().get(name).cloned();
+        let calls = self.0.lock().get(name).cloned();
         let (reply, replied) = oneshot::channel();
         let calls = calls.ok_or(FetchError::NotAttached)?;
         let sent = calls.send(QueuedCall { parts, reply }).await;
@@ -51,7 +52,7 @@ impl AttachedAgents {
 
     /// The agents whose streams are open.
     pub(super) fn names(&self) -> Vec<NodeName> {
-        let agents = self.lock();
+        let agents = self.0.lock();
         let open = agents.iter().filter(|(_, calls)| !calls.is_closed());
         open.map(|(name, _)| name.clone()).collect()
     }
@@ -59,17 +60,13 @@ impl AttachedAgents {
     /// Registers a stream, which ends the agent's previous one.
     fn attach(&self, name: NodeName) -> mpsc::Receiver<QueuedCall> {
         let (calls, queue) = mpsc::channel(QUEUED_CALLS_MAX);
-        let mut agents = self.lock();
+        let mut agents = self.0.lock();
         // Not on every call, which would be quadratic when all agents connect.
         if rand::random_range(0..=agents.len() / CLEANUP_SHARE) == 0 {
             agents.retain(|_, calls| !calls.is_closed());
         }
         agents.insert(name, calls);
         queue
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeName, mpsc::Sender<QueuedCall>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,9 +1,10 @@
 //! The impact of the changes that this server received recently. It has clients' paths, so it
 //! stays in memory.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mesh_report::report::Assessment;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Kept of committed changes, and again of the others, so that dry runs displace no roll-out.
 const ASSESSMENTS_MAX: usize = 10;
@@ -27,7 +28,7 @@ impl AssessmentLog {
 
     /// The assessments that have not expired at `now_ms`.
     pub(super) fn at(&self, now_ms: u64) -> MutexGuard<'_, Vec<Assessment>> {
-        let mut log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.0.lock();
         log.retain(|it| now_ms.saturating_sub(it.time_ms) < AGE_MS_MAX);
         log
     }

@@ -1,6 +1,6 @@
 //! Builds this node's report.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mesh_health::Reports;
@@ -8,6 +8,7 @@ use mesh_report::report::{Report, ReportRequest};
 use node_base::blocking;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::event_log::EventLog;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::assessment_log::AssessmentLog;
@@ -118,6 +119,6 @@ impl LocalReports {
     }
 
     fn parts(&self) -> MutexGuard<'_, Vec<Arc<dyn ReportPart>>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parts.lock()
     }
 }

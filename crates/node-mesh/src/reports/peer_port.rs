@@ -1,13 +1,14 @@
 //! `Reports.Get` between servers, at both ends.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use control_api::report::reports_client::ReportsClient;
 use control_api::report::{GetRequest, GetResponse, reports_server};
 use model::{MeshId, NodeName};
 use node_base::state::info::NodeInfo;
+use parking_lot::{Mutex, MutexGuard};
 use tls::Dialer;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
@@ -116,7 +117,7 @@ impl PeerClients {
     }
 
     fn channels(&self) -> MutexGuard<'_, HashMap<String, Channel>> {
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channels.lock()
     }
 }
 

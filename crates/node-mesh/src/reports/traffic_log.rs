@@ -1,12 +1,13 @@
 //! Samples the proxy's counters, so that a report can show the traffic of the recent past.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mesh_report::report::{POINT_INTERVAL, Recorder, Report, ReportRequest, TrafficHistory};
 use model::ConfigRevision;
 use node_base::blocking;
 use node_base::state::active_config::ActiveConfig;
+use parking_lot::{Mutex, MutexGuard};
 use proxy_server::ProxyMetrics;
 use tokio::sync::watch;
 
@@ -92,7 +93,7 @@ impl TrafficLog {
     }
 
     fn readings(&self) -> MutexGuard<'_, Readings> {
-        self.readings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.readings.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::ordmap::DiffItem;
@@ -16,6 +16,7 @@ use node_base::last_known_good::previous::{self, KeptConfig};
 use node_base::options::NodeOptions;
 use node_base::state::active_config::ActiveConfig;
 use node_mesh::reports::ReportPart;
+use parking_lot::Mutex;
 use proxy_config::compiled::CompiledConfig;
 use proxy_config::{Change, ConfigSet, DnsName, compile};
 use proxy_dns::DnsDiscovery;
@@ -56,7 +57,7 @@ impl ReportPart for ChecksPart {
             return;
         };
         let active = self.active.borrow().clone();
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if active.revision() < revision {
             state.waited_with = Some(Arc::clone(&active.compiled.config));
         } else if state.run.as_ref().is_none_or(|it| it.revision < revision) {

@@ -4,7 +4,6 @@
 //! read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime};
 
 use control_api::v1;
@@ -15,6 +14,7 @@ use node_base::state::hold;
 use node_base::state::info::client_address;
 use node_base::state::record_cache::RecordCache;
 use node_config::staging::waiting::WaitingNodes;
+use parking_lot::{Mutex, MutexGuard};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role};
 
@@ -142,13 +142,11 @@ impl StatusBoard {
 
     /// The nodes that wait for a roll-out.
     pub(super) fn waiting(&self) -> MutexGuard<'_, WaitingNodes> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     fn clock(&self) -> MutexGuard<'_, RevisionClock> {
-        self.revisions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.revisions.lock()
     }
 }
 

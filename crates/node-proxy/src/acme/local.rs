@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use node_base::blocking;
 use node_base::state::saved_certificates;
 use node_trust::records::{Record, RecordSet};
 use node_trust::secrets::data_keys::DataKeys;
+use parking_lot::Mutex;
 use proxy_config::compiled::CertificateId;
 use proxy_server::{Challenge, ManagedCertificates, ProxyServer};
 use tokio::sync::watch;
@@ -138,7 +139,7 @@ impl Inner {
 
     /// Brings the proxy and the file up to date, and returns whether the file is. Blocks.
     fn update_certificates(&self) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let set = self.records.borrow().clone();
         let (mut issued, mut unusable) = (RecordSet::new(), 0);
         for (id, record) in ISSUED.iter(&set) {

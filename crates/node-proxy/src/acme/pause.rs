@@ -3,7 +3,7 @@
 //! Requests for accounts and orders are sent one at a time, so the first refusal stops the rest.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use node_trust::records::{self, Change, Record, Records};
@@ -20,14 +20,14 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses of all issuers.
 pub(super) struct Pauses {
     records: Records,
-    queues: std::sync::Mutex<BTreeMap<Arc<str>, Weak<Mutex<()>>>>,
+    queues: parking_lot::Mutex<BTreeMap<Arc<str>, Weak<Mutex<()>>>>,
 }
 
 impl Pauses {
     pub(super) fn new(records: Records) -> Self {
         Self {
             records,
-            queues: std::sync::Mutex::default(),
+            queues: parking_lot::Mutex::default(),
         }
     }
 
@@ -96,7 +96,7 @@ impl Pauses {
     }
 
     fn queue(&self, issuer: &Arc<str>) -> Arc<Mutex<()>> {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         queues.retain(|_, queue| queue.strong_count() > 0);
         let queue = queues
             .get(issuer)

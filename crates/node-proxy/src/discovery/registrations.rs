@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdSet;
@@ -18,6 +18,7 @@ use node_base::state::images::{ImageStream, VerifiedImage};
 use node_base::state::info::NodeInfo;
 use node_base::state::phase::PhaseHandle;
 use node_base::state::store::StoreHandle;
+use parking_lot::{Mutex, MutexGuard};
 use proxy_config::compiled::{CompiledConfig, DiscoveryTarget, Endpoint, ResourceName};
 use proxy_config::{Change, Diagnostic, Registry};
 use proxy_server::{ProxyServer, UsedServices};
@@ -126,9 +127,8 @@ impl Registrations {
         }
     }
 
-    /// Ignores poisoning: the next image replaces the state as a whole.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The endpoints of all services.

@@ -2,7 +2,7 @@
 //! runs as the service's etcd user.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use mesh_identity::Role;
 use node_base::audit::AuditLog;
 use node_trust::identity::local::LocalIdentity;
 use node_trust::identity::verifier::{MeshCaller, Verdict, Verifier};
+use parking_lot::Mutex;
 use proxy_config::compiled::ResourceName;
 use proxy_config::resource::Spec;
 use proxy_config::{ConfigSet, Kind, ResourceId};
@@ -181,7 +182,7 @@ impl KeyAccess {
         };
         let stored = image.get(&Bytes::from(id.key()));
         let stored = stored.ok_or_else(|| denied(Refusal::UnknownService(service.clone())))?;
-        let mut parsed = self.parsed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parsed = self.parsed.lock();
         if parsed
             .get(service)
             .is_none_or(|(value, _)| *value != stored.value)

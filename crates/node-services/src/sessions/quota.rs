@@ -1,8 +1,9 @@
 //! A limit that applies to each Unix user separately.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// `PERMITS` permits for each user.
@@ -12,7 +13,7 @@ pub(super) struct UserQuota<const PERMITS: usize>(Mutex<BTreeMap<u32, Arc<Semaph
 impl<const PERMITS: usize> UserQuota<PERMITS> {
     /// The permits of one user.
     pub(super) fn of(&self, uid: u32) -> Arc<Semaphore> {
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         if !users.contains_key(&uid) {
             users.retain(|_, permits| Arc::strong_count(permits) > 1);
         }
@@ -33,6 +34,6 @@ mod tests {
         assert!(quota.of(1).try_acquire().is_err());
         drop(held);
         quota.of(3);
-        assert_eq!(quota.0.lock().unwrap().len(), 1);
+        assert_eq!(quota.0.lock().len(), 1);
     }
 }

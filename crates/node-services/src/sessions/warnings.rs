@@ -1,12 +1,12 @@
 //! The warnings about this node's sessions, for `skein doctor`, the status and the events.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mesh_report::event::{Event, EventKind};
 use mesh_report::view::Severity;
 use node_base::state::event_log::EventLog;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Further warnings of one source, and further incidents, are dropped.
@@ -85,7 +85,7 @@ impl Warnings {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.incidents.retain(|_, time| Instant::now() < *time);
         state
     }

@@ -2,8 +2,8 @@
 //! need no store.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use control_api::service::{CoordinateRequest, CoordinateResponse};
@@ -13,6 +13,7 @@ use model::NodeName;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::event_log::EventLog;
 use node_trust::secrets::data_keys::DataKeys;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use proxy_config::compiled::ResourceName;
 use proxy_config::secret::trim_value;
@@ -277,7 +278,7 @@ impl LocalSettings {
     }
 
     fn groups(&self) -> MutexGuard<'_, BTreeMap<ResourceName, Group>> {
-        self.0.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.groups.lock()
     }
 }
 

@@ -38,7 +38,7 @@ pub struct EnrollmentService {
     authority: Authority,
     own_id: IdentityId,
     configs: ServedConfigs,
-    selectors: Arc<std::sync::Mutex<SelectorTerms>>,
+    selectors: Arc<parking_lot::Mutex<SelectorTerms>>,
     /// Joins conflict with each other, so each server makes one at a time.
     join_permit: Arc<Mutex<()>>,
 }
@@ -65,8 +65,7 @@ impl EnrollmentService {
         let is_selected = || {
             lifecycle::block_in_place(|| {
                 let configs = (self.configs)(image);
-                let selectors = self.selectors.lock();
-                let mut selectors = selectors.unwrap_or_else(std::sync::PoisonError::into_inner);
+                let mut selectors = self.selectors.lock();
                 configs.iter().any(|config| {
                     selectors.advance(config);
                     selectors.mentions(name)

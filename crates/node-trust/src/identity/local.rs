@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mesh_gossip::KeyRing;
@@ -14,6 +14,7 @@ use mesh_identity::{
 use model::{Host, HostPort};
 use node_base::net::routes::{is_local_ip, is_on_default_route};
 use node_base::options::fleet::FleetOptions;
+use parking_lot::{Mutex, MutexGuard};
 use tls::{Dialer, LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
 
@@ -237,10 +238,7 @@ impl LocalIdentity {
     }
 
     pub(super) fn problems(&self) -> MutexGuard<'_, Problems> {
-        self.0
-            .problems
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.problems.lock()
     }
 
     pub(super) fn counters(&self) -> &Counters {

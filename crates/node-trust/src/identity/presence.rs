@@ -4,11 +4,12 @@
 //! gossip, and a firewall can block it, but every node keeps a connection to every server.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mesh_identity::{IdentityId, IdentityRecord};
 use model::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 
 /// What one server has noticed. Clones share it.
 #[derive(Clone, Default)]
@@ -58,6 +59,6 @@ impl Presence {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -11,11 +11,12 @@ mod sharing;
 mod transit;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
 use mesh_gossip::KeyRing;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use proxy_config::compiled::ResourceName;
 use proxy_config::secret::SecretValueSource;
 use proxy_config::{PrivateKey, ValueError};
@@ -196,8 +197,7 @@ impl DataKeys {
                 return Some(key);
             }
             let remaining = SEAL_WAIT.checked_sub(start.elapsed())?;
-            let waited = self.0.may_seal.wait_timeout(state, remaining);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.0.may_seal.wait_for(&mut state, remaining);
         }
     }
 
@@ -287,7 +287,7 @@ impl DataKeys {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

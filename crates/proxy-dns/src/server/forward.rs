@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use hickory_resolver::proto::op::{self, Header, ResponseCode};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::proto::serialize::binary::{BinDecodable as _, BinDecoder};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::{sleep, timeout};
@@ -125,7 +126,7 @@ impl Upstreams {
     }
 
     fn silent(&self) -> MutexGuard<'_, HashMap<SocketAddr, Instant>> {
-        self.silent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.silent.lock()
     }
 
     async fn ask(&self, outgoing: &Outgoing, servers: &[SocketAddr]) -> Option<Vec<u8>> {
@@ -262,7 +263,7 @@ impl Forwarder {
     }
 
     async fn servers(&self) -> Vec<SocketAddr> {
-        let cached = || self.system.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = || self.system.lock();
         if !self.configured.is_empty() {
             return self.configured.clone();
         }

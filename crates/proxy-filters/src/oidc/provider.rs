@@ -1,12 +1,13 @@
 //! Calls to the provider: discovery, tokens, keys and UserInfo (OpenID Connect Core 1.0).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http::request::Builder;
 use http::{Request, header};
+use parking_lot::Mutex;
 use proxy_client::{Client, Limits};
 use proxy_config::filter::jwt::KeySet;
 use proxy_config::filter::oidc::Oidc;

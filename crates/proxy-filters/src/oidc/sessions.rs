@@ -2,9 +2,10 @@
 //! first locks the session in the store, and leaves the result there for the other nodes.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proxy_config::filter::oidc::Oidc;
 use serde_json::Value;
 use tokio::runtime::Handle;

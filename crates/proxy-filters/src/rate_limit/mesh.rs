@@ -10,9 +10,11 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::bucket::{Exceeded, MILLISECOND, Nanos, Rate, SECOND, nanos};
 use super::pacer::Pacer;
@@ -165,7 +167,7 @@ impl MeshLimit {
     }
 
     fn queue(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -5,8 +5,9 @@
 //! its set whose loss matters least. A new client is therefore always admitted, and a flood of new
 //! keys evicts other new keys rather than a client that is being limited.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::bucket::{Bucket, Nanos, SECOND, nanos};
 
@@ -116,7 +117,7 @@ impl<S: Copy + Default> Table<S> {
         // Time starts at `GRACE`, so that a slot that was never used is free.
         let now = GRACE + nanos(now.saturating_duration_since(self.epoch));
         let shard = &self.shards[key as usize % SHARDS];
-        let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = shard.lock();
         shard.now = shard.now.max(now);
         shard
     }
@@ -197,9 +198,7 @@ mod tests {
 
     fn slots(table: &Table<()>) -> usize {
         let shards = table.shards.iter();
-        shards
-            .map(|shard| shard.lock().unwrap().slots.capacity())
-            .sum()
+        shards.map(|shard| shard.lock().slots.capacity()).sum()
     }
 
     #[test]

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::endpoint_set::EndpointSet;
@@ -56,7 +56,7 @@ impl Absence {
         };
         let (before, after) = (eligible(before), eligible(after));
         if !after.is_subset(&before) {
-            self.lock().refusals.clear();
+            self.state.lock().refusals.clear();
         }
         if !before.is_subset(&after) {
             self.note_loss(Instant::now());
@@ -64,13 +64,13 @@ impl Absence {
     }
 
     pub(crate) fn note_loss(&self, now: Instant) {
-        self.lock().lost = Some(now);
+        self.state.lock().lost = Some(now);
     }
 
     #[inline]
     pub(crate) fn note_delivery(&self, instance_name: Option<&str>) {
         if self.has_refusals.load(Ordering::Relaxed) {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.refusals.remove(instance_name.unwrap_or_default());
             state.forget(Instant::now());
             (self.has_refusals).store(!state.refusals.is_empty(), Ordering::Relaxed);
@@ -85,7 +85,7 @@ impl Absence {
         instance_name: Option<&str>,
         now: Instant,
     ) -> Option<Instant> {
-        let (mut state, name) = (self.lock(), instance_name.unwrap_or_default());
+        let (mut state, name) = (self.state.lock(), instance_name.unwrap_or_default());
         state.forget(now);
         if cause == Undelivered::NoInstance {
             return state.refusals.get(name).map(|it| it.first).or(state.lost);
@@ -97,10 +97,6 @@ impl Absence {
         });
         refusals.last = now;
         Some(refusals.first)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

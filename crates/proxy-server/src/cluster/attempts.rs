@@ -3,9 +3,10 @@
 //! An endpoint gets counters with its first attempt, so those without traffic cost nothing.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mesh_report::report::EndpointTraffic;
+use parking_lot::Mutex;
 
 use crate::stats::counters::Counter;
 
@@ -28,7 +29,8 @@ impl AttemptTable {
     #[cold]
     pub(super) fn counters(&self, label: &str, workers: usize) -> EndpointAttempts {
         let zeros = || (0..workers).map(|_| AttemptCounters::default()).collect();
-        self.lock()
+        self.0
+            .lock()
             .entry(label.into())
             .or_insert_with(zeros)
             .clone()
@@ -36,7 +38,7 @@ impl AttemptTable {
 
     /// Appends the counts to `all`, and forgets the endpoints that no worker holds any more.
     pub(crate) fn read(&self, cluster: &Arc<str>, all: &mut Vec<EndpointTraffic>) {
-        self.lock().retain(|address, workers| {
+        self.0.lock().retain(|address, workers| {
             all.push(EndpointTraffic {
                 cluster: cluster.clone(),
                 address: address.clone(),
@@ -45,9 +47,5 @@ impl AttemptTable {
             });
             Arc::strong_count(workers) > 1
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Arc<str>, EndpointAttempts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,9 +6,10 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// How long an endpoint is skipped after a connect failure.
@@ -29,7 +30,7 @@ impl ConnectBackoffs {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(SocketAddr, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -12,9 +12,10 @@ pub(crate) mod socket;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use proxy_config::compiled::{Edition, Instance, ResourceName, is_workload_ip};
 use proxy_filters::DialPolicy;
 use tokio::net::TcpStream;
@@ -113,11 +114,11 @@ impl LocalDialer {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.0.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.read()
     }
 
     fn edit<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let result = change(&mut self.0.state.write().unwrap_or_else(PoisonError::into_inner));
+        let result = change(&mut self.0.state.write());
         self.0.version.fetch_add(1, Ordering::Release);
         result
     }

@@ -2,10 +2,11 @@
 //! publishes to all workers.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use proxy_balance::{Eligible, EndpointGroups};
 use proxy_config::compiled::{Cluster, Endpoint};
 
@@ -64,7 +65,7 @@ pub(crate) struct PublishedEndpointSet {
 impl PublishedEndpointSet {
     pub(crate) fn publish(&self, endpoint_set: Arc<EndpointSet>) {
         // A panic while the lock was held leaves the previous value intact.
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         *newest = Some(endpoint_set);
         // Under the lock, so that a set that is reported is also the one that workers use.
         self.version.fetch_add(1, Ordering::Release);
@@ -77,7 +78,7 @@ impl PublishedEndpointSet {
 
     /// The latest set, or `None` if none has been built yet.
     pub(crate) fn newest(&self) -> Option<Arc<EndpointSet>> {
-        let newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = self.newest.lock();
         newest.clone()
     }
 }

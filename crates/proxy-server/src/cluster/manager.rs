@@ -15,26 +15,26 @@ pub(crate) mod updates;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, Thread};
 use std::time::Instant;
 
+use discovery::Discovery;
 use imbl::OrdMap;
+use managed::ManagedCluster;
 use mesh_health::HealthView;
+use parking_lot::Mutex;
 use proxy_balance::{Availability, EndpointGroups};
-use proxy_config::compiled::ResourceName;
-use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint};
+use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint, ResourceName};
+use queue::{Priority, RebuildQueue};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
+use sweeps::SweepSchedule;
 use tokio::sync::{oneshot, watch as channel};
 
 use crate::cluster::outlier::counters::ManagerWaker;
 use crate::cluster::outlier::detector::OutlierDetector;
 use crate::cluster::shared::ClusterShared;
-use discovery::Discovery;
-use managed::ManagedCluster;
-use queue::{Priority, RebuildQueue};
-use sweeps::SweepSchedule;
 pub use updates::ClusterUpdates;
 pub(crate) use updates::UpdateLog;
 
@@ -113,7 +113,7 @@ impl ClusterManager {
     }
 
     fn submit(&self, change: impl FnOnce(&mut Inbox)) {
-        change(&mut lock(&self.inbox));
+        change(&mut self.inbox.lock());
         self.thread.unpark();
     }
 }
@@ -123,12 +123,6 @@ impl Drop for ClusterManager {
         // Make the thread check whether any workers are left.
         self.thread.unpark();
     }
-}
-
-/// Ignores poisoning: every change is one assignment or adds entries, so a panic leaves the inbox
-/// consistent.
-fn lock(inbox: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
-    inbox.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The state of the cluster manager's thread.
@@ -207,7 +201,7 @@ impl ManagerThread {
 
     /// Applies the pending inputs and queues the rebuilds that they require.
     fn process_inbox(&mut self) {
-        let inbox = std::mem::take(&mut *lock(&self.inbox));
+        let inbox = std::mem::take(&mut *self.inbox.lock());
         self.waiting.extend(inbox.waiting);
         if let Some(view) = inbox.health {
             let before = std::mem::replace(&mut self.health, view);

@@ -4,9 +4,10 @@
 //! tunnels across all workers. An HTTP/1.1 request that finds an idle connection touches none of
 //! them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use proxy_config::compiled::Limits;
 use tls::ClientContext;
 
@@ -98,15 +99,12 @@ impl ClusterShared {
     /// The TLS connector, if it has been loaded.
     pub(crate) fn connector(&self) -> Option<Arc<ClientContext>> {
         let connector = self.connector.lock();
-        connector.unwrap_or_else(PoisonError::into_inner).clone()
+        connector.clone()
     }
 
     /// Sets the TLS connector for new connections.
     pub(crate) fn set_connector(&self, connector: Arc<ClientContext>) {
-        let mut current = self
-            .connector
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.connector.lock();
         *current = Some(connector);
     }
 

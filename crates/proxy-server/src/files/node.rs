@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use http::HeaderValue;
+use parking_lot::Mutex;
 use proxy_config::compiled::Files;
 use proxy_config::filter::compress::Encoding;
 use smallvec::SmallVec;
@@ -142,7 +143,7 @@ impl NodeFiles {
     }
 
     fn queue(&self, root: &Arc<str>) -> Queue {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         if !queues.contains_key(root) {
             queues.retain(|_, queue| queue.is_in_use());
         }

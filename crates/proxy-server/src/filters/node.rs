@@ -1,9 +1,10 @@
 //! Starts and retires the node-wide state of filters as the config changes.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use imbl::OrdMap;
+use parking_lot::{Mutex, MutexGuard};
 use proxy_config::ResourceId;
 use proxy_config::compiled::Filters;
 use proxy_config::filter::{FilterConfig, FilterId, FilterKind};
@@ -169,7 +170,7 @@ impl NodeFilters {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,8 +3,9 @@
 //! Files are loaded and reloaded on the blocking thread pool, so they never stall the runtime.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use proxy_config::compiled::ClusterTls;
 use proxy_secrets::{PlaintextKeys, PrivateKeys};
 use tls::{ClientContext, LoadError, RELOAD_INTERVAL};
@@ -84,7 +85,7 @@ impl Connectors {
     }
 
     fn entry(&self, tls: &Arc<ClusterTls>) -> Arc<Entry> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         let address = Arc::as_ptr(tls).addr();
         if let Some((_, entry)) = cache.by_address.get(&address) {
             return entry.clone();

@@ -17,10 +17,11 @@ mod udp;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_health::HealthView;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -93,7 +94,7 @@ impl ProxyMetrics {
 
     /// Locked by the control plane and by scrapes, never by a worker.
     pub(crate) fn sources(&self) -> MutexGuard<'_, MetricSources> {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sources.lock()
     }
 }
 

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::slice;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mesh_report::report::{CallTraffic, OVERFLOW, ObservedCall};
+use parking_lot::Mutex;
 use proxy_config::compiled::{Caller, ResourceName};
 
 use super::counters::{Counter, latency_bucket};
@@ -97,7 +98,7 @@ impl CallStats {
         service: &ResourceName,
         worker: usize,
     ) -> CallCounters {
-        let mut pairs = lock(&self.pairs);
+        let mut pairs = self.pairs.lock();
         let mut key = Some(PairKey {
             caller: caller.clone(),
             service: service.clone(),
@@ -116,7 +117,8 @@ impl CallStats {
             Caller::Service(caller) => exists(caller) && exists(&key.service),
             Caller::Edge => exists(&key.service),
         };
-        lock(&self.pairs)
+        self.pairs
+            .lock()
             .retain(|key, pair| Arc::strong_count(pair) > 1 || key.as_ref().is_none_or(is_current));
     }
 
@@ -134,7 +136,7 @@ impl CallStats {
 
     /// A copy, so that reading does not hold the lock that new connections need.
     fn pairs(&self) -> Vec<Arc<Pair>> {
-        lock(&self.pairs).values().cloned().collect()
+        self.pairs.lock().values().cloned().collect()
     }
 }
 
@@ -233,11 +235,11 @@ impl Pair {
 impl Denials {
     fn add(&self, reason: &str) {
         self.count.increment();
-        reason.clone_into(&mut lock(&self.reason));
+        reason.clone_into(&mut self.reason.lock());
     }
 
     fn reason(&self) -> Option<String> {
-        Some(lock(&self.reason).clone()).filter(|reason| !reason.is_empty())
+        Some(self.reason.lock().clone()).filter(|reason| !reason.is_empty())
     }
 }
 
@@ -268,10 +270,6 @@ fn first_segment(path: &str) -> Option<&str> {
         Some(next) => *next == b'/' && length > 0,
     };
     (is_whole && length < OBSERVED_BYTES_MAX).then(|| &path[..=length])
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

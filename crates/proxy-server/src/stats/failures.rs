@@ -5,10 +5,11 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use mesh_report::report::{Failure, FailureQuery};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::outcome::OutcomeClass;
@@ -40,7 +41,7 @@ impl FailureLog {
     }
 
     fn rings(&self) -> MutexGuard<'_, [Ring; 2]> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -12,12 +12,13 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use mesh_report::report::{
     Counters, Flow, FlowKey, LATENCY_BOUNDS_MICROS, Latency, OVERFLOW, SERVICE_PORT, Traffic,
 };
+use parking_lot::{Mutex, MutexGuard};
 use proxy_config::compiled::Route;
 
 pub(crate) use self::in_flight::{Phase, RequestKey, TrackedRequest};
@@ -209,7 +210,7 @@ impl FlowStats {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

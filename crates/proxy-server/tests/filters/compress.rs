@@ -2,12 +2,12 @@
 
 use std::convert::Infallible;
 use std::io::Read;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
+use parking_lot::Mutex;
 use proxy_server::ProxyOptions;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -68,7 +68,7 @@ async fn stream_gateway(
     let (sender, receiver) = mpsc::channel(1);
     let receiver = Mutex::new(Some(receiver));
     let upstream = Server::start(move |_| {
-        let mut receiver = receiver.lock().unwrap().take().unwrap();
+        let mut receiver = receiver.lock().take().unwrap();
         let frames = futures_util::stream::poll_fn(move |cx| {
             receiver
                 .poll_recv(cx)

@@ -1,9 +1,10 @@
 //! Tests of `oidc` through the proxy. The system check `oidc_login` has a real browser and store.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use proxy_filters::session_store::{Operation, Outcome, SessionId, SessionStore, StoreCall};
 use proxy_server::ProxyOptions;
 use serde_json::{Value, json};
@@ -20,7 +21,7 @@ struct Store(Mutex<HashMap<Option<SessionId>, Outcome>>);
 
 impl SessionStore for Store {
     fn call<'a>(&'a self, _: &'a [u8], operation: Operation) -> StoreCall<'a> {
-        let mut all = self.0.lock().unwrap();
+        let mut all = self.0.lock();
         let state = match operation {
             Operation::Get(id) | Operation::Swap(id, ..) => all.entry(Some(id)).or_default(),
             Operation::End(_) | Operation::ListEnded(_) => all.entry(None).or_default(),

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Version};
@@ -13,6 +13,7 @@ use hyper::client::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use proxy_server::ProxyOptions;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -58,7 +59,7 @@ impl Server {
             async move {
                 let (head, body) = request.into_parts();
                 let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
-                recorded.lock().unwrap().push(request.clone());
+                recorded.lock().push(request.clone());
                 Ok::<_, hyper::Error>(respond(request).await)
             }
         });
@@ -96,7 +97,7 @@ impl Server {
     }
 
     pub(crate) fn requests(&self) -> Vec<http::Request<Bytes>> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 
     pub(crate) fn last_request(&self) -> http::Request<Bytes> {

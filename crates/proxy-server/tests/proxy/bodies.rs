@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Bytes, Frame, Incoming};
 use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -335,7 +336,7 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut buffer = Vec::new();
             let head = read_head(&mut stream, &mut buffer).await.unwrap();
-            seen.lock().unwrap().push((connection, head));
+            seen.lock().push((connection, head));
             if connection == 0 {
                 // Read the whole request and close without a response, which causes a retry.
                 while buffer.len() < BODY {
@@ -355,7 +356,7 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
                 // The whole body fit in the kernel's buffers after all, so the connection is
                 // reusable.
                 let head = read_head(&mut stream, &mut buffer.split_off(BODY)).await?;
-                seen.lock().unwrap().push((connection, head));
+                seen.lock().push((connection, head));
                 stream.write_all(&ok("early")).await.ok()
             });
         }
@@ -370,7 +371,7 @@ async fn a_connection_with_an_incomplete_request_is_not_reused() {
     let mut other = proxy.connect().await;
     other.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n").await;
     assert_eq!(other.response().await.text(), "early");
-    let heads = heads.lock().unwrap().clone();
+    let heads = heads.lock().clone();
     assert_eq!(heads.len(), 3, "{heads:?}");
     assert!(heads[2].1.starts_with("GET /next"), "{heads:?}");
     active.abort();

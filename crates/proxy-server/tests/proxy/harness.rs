@@ -8,12 +8,13 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
 use model::{ConfigRevision, NodeName};
+use parking_lot::Mutex;
 use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{Compiled, ConfigSet, compile, parse_documents};
 use proxy_server::{ListenerOutcome, ProxyOptions, ProxyServer};
@@ -238,7 +239,7 @@ pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
 impl Log {
     /// The lines so far.
     pub(crate) fn lines(&self) -> Vec<serde_json::Value> {
-        let bytes = self.0.lock().unwrap();
+        let bytes = self.0.lock();
         let text = String::from_utf8(bytes.clone()).unwrap();
         let lines = text.lines().map(|line| serde_json::from_str(line).unwrap());
         lines.collect()
@@ -247,7 +248,7 @@ impl Log {
 
 impl io::Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(bytes);
+        self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
@@ -343,7 +344,7 @@ impl Backend {
                 };
                 let mut buffer = Vec::new();
                 while let Some(request) = read_request(&mut stream, &mut buffer, connection).await {
-                    requests.lock().unwrap().push(request.clone());
+                    requests.lock().push(request.clone());
                     let bytes = handlers.1(&request);
                     let sent = stream.write_all(&bytes).await;
                     if sent.is_err() || stream.flush().await.is_err() {
@@ -364,7 +365,7 @@ impl Backend {
 
     /// The requests so far.
     pub(crate) fn seen(&self) -> Vec<SeenRequest> {
-        self.seen.lock().unwrap().clone()
+        self.seen.lock().clone()
     }
 }
 

@@ -1,8 +1,8 @@
 //! NTLM and Negotiate: an authenticated upstream connection stays with its client.
 
 use std::collections::HashSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use proxy_server::ProxyOptions;
 use tokio::io::AsyncWriteExt;
 
@@ -17,7 +17,7 @@ const CHALLENGE: &[u8] =
 async fn server() -> Backend {
     let signed_in = Mutex::new(HashSet::new());
     Backend::http(move |seen| {
-        let mut signed_in = signed_in.lock().unwrap();
+        let mut signed_in = signed_in.lock();
         if !seen.header("authorization").is_empty() {
             signed_in.insert(seen.connection);
         }

@@ -1,8 +1,9 @@
 //! TLS passthrough: connections are routed by their ClientHello and forwarded unchanged.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -54,7 +55,7 @@ async fn recording_upstream() -> (Backend, Arc<Mutex<Vec<u8>>>) {
         async move {
             let mut bytes = [0; 1024];
             while let Ok(count @ 1..) = stream.read(&mut bytes).await {
-                recorded.lock().unwrap().extend_from_slice(&bytes[..count]);
+                recorded.lock().extend_from_slice(&bytes[..count]);
             }
         }
     })
@@ -167,8 +168,8 @@ async fn forwards_a_fragmented_client_hello_unchanged() {
         tokio::task::yield_now().await;
     }
     stream.shutdown().await.unwrap();
-    eventually("all bytes", || kept.lock().unwrap().len() >= sent.len()).await;
-    assert!(*kept.lock().unwrap() == sent);
+    eventually("all bytes", || kept.lock().len() >= sent.len()).await;
+    assert!(*kept.lock() == sent);
     eventually("a line", || proxy.log.lines().len() == 1).await;
     let line = &proxy.log.lines()[0];
     assert_eq!(line["peer"], "192.0.2.7:4711");
@@ -243,12 +244,12 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
         .wait_for_metric("http_downstream_cx_active", "", 0.0)
         .await;
     assert_eq!(proxy.metric(INSPECTIONS, ""), before);
-    assert!(kept.lock().unwrap().is_empty());
+    assert!(kept.lock().is_empty());
 
     // Only the first ClientHello is inspected. The second is for the upstream to reject.
     let mut client = Client::connect(edge).await;
     client.stream.write_all(&twice).await.unwrap();
-    eventually("both", || kept.lock().unwrap().len() == twice.len()).await;
+    eventually("both", || kept.lock().len() == twice.len()).await;
 }
 
 #[tokio::test]

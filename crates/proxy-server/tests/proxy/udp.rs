@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proxy_server::{BindError, ProxyOptions};
 use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
@@ -37,7 +38,7 @@ impl Server {
                 let Ok((count, client)) = socket.recv_from(&mut buffer).await else {
                     continue;
                 };
-                known.lock().unwrap().insert(client);
+                known.lock().insert(client);
                 let response = [name.as_bytes(), &buffer[..count]].concat();
                 let _ = socket.send_to(&response, client).await;
             }
@@ -55,7 +56,7 @@ impl Server {
 
     /// The number of distinct sockets that have sent to it.
     fn clients(&self) -> usize {
-        self.clients.lock().unwrap().len()
+        self.clients.lock().len()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Sending the PROXY protocol header to upstreams.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mesh_health::EndpointKey;
+use parking_lot::Mutex;
 use proxy_server::health_check::HealthChecker;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,7 +22,7 @@ struct Headers(Arc<Mutex<Vec<String>>>);
 
 impl Headers {
     fn all(&self) -> Vec<String> {
-        self.0.lock().unwrap().clone()
+        self.0.lock().clone()
     }
 
     /// Reads exactly one header.
@@ -48,7 +49,7 @@ impl Headers {
                 other => panic!("{other:?}"),
             }
         };
-        self.0.lock().unwrap().push(text);
+        self.0.lock().push(text);
         Some(())
     }
 

@@ -183,7 +183,7 @@ async fn a_client_without_an_identity_reaches_nothing() {
     // A connection keeps its identity while it is parked, and when the node stops watching it.
     let mut unwatched = mesh.proxy().await;
     assert_eq!(get(&mut unwatched, "http://api.skein/").await.status, 200);
-    *mesh.web.revoked.lock().unwrap() = watch::Sender::default();
+    *mesh.web.revoked.lock() = watch::Sender::default();
     let parked = || {
         mesh.caller
             .metric("http_downstream_cx_parked", "_service-calls")

@@ -1,11 +1,12 @@
 //! A mesh of two proxies, for which the test plays the part of the node.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 use model::ServiceRange;
+use parking_lot::Mutex;
 use proxy_config::compiled::{
     DiscoveryTarget, Endpoint, Instance, InstanceDetails, Labels, ResourceName,
 };
@@ -55,13 +56,13 @@ pub(crate) struct Web {
 
 impl Web {
     pub(crate) fn revoke(&self) {
-        self.revoked.lock().unwrap().send_replace(true);
+        self.revoked.lock().send_replace(true);
     }
 }
 
 impl Callers for Web {
     fn identify(&self, _: SocketAddr, _: SocketAddr) -> BoxFuture<'_, Result<Identified, String>> {
-        let (service, revoked) = (name("web"), self.revoked.lock().unwrap().subscribe());
+        let (service, revoked) = (name("web"), self.revoked.lock().subscribe());
         let is_revoked = *revoked.borrow();
         Box::pin(std::future::ready(match is_revoked {
             true => Err("start it with skein run".to_owned()),

@@ -1,8 +1,9 @@
 //! The listener of a workload. In place of a redirection, it has the address of the called service.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use proxy_server::{CallerNetwork, Identified, ProxyOptions, ProxyServer, WorkloadCalls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -44,7 +45,7 @@ async fn what_a_workload_sends_before_it_ends_arrives() {
             let _ = stream.write_all(&[b'+'; 50_000]).await;
             let mut message = Vec::new();
             let read = stream.read_to_end(&mut message).await;
-            log.lock().unwrap().push(read.ok());
+            log.lock().push(read.ok());
         }
     });
     let (db, api) = (db.await, Backend::with_body("api").await);
@@ -68,9 +69,9 @@ async fn what_a_workload_sends_before_it_ends_arrives() {
     drop(serve(&proxy, &tcp).await);
     drop(serve(&proxy, &http).await);
     assert_eq!(half_closed.response().await.text(), "api");
-    let is_complete = || received.lock().unwrap().len() == 20 && api.seen().len() == 21;
+    let is_complete = || received.lock().len() == 20 && api.seen().len() == 21;
     eventually("all messages", is_complete).await;
-    assert_eq!(*received.lock().unwrap(), [Some(10_000); 20]);
+    assert_eq!(*received.lock(), [Some(10_000); 20]);
     for request in api.seen() {
         assert_eq!(request.header("host"), ["db.skein"]);
         assert!(request.header("x-skein-caller")[0].ends_with("/web"));

@@ -1,10 +1,11 @@
 //! The metrics of one filter: those that its plugin defines, and those about the plugin.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, OnceLock, PoisonError};
 
+use parking_lot::Mutex;
 use proxy_filters::{Metric, MetricSink, MetricValue, Results};
 
 use crate::abi::Status;
@@ -115,7 +116,7 @@ impl Metrics {
         // Cleaned first, so that two names never become the same series.
         let name = String::from_utf8_lossy(name).replace(char::is_control, " ");
         let key = (metric_type, name);
-        let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ids = self.ids.lock();
         if let Some(id) = ids.get(&key) {
             return *id;
         }

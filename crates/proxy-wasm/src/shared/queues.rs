@@ -1,8 +1,9 @@
 //! The shared queues of a plugin.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::abi::Status;
@@ -44,7 +45,7 @@ impl Mailbox {
     }
 
     fn ready(&self) -> MutexGuard<'_, VecDeque<u32>> {
-        self.ready.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ready.lock()
     }
 }
 

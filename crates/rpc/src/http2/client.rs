@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, TryFutureExt};
 use http_body::{Body as _, Frame};
+use parking_lot::Mutex;
 use proxy_http2::{AnyThread, Reason, RequestLine, StreamError};
 use tls::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -152,7 +153,7 @@ impl Target {
     /// The usable connection, or the attempt to open one. Callers share that, and their timeouts
     /// do not cancel it.
     fn link(&self) -> Connecting {
-        let mut latest = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.link.lock();
         let is_current = |it: &&Connecting| match it.peek() {
             Some(Ok(link)) => link.client.is_usable(),
             Some(Err(_)) => false,

@@ -15,10 +15,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
@@ -191,7 +192,7 @@ impl Default for PortBudget {
 
 impl PortBudget {
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock()
     }
 
     /// Acquires capacity, and evicts stalled clients while it has to wait.
@@ -261,10 +262,7 @@ impl PortBudget {
         count: impl Fn(&ConnectionState) -> usize,
         rank: impl Fn(&ConnectionState) -> usize,
     ) {
-        let _guard = self
-            .eviction_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.eviction_lock.lock();
         let live = self.live_connections();
         if live.iter().map(|state| count(state)).sum::<usize>() > limit
             && let Some(largest) = live.iter().rev().max_by_key(|state| rank(state))

@@ -5,10 +5,11 @@ use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use proxy_dns::server::forward::{ResolvConf, SocketFactory, Upstreams, addresses_in};
 use proxy_dns::server::{Answer, Query, Transport};
 use socket2::Type;
@@ -42,7 +43,7 @@ impl OutsideResolver {
     }
 
     pub(crate) fn settings(&self) -> Arc<ResolvConf> {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if cached.0.elapsed() > FILE_TTL {
             *cached = (Instant::now(), read(&self.path));
         }
@@ -51,7 +52,7 @@ impl OutsideResolver {
 
     /// Whether the file names `server` now. The workload uses a new one before the cache expires.
     pub(crate) fn has_server(&self, server: SocketAddr) -> bool {
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         *cached = (Instant::now(), read(&self.path));
         cached.1.servers.contains(&server)
     }

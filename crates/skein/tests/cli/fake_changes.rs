@@ -1,11 +1,12 @@
 //! The scripted `skein.change.v1` services of a fake node.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use control_api::change::changes_server::Changes;
 use control_api::change::rollouts_server::Rollouts;
 use control_api::change::{self as pb, ChangeResponse};
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 /// The scripted responses, and the requests that were received.
@@ -35,7 +36,7 @@ impl Changes for ChangeService {
         &self,
         request: Request<pb::ApplyRequest>,
     ) -> Result<Response<ChangeResponse>, Status> {
-        let mut script = self.0.lock().unwrap();
+        let mut script = self.0.lock();
         script.applied.push(request.into_inner());
         Ok(Response::new(script.change.clone()))
     }
@@ -44,7 +45,7 @@ impl Changes for ChangeService {
         &self,
         request: Request<pb::RollbackRequest>,
     ) -> Result<Response<ChangeResponse>, Status> {
-        let mut script = self.0.lock().unwrap();
+        let mut script = self.0.lock();
         script.rolled_back.push(request.into_inner());
         Ok(Response::new(script.change.clone()))
     }
@@ -54,7 +55,7 @@ impl Changes for ChangeService {
         _: Request<pb::HistoryRequest>,
     ) -> Result<Response<pb::HistoryResponse>, Status> {
         Ok(Response::new(pb::HistoryResponse {
-            versions: self.0.lock().unwrap().versions.clone(),
+            versions: self.0.lock().versions.clone(),
             ..Default::default()
         }))
     }
@@ -63,7 +64,7 @@ impl Changes for ChangeService {
         &self,
         request: Request<pb::ShowRequest>,
     ) -> Result<Response<pb::ShowResponse>, Status> {
-        let (script, number) = (self.0.lock().unwrap(), request.get_ref().version());
+        let (script, number) = (self.0.lock(), request.get_ref().version());
         let version = script.versions.iter().find(|it| it.number == number);
         let version = version.ok_or_else(|| Status::not_found("skein: it is not kept"))?;
         Ok(Response::new(pb::ShowResponse {
@@ -78,7 +79,7 @@ impl Changes for ChangeService {
         request: Request<pb::DiffRequest>,
     ) -> Result<Response<pb::DiffResponse>, Status> {
         Ok(Response::new(pb::DiffResponse {
-            changes: self.0.lock().unwrap().changes(),
+            changes: self.0.lock().changes(),
             to: request.get_ref().to(),
         }))
     }
@@ -89,7 +90,7 @@ impl Rollouts for ChangeService {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let rollouts = &mut self.0.lock().unwrap().rollouts;
+        let rollouts = &mut self.0.lock().rollouts;
         let next = match rollouts.len() > 1 {
             true => rollouts.pop_front(),
             false => rollouts.front().cloned(),
@@ -104,7 +105,7 @@ impl Rollouts for ChangeService {
         &self,
         request: Request<pb::SteerRequest>,
     ) -> Result<Response<pb::SteerResponse>, Status> {
-        let mut script = self.0.lock().unwrap();
+        let mut script = self.0.lock();
         script.steered.push(request.into_inner());
         let rollout = script.rollouts.front().cloned().transpose()?;
         match rollout.filter(|it| it.undone_by == 0) {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use control_api::change::changes_server::ChangesServer;
@@ -14,6 +14,7 @@ use control_api::v1::config_server::{Config, ConfigServer};
 use control_api::v1::mesh_server::{Mesh, MeshServer};
 use control_api::v1::{self, ApplyRequest, ExplainRequest};
 use lifecycle::ShutdownTrigger;
+use parking_lot::Mutex;
 use rpc::{Port, Protocols, Services};
 use store_api::etcdserverpb::kv_server::{Kv, KvServer};
 use store_api::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
@@ -107,12 +108,12 @@ impl FakeNode {
 
     /// Reads or changes the script while the node runs.
     pub(crate) fn script<T>(&self, read: impl FnOnce(&mut Script) -> T) -> T {
-        read(&mut self.script.lock().unwrap())
+        read(&mut self.script.lock())
     }
 
     /// Like [`Self::script`], for the history and roll-outs.
     pub(crate) fn changes<T>(&self, read: impl FnOnce(&mut ChangeScript) -> T) -> T {
-        read(&mut self.changes.0.lock().unwrap())
+        read(&mut self.changes.0.lock())
     }
 }
 
@@ -134,7 +135,7 @@ impl Config for Service {
         &self,
         request: Request<ApplyRequest>,
     ) -> Result<Response<v1::ApplyResponse>, Status> {
-        let mut script = self.0.lock().unwrap();
+        let mut script = self.0.lock();
         script.applied.push(request.into_inner());
         let unplanned = || Status::internal("no response to apply was scripted");
         script
@@ -159,7 +160,7 @@ impl Mesh for Service {
         &self,
         _: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let statuses = &mut self.0.lock().unwrap().statuses;
+        let statuses = &mut self.0.lock().statuses;
         let next = if statuses.len() > 1 {
             statuses.pop_front()
         } else {
@@ -180,7 +181,7 @@ impl Mesh for Service {
         &self,
         request: Request<ExplainRequest>,
     ) -> Result<Response<v1::ExplainResponse>, Status> {
-        let mut script = self.0.lock().unwrap();
+        let mut script = self.0.lock();
         script.explained.push(request.into_inner());
         let json = script.explain.clone();
         Ok(Response::new(v1::ExplainResponse {
@@ -193,7 +194,7 @@ impl Mesh for Service {
         &self,
         _: Request<v1::GraphRequest>,
     ) -> Result<Response<v1::GraphResponse>, Status> {
-        let json = self.0.lock().unwrap().graph.clone();
+        let json = self.0.lock().graph.clone();
         Ok(Response::new(v1::GraphResponse {
             json,
             answered_by: "fake".into(),
@@ -209,7 +210,7 @@ impl Kv for Service {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let range = request.into_inner();
-        let script = self.0.lock().unwrap();
+        let script = self.0.lock();
         let within = |key: &Bytes| match range.range_end.is_empty() {
             true => *key == range.key,
             false => *key >= range.key && *key < range.range_end,
@@ -236,7 +237,7 @@ impl Kv for Service {
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
         let pb::PutRequest { key, value, .. } = request.into_inner();
-        self.0.lock().unwrap().keys.insert(key, value);
+        self.0.lock().keys.insert(key, value);
         Ok(Response::new(pb::PutResponse {
             header: header(),
             ..Default::default()
@@ -247,12 +248,7 @@ impl Kv for Service {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let removed = self
-            .0
-            .lock()
-            .unwrap()
-            .keys
-            .remove(&request.into_inner().key);
+        let removed = self.0.lock().keys.remove(&request.into_inner().key);
         let deleted = i64::from(removed.is_some());
         Ok(Response::new(pb::DeleteRangeResponse {
             header: header(),
@@ -292,7 +288,7 @@ impl Maintenance for Service {
         &self,
         _: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (chunks, ending) = self.0.lock().unwrap().snapshot.clone();
+        let (chunks, ending) = self.0.lock().snapshot.clone();
         let response = |blob| {
             Ok(pb::SnapshotResponse {
                 header: header(),

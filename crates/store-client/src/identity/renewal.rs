@@ -1,12 +1,13 @@
 //! The credentials of a login or a node, and their renewal while a client uses them.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_identity::client::{self, Renewal};
 use mesh_identity::{Credentials, CredentialsDir, unix_now};
 use model::{Host, HostPort};
+use parking_lot::Mutex;
 use tls::{Dialer, MeshCredentials};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -65,7 +66,7 @@ impl Identity {
 
     /// The credentials as they are now.
     pub fn credentials(&self) -> Credentials {
-        lock(&self.credentials).clone()
+        self.credentials.lock().clone()
     }
 
     /// The endpoints to use, starting with the node's own or the one that has just responded.
@@ -86,7 +87,7 @@ impl Identity {
                 .filter(|_| !listed.host().is_loopback());
             Some(host.map_or_else(|| listed.clone(), |host| host.with_port(listed.port())))
         };
-        let first = lock(&self.responsive).clone().or_else(own);
+        let first = self.responsive.lock().clone().or_else(own);
         let listed = Vec::from_iter(trust.client_addresses().cloned());
         let others = match self.context {
             Some(_) => [profile.servers, listed],
@@ -105,7 +106,7 @@ impl Identity {
         let handshake = Arc::clone(&self.handshake);
         let check = move |peer: &tls::PeerCertificate| {
             handshake.notify_waiters();
-            let listing = lock(&credentials).trust.check_server(peer);
+            let listing = credentials.lock().trust.check_server(peer);
             listing.map(drop).map_err(|error| error.to_string())
         };
         Dialer::mesh(Arc::clone(&self.tls), Arc::new(check))
@@ -134,7 +135,7 @@ impl Identity {
             }
         }
         credentials.update_tls(&self.tls).map_err(failed)?;
-        *lock(&self.credentials) = credentials;
+        *self.credentials.lock() = credentials;
         Ok(())
     }
 
@@ -147,14 +148,14 @@ impl Identity {
             Err(error) => return Err(self.explain(error)),
         }
         credentials.update_tls(&self.tls).map_err(failed)?;
-        *lock(&self.credentials) = credentials;
+        *self.credentials.lock() = credentials;
         Ok(true)
     }
 
     /// Refreshes the credentials until it is dropped, so that the client can reconnect.
     pub async fn keep_fresh(&self) {
         loop {
-            let expires = lock(&self.credentials).certificate.not_after();
+            let expires = self.credentials.lock().certificate.not_after();
             let pause = Duration::from_secs(expires.saturating_sub(unix_now()) / 4);
             let pause = pause.clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX);
             sleep(REFRESH_INTERVAL_MIN).await;
@@ -192,7 +193,7 @@ impl Identity {
             // On a read-only file system, the client works with the copy in memory.
             let _ = self.save(credentials);
         }
-        *lock(&self.responsive) = Some(renewal.server);
+        *self.responsive.lock() = Some(renewal.server);
         Ok(())
     }
 
@@ -219,10 +220,6 @@ impl Identity {
             other => other.into(),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn failed(error: impl std::error::Error) -> IdentityError {

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lifecycle::ShutdownTrigger;
+use parking_lot::Mutex;
 use rpc::{Answering, Call, MessageLimits, Port, Protocols, Service, Services};
 use store_api::errors;
 use store_api::etcdserverpb::kv_server::{Kv, KvServer};
@@ -354,7 +355,7 @@ impl Watch for Store {
         tokio::spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 if let Some(RequestUnion::CreateRequest(create)) = request.request_union {
-                    let mut script = script.lock().expect("unpoisoned");
+                    let mut script = script.lock();
                     script.as_mut().expect("a script")(create, responses.clone());
                 }
             }

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::run::Change;
 
@@ -56,13 +56,7 @@ impl State {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing panics while it holds the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        self.progress
-            .wait(state)
-            .unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// A rebuild drops the pending batches, and so never blocks.
@@ -73,7 +67,7 @@ impl Shared {
             self.progress.notify_all();
         }
         while state.batches.len() >= PENDING_BATCHES_MAX {
-            state = self.wait(state);
+            self.progress.wait(&mut state);
         }
         if state.failure.is_none() {
             state.batches.push_back(batch);
@@ -88,7 +82,7 @@ impl Shared {
         state.flush_to = target;
         self.work.notify_one();
         while state.flushed < target && state.failure.is_none() {
-            state = self.wait(state);
+            self.progress.wait(&mut state);
         }
         state
             .failure
@@ -118,10 +112,7 @@ impl Shared {
             if state.closed {
                 return None;
             }
-            state = self
-                .work
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.work.wait(&mut state);
         }
         let batch = state.batches.pop_front();
         self.progress.notify_all();

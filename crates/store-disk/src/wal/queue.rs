@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::ENTRY_BYTES_MAX;
 use super::index::LogIndex;
@@ -163,7 +163,7 @@ impl Shared {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         // No operation panics halfway through an update: see `State::enqueue`.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Queues the records as one operation, waiting for capacity. If they are invalid, nothing
@@ -171,16 +171,13 @@ impl Shared {
     pub(super) fn submit(&self, records: Vec<Record>, done: Done) {
         let mut state = self.lock();
         while state.is_full() {
-            state = self
-                .space
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            self.space.wait(&mut state);
         }
         let enqueued = state.enqueue(records, done);
         // Otherwise the writer would wake only to wait for the lock.
         drop(state);
         match enqueued {
-            Ok(()) => self.work.notify_one(),
+            Ok(()) => _ = self.work.notify_one(),
             Err((error, done)) => done(Err(io::Error::new(io::ErrorKind::InvalidInput, error))),
         }
     }
@@ -212,29 +209,17 @@ impl Shared {
         let mut linger = Some(Instant::now() + COMMITTED_LINGER);
         let mut state = self.lock();
         while state.jobs.is_empty() && !state.closed {
-            state = match linger.map(|until| until.saturating_duration_since(Instant::now())) {
+            match linger.map(|until| until.saturating_duration_since(Instant::now())) {
                 Some(Duration::ZERO) if state.committed.is_some() => break,
-                Some(Duration::ZERO) => {
-                    linger = None;
-                    state
-                }
-                Some(remaining) => {
-                    self.work
-                        .wait_timeout(state, remaining)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
-                }
+                Some(Duration::ZERO) => linger = None,
+                Some(remaining) => _ = self.work.wait_for(&mut state, remaining),
                 None if state.committed.is_some() => break,
                 None => {
                     state.writer_sleeps = true;
-                    let mut woken = self
-                        .work
-                        .wait(state)
-                        .unwrap_or_else(PoisonError::into_inner);
-                    woken.writer_sleeps = false;
-                    woken
+                    self.work.wait(&mut state);
+                    state.writer_sleeps = false;
                 }
-            };
+            }
         }
         // Notifying is a system call, even if no caller waits.
         if state.is_full() {

@@ -1,9 +1,9 @@
 //! Tracks when this node last heard from its leader, and whether it may campaign.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -50,10 +50,7 @@ impl LeaderLiveness {
 
     /// Records contact from a leader, unless it has already been superseded.
     pub(crate) fn record_contact(&self, leader: LeaderId) {
-        let mut last_contact = self
-            .last_contact
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_contact = self.last_contact.lock();
         if last_contact.is_none_or(|(newest, _)| newest <= leader) {
             *last_contact = Some((leader, Instant::now()));
         }
@@ -61,10 +58,7 @@ impl LeaderLiveness {
 
     /// Records whether a leader's heartbeat reported the loss of its quorum.
     pub(crate) fn report_quorum(&self, leader: LeaderId, lost: bool) {
-        let mut without = self
-            .without_quorum
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut without = self.without_quorum.lock();
         if without.is_none_or(|newest| newest <= leader) {
             *without = lost.then_some(leader);
         }
@@ -72,11 +66,7 @@ impl LeaderLiveness {
 
     /// Whether this leader's last heartbeat reported the loss of its quorum.
     pub(crate) fn lacks_quorum(&self, leader: LeaderId) -> bool {
-        *self
-            .without_quorum
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            == Some(leader)
+        *self.without_quorum.lock() == Some(leader)
     }
 
     /// Signals that a connection from the leader was lost.
@@ -109,10 +99,7 @@ impl LeaderLiveness {
 
     /// The time since `leader` made contact, or `None` if it never did or a newer leader has since.
     pub(crate) fn silence(&self, leader: LeaderId) -> Option<Duration> {
-        let last_contact = *self
-            .last_contact
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let last_contact = *self.last_contact.lock();
         last_contact
             .filter(|(newest, _)| *newest == leader)
             .map(|(_, at)| at.elapsed())

@@ -1,6 +1,6 @@
 //! Tracks how much of the log is durable on this member.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 
 /// The highest index up to which this member's own copy survives a crash.
 ///
@@ -17,34 +17,30 @@ struct DurableState {
 }
 
 impl DurableIndex {
-    fn lock(&self) -> MutexGuard<'_, DurableState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The last durable index.
     pub(crate) fn index(&self) -> u64 {
-        self.lock().index
+        self.0.lock().index
     }
 
     /// Records that the state up to `index` is durable in a snapshot.
     pub(crate) fn raise(&self, index: u64) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.index = state.index.max(index);
     }
 
     pub(super) fn epoch(&self) -> u64 {
-        self.lock().epoch
+        self.0.lock().epoch
     }
 
     pub(super) fn appended(&self, index: u64, epoch: u64) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.epoch == epoch {
             state.index = state.index.max(index);
         }
     }
 
     pub(super) fn truncated(&self, index: u64) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.index = state.index.min(index);
         state.epoch += 1;
     }

@@ -5,8 +5,9 @@
 //! compaction error.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use store_mvcc::Image;
 
 /// The maximum number of retained images; the oldest is dropped first. Each pins what its
@@ -23,7 +24,7 @@ impl Uncompacted {
         if revision <= image.compact_revision() || revision > image.revision() {
             return;
         }
-        let mut kept = self.lock();
+        let mut kept = self.0.lock();
         if kept.len() >= RETAINED_MAX {
             kept.pop_front();
         }
@@ -32,13 +33,9 @@ impl Uncompacted {
 
     /// Takes the images up to `revision`, which must be published, oldest first.
     pub fn take(&self, revision: i64) -> Vec<Image> {
-        let mut kept = self.lock();
+        let mut kept = self.0.lock();
         let due = kept.iter().take_while(|image| image.revision() <= revision);
         let due = due.count();
         kept.drain(..due).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Image>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,9 +6,9 @@
 //! target node.
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
 
 use model::NodeId;
+use parking_lot::RwLock;
 
 /// The peer addresses of the members, `HOST:PORT`.
 #[derive(Debug, Default)]
@@ -25,19 +25,19 @@ struct Known {
 impl Addresses {
     /// Replaces the addresses from the membership.
     pub(crate) fn record(&self, recorded: BTreeMap<NodeId, String>) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         known.recorded = recorded;
     }
 
     /// Replaces the addresses that live members advertise through gossip.
     pub(crate) fn set_gossiped(&self, gossiped: BTreeMap<NodeId, String>) {
-        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write();
         known.gossiped = gossiped;
     }
 
     /// The node's current address, if known.
     pub(crate) fn of(&self, id: NodeId) -> Option<String> {
-        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read();
         let gossiped = known.gossiped.get(&id);
         gossiped.or_else(|| known.recorded.get(&id)).cloned()
     }

@@ -5,10 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::NodeId;
+use parking_lot::Mutex;
 use prost::Message;
 use rpc::Channel;
 use store_api::skeinpb::raft_client::RaftClient;
@@ -98,14 +99,10 @@ impl Links {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps a link for each of these members, and closes all others.
     pub(crate) fn set_members(&self, members: &BTreeSet<NodeId>) {
         (self.evidence.peers).send_modify(|peers| peers.retain(|id, _| members.contains(id)));
-        let mut links = self.lock();
+        let mut links = self.links.lock();
         links.retain(|id, _| members.contains(id));
         for id in members.iter().filter(|id| **id != self.identity.node()) {
             links.entry(*id).or_default().is_member = true;
@@ -122,7 +119,7 @@ impl Links {
     pub(super) fn control(&self, id: NodeId, recorded: &str) -> CallResult<RaftClient<Channel>> {
         let peer_addr = self.addresses.of(id);
         let peer_addr = peer_addr.unwrap_or_else(|| recorded.to_owned());
-        let mut links = self.lock();
+        let mut links = self.links.lock();
         let link = links.entry(id).or_default();
         if let Some(control) = link
             .control
@@ -156,7 +153,7 @@ impl Links {
     }
 
     fn count(&self, id: NodeId, change: impl FnOnce(&mut PeerStats)) {
-        if let Some(link) = self.lock().get_mut(&id) {
+        if let Some(link) = self.links.lock().get_mut(&id) {
             change(&mut link.stats);
         }
     }
@@ -181,7 +178,7 @@ impl Links {
 
     /// Records the result of a probe: its duration, or `None` if it failed.
     pub(super) fn probed(&self, id: NodeId, duration: Option<Duration>) {
-        let mut links = self.lock();
+        let mut links = self.links.lock();
         let Some(link) = links.get_mut(&id) else {
             return;
         };
@@ -205,7 +202,7 @@ impl Links {
 
     /// Resets the probe state and closes the control connection of every member not in `probed`.
     pub(super) fn keep_probed(&self, probed: &BTreeSet<NodeId>) {
-        for (id, link) in self.lock().iter_mut() {
+        for (id, link) in self.links.lock().iter_mut() {
             if !probed.contains(id) && link.stats.active.take().is_some() {
                 link.last_round_trip = Duration::ZERO;
                 link.control = None;
@@ -215,7 +212,7 @@ impl Links {
 
     /// The longest of the latest round trips to the members that respond.
     pub(crate) fn slowest_round_trip(&self) -> Duration {
-        let links = self.lock();
+        let links = self.links.lock();
         let round_trips = links.values().map(|link| link.last_round_trip);
         round_trips.max().unwrap_or_default()
     }
@@ -232,7 +229,7 @@ impl Links {
 
     /// The counters of the members with which there has been any traffic.
     pub(crate) fn stats(&self) -> BTreeMap<NodeId, PeerStats> {
-        let links = self.lock();
+        let links = self.links.lock();
         links
             .iter()
             .filter(|(_, link)| link.is_member && link.stats != PeerStats::default())

@@ -9,13 +9,13 @@
 //! ```
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use parking_lot::Mutex;
 use store_mvcc::{Caller, TokenKey};
 
 /// Associated data for domain separation, in case the key is ever used for something else.
@@ -94,7 +94,7 @@ impl Tokens {
 
     fn touch(&self, nonce: Nonce, issued_ms: u64, now_ms: u64) -> bool {
         let is_fresh = |from: u64| now_ms < from.saturating_add(self.ttl_ms);
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         let last = used.get(&nonce).copied();
         if !is_fresh(issued_ms) && !last.is_some_and(is_fresh) {
             used.remove(&nonce);
@@ -181,13 +181,9 @@ mod tests {
             nonce[..8].copy_from_slice(&n.to_be_bytes());
             assert!(node.touch(nonce, START, START));
         }
-        assert_eq!(node.used.lock().unwrap().len(), REMEMBERED_MAX);
+        assert_eq!(node.used.lock().len(), REMEMBERED_MAX);
         let later = START + 400_000;
         assert!(node.touch([9; NONCE], later, later));
-        assert_eq!(
-            node.used.lock().unwrap().len(),
-            1,
-            "expired entries were dropped"
-        );
+        assert_eq!(node.used.lock().len(), 1, "expired entries were dropped");
     }
 }

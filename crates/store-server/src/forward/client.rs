@@ -4,18 +4,17 @@
 //! while one that may have arrived has an unknown outcome. Retrying is left to the caller.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{ConfigRevision, MeshId, NodeId};
+use parking_lot::Mutex;
 use rpc::{Channel, ChannelSettings};
-use store_api::errors;
-use store_api::skeinpb as pb;
 use store_api::skeinpb::change_members_request::Change;
 use store_api::skeinpb::failure;
 use store_api::skeinpb::forward_client::ForwardClient;
 use store_api::skeinpb::propose_reply::Result as Reply;
 use store_api::verdict::{Proposed, never_processed};
+use store_api::{errors, skeinpb as pb};
 use store_mvcc::Proposal;
 use store_raft::{Leader, RaftStatus, convert};
 use tls::Dialer;
@@ -135,7 +134,7 @@ impl LeaderClient {
     }
 
     fn client(&self, peer_addr: &str) -> Result<ForwardClient<Channel>, Status> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(peer_addr) {
             return Ok(client(channel.clone()));
         }
@@ -149,7 +148,7 @@ impl LeaderClient {
 
     /// The proposal stream to that node, opened if needed.
     fn sender(&self, peer_addr: &str) -> Result<ProposalSender, Status> {
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         if let Some(relay) = senders.get(peer_addr).filter(|relay| !relay.has_ended()) {
             return Ok(relay.clone());
         }

@@ -6,10 +6,11 @@
 //! caller.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::stream;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rpc::Channel;
 use store_api::skeinpb as pb;
@@ -235,7 +236,7 @@ fn was_never_read(status: &Status) -> bool {
 fn lock(
     sent: &InFlight,
 ) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Option<pb::ProposeReply>>>> {
-    sent.lock().unwrap_or_else(PoisonError::into_inner)
+    sent.lock()
 }
 
 #[cfg(test)]

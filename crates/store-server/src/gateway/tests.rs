@@ -5,17 +5,17 @@
 mod cases;
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
+use parking_lot::Mutex;
 use rpc::{Answering, Call, Handler, InProcess};
 use serde_json::{Value, json};
-use store_api::etcdserverpb as pb;
 use store_api::verdict::Proposed;
-use store_api::{errors, mvccpb};
+use store_api::{errors, etcdserverpb as pb, mvccpb};
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Status};
@@ -40,7 +40,7 @@ impl Handler for Fake {
             while !body.is_empty() {
                 body.advance(1);
                 let length = body.get_u32() as usize;
-                fake.received.lock().unwrap().push(body.split_to(length));
+                fake.received.lock().push(body.split_to(length));
             }
             let status = fake.fails.unwrap_or_else(|| Status::ok(""));
             let mut end = http::HeaderMap::new();
@@ -102,7 +102,7 @@ async fn every_route_transcodes_its_request_and_response() {
             assert_eq!(reply.status, 200, "{path}: {}", reply.body);
             assert_eq!(reply.headers["content-type"], "application/json");
             assert_eq!(
-                *fake.received.lock().unwrap(),
+                *fake.received.lock(),
                 std::slice::from_ref(&case.request),
                 "{path}"
             );
@@ -149,7 +149,7 @@ async fn accepts_both_field_spellings_number_forms_and_base64_alphabets() {
         let reply = post(&fake, "/v3/kv/range", text).await;
         assert_eq!((reply.status, reply.body.as_str()), (200, "{}\n"));
         let expected = prost::Message::encode_to_vec(&expected);
-        assert_eq!(*fake.received.lock().unwrap(), [expected], "{text}");
+        assert_eq!(*fake.received.lock(), [expected], "{text}");
     }
 }
 
@@ -162,7 +162,7 @@ async fn an_empty_body_is_an_empty_message() {
         };
         let reply = post(&fake, "/v3/maintenance/status", body).await;
         assert_eq!((reply.status, reply.body.as_str()), (200, "{}\n"));
-        assert_eq!(*fake.received.lock().unwrap(), [Bytes::new()]);
+        assert_eq!(*fake.received.lock(), [Bytes::new()]);
     }
 }
 
@@ -246,7 +246,7 @@ async fn rejects_malformed_json_without_calling_the_service() {
         assert_eq!(reply["error"], reply["message"]);
         let message = reply["message"].as_str().unwrap();
         assert!(message.contains(expected), "{body}: {message}");
-        assert!(fake.received.lock().unwrap().is_empty());
+        assert!(fake.received.lock().is_empty());
     }
 }
 
@@ -302,7 +302,7 @@ async fn a_stream_error_is_the_last_line_or_else_the_http_status() {
     let request = r#"{"create_request":{}} {"progress_request":{}}"#;
     let reply = post(&fake, "/v3/watch", request).await;
     assert_eq!(reply.status, 200);
-    assert_eq!(fake.received.lock().unwrap().len(), 2);
+    assert_eq!(fake.received.lock().len(), 2);
     let error = json!({
         "code": 14, "message": "etcdserver: no leader",
         "grpc_code": 14, "http_code": 503, "http_status": "Service Unavailable",
@@ -342,7 +342,7 @@ async fn transcodes_large_messages_in_both_directions() {
     let reply = reply.lines();
     let text = reply[0]["kvs"][3]["value"].as_str().unwrap();
     assert_eq!(text.len(), (1_usize << 20).div_ceil(3) * 4);
-    assert!(fake.received.lock().unwrap()[0].len() > 1_500_000);
+    assert!(fake.received.lock()[0].len() > 1_500_000);
 
     let key = "B".repeat(6 << 20);
     for path in ["/v3/kv/range", "/v3/watch"] {

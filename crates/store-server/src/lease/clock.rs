@@ -3,10 +3,11 @@
 //! A tick is an ordinary proposal. That of a deposed leader, or of one without quorum, is never
 //! committed and so cannot expire a lease.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lifecycle::Shutdown;
+use parking_lot::Mutex;
 use store_mvcc::{Command, GrantOp, Image, KeepAliveOp, Proposal, Response};
 use store_raft::{RaftStatus, Role, Store};
 
@@ -28,7 +29,7 @@ impl LeaseClock {
     /// Fills in the leader's part of a lease command: its arrival time and, for a grant, the
     /// minimum TTL and an id if the client chose none.
     pub(crate) fn stamp(&self, command: Command, image: &Image, limits: &Limits) -> Command {
-        let age_ms = self.lock().age_ms(Instant::now());
+        let age_ms = self.stopwatch.lock().age_ms(Instant::now());
         match command {
             Command::Grant(op) => Command::Grant(GrantOp {
                 id: if op.id == 0 { free_id(image) } else { op.id },
@@ -65,7 +66,7 @@ impl LeaseClock {
 
     /// Decides what to do now. `term` is `None` unless this node is the leader.
     fn next_action(&self, term: Option<u64>, image: &Image, now: Instant) -> Action {
-        let mut stopwatch = self.lock();
+        let mut stopwatch = self.stopwatch.lock();
         // No lease expires during an import.
         let term = term.filter(|_| image.import().is_none());
         let Some((term, first)) = term.zip(image.first_lease_to_expire()) else {
@@ -86,7 +87,9 @@ impl LeaseClock {
             .await;
         match outcome.map(|outcome| outcome.result) {
             Ok(Ok(Response::Tick(result))) => {
-                self.lock().on_applied(step, result, Instant::now());
+                self.stopwatch
+                    .lock()
+                    .on_applied(step, result, Instant::now());
                 if result.expired > 0 {
                     tracing::debug!(
                         leases = result.expired,
@@ -103,12 +106,6 @@ impl LeaseClock {
                 RETRY_AFTER
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Stopwatch> {
-        self.stopwatch
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

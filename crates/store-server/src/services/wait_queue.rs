@@ -7,9 +7,10 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use store_api::etcdserverpb as pb;
 use store_mvcc::{
     Caller, Command, Compare, CompareResult, CompareTarget, DeleteOp, GrantOp, Image, KeyRange, Op,
@@ -77,7 +78,7 @@ struct Waiters {
 
 impl LocalWaiters {
     fn enter(&self, entry: &QueueEntry) {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         let waiters = entries.entry(entry.key.clone()).or_insert(Waiters {
             calls: 0,
             acquired: false,
@@ -92,7 +93,7 @@ impl LocalWaiters {
     /// Returns the entry if it should be deleted: this was the last call, and none acquired the
     /// lock.
     fn leave(&self, key: &Bytes, acquired: bool) -> Option<QueueEntry> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         let Entry::Occupied(mut waiters) = entries.entry(key.clone()) else {
             return None;
         };

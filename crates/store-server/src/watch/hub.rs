@@ -4,22 +4,22 @@
 //! and keeps no history: a watcher that falls behind reads from the image.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lifecycle::{Shutdown, block_in_place};
+use parking_lot::{Mutex, MutexGuard};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::request::require_leader;
-
 use super::batch::WatchFilter;
 use super::mailbox::Serial;
 use super::pacing::{Dispatched, Pacing};
 use super::registry::{Registry, Subscriber};
+use crate::request::require_leader;
 
 /// Above this many bytes to copy, events are encoded off the runtime thread.
 const INLINE_BYTES_MAX: usize = 4 << 20;
@@ -315,7 +315,7 @@ impl WatchHub {
     }
 
     fn departed(&self) -> MutexGuard<'_, Vec<(WatchFilter, Serial)>> {
-        self.departed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.departed.lock()
     }
 }
 

@@ -5,8 +5,10 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::batch::Batch;
 
@@ -116,7 +118,7 @@ impl Mailbox {
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
         // Every change is complete before anything that could panic.
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.contents.lock()
     }
 }
 

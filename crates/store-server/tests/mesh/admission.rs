@@ -189,9 +189,9 @@ async fn a_running_check_holds_the_queue_after_its_caller_is_dropped() {
     let mesh = Mesh::form(1).await;
     let node = mesh.node(0);
     let (release, held) = std::sync::mpsc::channel::<()>();
-    let held = std::sync::Mutex::new(held);
+    let held = parking_lot::Mutex::new(held);
     node.admission
-        .on_check(move |_, _| held.lock().unwrap().recv().unwrap_or(()));
+        .on_check(move |_, _| held.lock().recv().unwrap_or(()));
     let mut kv = node.kv();
     let first = tokio::spawn(async move { kv.put(put(WEB, "1")).await });
     let has_started = async || (node.admission.checks() == 1).then_some(());

@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use lifecycle::{Shutdown, ShutdownTrigger};
 use model::{CONFIG_PREFIX, MeshId, NodeId, Version};
+use parking_lot::Mutex;
 use rpc::{Answering, Call, Handler, MessageLimits, Port, Protocols, Service, Services};
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -49,25 +50,25 @@ pub(crate) struct FakeAdmission {
 
 impl FakeAdmission {
     pub(crate) fn checks(&self) -> usize {
-        *self.checks.lock().unwrap()
+        *self.checks.lock()
     }
 
     pub(crate) fn on_check(&self, hook: impl Fn(&Image, usize) + Send + Sync + 'static) {
-        *self.hook.lock().unwrap() = Some(Box::new(hook));
+        *self.hook.lock() = Some(Box::new(hook));
     }
 }
 
 impl Admission for FakeAdmission {
     fn admit(&self, image: &Image, mut command: Command) -> Result<Command, AdmissionError> {
         let check = {
-            let mut checks = self.checks.lock().unwrap();
+            let mut checks = self.checks.lock();
             *checks += 1;
             *checks
         };
-        let hook = self.hook.lock().unwrap().take();
+        let hook = self.hook.lock().take();
         if let Some(hook) = hook {
             hook(image, check);
-            self.hook.lock().unwrap().get_or_insert(hook);
+            self.hook.lock().get_or_insert(hook);
         }
         if has_bad(&command) {
             let message = "Cluster/web: endpoints: empty; name at least one".to_owned();
@@ -136,16 +137,16 @@ pub(crate) struct FakeGossip {
 
 impl FakeGossip {
     pub(crate) fn set_state(&self, id: NodeId, state: MemberState) {
-        self.states.lock().unwrap().insert(id, state);
+        self.states.lock().insert(id, state);
     }
 
     pub(crate) fn set_version(&self, id: NodeId, version: Version) {
-        self.versions.lock().unwrap().insert(id, version);
+        self.versions.lock().insert(id, version);
     }
 
     /// Makes a node's version unknown.
     pub(crate) fn forget(&self, id: NodeId) {
-        self.versions.lock().unwrap().remove(&id);
+        self.versions.lock().remove(&id);
     }
 }
 
@@ -153,14 +154,13 @@ impl Liveness for FakeGossip {
     fn state(&self, id: NodeId) -> MemberState {
         self.states
             .lock()
-            .unwrap()
             .get(&id)
             .copied()
             .unwrap_or(MemberState::Alive)
     }
 
     fn version(&self, id: NodeId) -> Option<Version> {
-        self.versions.lock().unwrap().get(&id).copied()
+        self.versions.lock().get(&id).copied()
     }
 }
 

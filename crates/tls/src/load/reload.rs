@@ -4,7 +4,9 @@
 //! if the next reload hits it again, because a certificate and its key are two files that are
 //! replaced one after the other. The caller decides when to reload.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::source::LoadError;
 
@@ -124,7 +126,7 @@ impl<S: Source> Reloadable<S> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<S>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -4,8 +4,9 @@
 //! may have expired, so that a node that was off for long can start and then renew it.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -104,7 +105,7 @@ impl MeshCredentials {
         anchor: &str,
     ) -> Result<(), LoadError> {
         let active = Arc::new(Active::parse(material, anchor)?);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = active;
+        *self.0.write() = active;
         Ok(())
     }
 
@@ -114,7 +115,7 @@ impl MeshCredentials {
     }
 
     pub(crate) fn active(&self) -> Arc<Active> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     /// The config for one connection to a server.

@@ -1,7 +1,8 @@
 //! Handshakes between mesh credentials, over loopback sockets.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PublicKeyData, SanType,
     date_time_ymd,
@@ -126,7 +127,7 @@ async fn connect(dialer: Dialer, port: &Acceptor) -> std::io::Result<ClientIdent
         loop {
             let mut stream = ServerStream::accept(listener.accept().await.unwrap().0, &port, || ());
             if stream.read_u8().await.is_ok() {
-                *client.lock().unwrap() = Some(stream.client_identity());
+                *client.lock() = Some(stream.client_identity());
                 stream.write_u8(1).await.unwrap();
                 stream.flush().await.unwrap();
             }
@@ -140,7 +141,7 @@ async fn connect(dialer: Dialer, port: &Acceptor) -> std::io::Result<ClientIdent
     };
     let result = exchange.await;
     serving.abort();
-    result.map(|_| seen.lock().unwrap().take().unwrap())
+    result.map(|_| seen.lock().take().unwrap())
 }
 
 async fn rejection(dialer: Dialer, port: &Acceptor) -> ServerRejection {

@@ -7,11 +7,12 @@ use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -273,7 +274,7 @@ impl Dialer {
     fn log_once(&self, authority: &str, error: &io::Error) {
         let Some(logged) = &self.logged else { return };
         let text = error.to_string();
-        let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = logged.lock();
         let known = logged.iter().position(|(of, _)| of == authority);
         if known.is_some_and(|at| logged[at].1 == text) {
             return;
@@ -290,7 +291,7 @@ impl Dialer {
 
     fn clear_logged(&self, authority: &str) {
         if let Some(logged) = &self.logged {
-            let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut logged = logged.lock();
             logged.retain(|(of, _)| of != authority);
         }
     }

@@ -6,10 +6,11 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
+use parking_lot::RwLock;
 use rustls::server::ProducesTickets;
 use sha2::{Digest as _, Sha256};
 
@@ -99,7 +100,7 @@ pub struct TicketKeys(Arc<RwLock<Arc<[TicketKey]>>>);
 impl TicketKeys {
     /// Replaces all keys. They are in the order of their activation.
     pub fn set(&self, keys: Vec<TicketKey>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys.into();
+        *self.0.write() = keys.into();
     }
 
     /// Whether new tickets use a shared key. Otherwise each listener uses a key of its own.
@@ -108,7 +109,7 @@ impl TicketKeys {
     }
 
     fn get(&self) -> Arc<[TicketKey]> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 }
 

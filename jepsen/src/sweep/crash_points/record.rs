@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use store_api::etcdserverpb::{CompactionRequest, PutRequest};
@@ -89,7 +90,7 @@ pub(super) async fn record(
         .map(|write| (write.revision, write.changes));
     let recording = Recording {
         events,
-        acknowledged: responses.into_inner()?,
+        acknowledged: responses.into_inner(),
         changes: changes.collect(),
     };
     Ok((cluster, recording))
@@ -137,7 +138,7 @@ async fn write(
 }
 
 fn record_ack(responses: &Mutex<BTreeMap<u64, i64>>, event_count: u64, revision: i64) {
-    let mut responses = responses.lock().expect("no client panics");
+    let mut responses = responses.lock();
     let response = responses.entry(event_count).or_insert(revision);
     *response = revision.max(*response);
 }

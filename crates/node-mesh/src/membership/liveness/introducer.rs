@@ -1,10 +1,10 @@
 //! The client of `Forward.Introduce`, with which a node reports its id and version.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use model::{NodeId, Version};
+use parking_lot::Mutex;
 use store_api::skeinpb::IntroduceRequest;
 use store_api::skeinpb::forward_client::ForwardClient;
 use store_raft::convert;
@@ -33,7 +33,7 @@ impl Introducer {
 
     /// The version of the node at `address`, if it responds and is node `id`.
     pub(super) async fn version(&self, id: NodeId, address: &str) -> Option<Version> {
-        let channels = || self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let channels = || self.channels.lock();
         let cached = channels().remove(address);
         let channel = cached.or_else(|| self.connect(address))?;
         let mut client = ForwardClient::new(channel.clone());

@@ -3,12 +3,12 @@
 //! That port requires a server's certificate, so an agent cannot falsify the result.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use mesh_gossip::Peers;
 use model::{NodeId, Version};
+use parking_lot::{Mutex, MutexGuard};
 use store_raft::{Member, Store};
 use store_server::{Liveness, MemberState};
 
@@ -67,7 +67,7 @@ impl PeerPortLiveness {
     }
 
     fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, History>> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        self.members.lock()
     }
 }
 

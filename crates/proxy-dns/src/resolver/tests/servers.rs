@@ -39,7 +39,6 @@ impl Mock {
                 let query = &response.queries[0];
                 queries
                     .lock()
-                    .unwrap()
                     .push(format!("{} {}", query.name, query.query_type));
                 let (socket, datagrams) = (socket.clone(), script(response));
                 tokio::spawn(async move {
@@ -59,13 +58,13 @@ impl Mock {
 
     /// The names in A queries.
     fn names(&self) -> Vec<String> {
-        let log = self.log.lock().unwrap();
+        let log = self.log.lock();
         let names = log.iter().filter_map(|query| query.strip_suffix(" A"));
         names.map(str::to_owned).collect()
     }
 
     fn is_unused(&self) -> bool {
-        self.log.lock().unwrap().is_empty()
+        self.log.lock().is_empty()
     }
 }
 
@@ -201,11 +200,7 @@ async fn a_response_that_is_slower_than_one_attempt_serves_a_later_one() {
     let slow = Mock::start(2 * SHORT, |response| host(response, 1)).await;
     let resolver = resolver("options no-aaaa", &[slow.address], Some(SHORT));
     assert_eq!(addresses(&resolver, "api.internal").await, ["10.0.0.1:80"]);
-    assert_eq!(
-        slow.names().len(),
-        slow.log.lock().unwrap().len(),
-        "no AAAA"
-    );
+    assert_eq!(slow.names().len(), slow.log.lock().len(), "no AAAA");
 }
 
 #[tokio::test]

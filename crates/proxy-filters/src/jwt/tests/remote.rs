@@ -2,13 +2,13 @@
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use super::*;
@@ -35,7 +35,7 @@ impl KeyServer {
         let own = server.clone();
         let service = service_fn(move |_| {
             own.requests.fetch_add(1, Ordering::Relaxed);
-            let body = own.body.lock().unwrap().clone();
+            let body = own.body.lock().clone();
             let response = http::Response::builder().status(if body.is_some() { 200 } else { 500 });
             let body = Full::<bytes::Bytes>::from(body.unwrap_or_default());
             std::future::ready(Ok::<_, Infallible>(response.body(body).unwrap()))
@@ -56,7 +56,7 @@ impl KeyServer {
     }
 
     fn respond(&self, body: Option<&str>) {
-        *self.body.lock().unwrap() = body.map(str::to_owned);
+        *self.body.lock() = body.map(str::to_owned);
     }
 
     fn requests(&self) -> usize {

@@ -2,8 +2,8 @@
 //! them.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use proxy_balance::{Ejection, OutlierKind};
 
 /// A snapshot of a cluster's ejections.
@@ -24,14 +24,11 @@ pub(crate) struct SharedEjections(Mutex<Ejections>);
 impl SharedEjections {
     /// Publishes a snapshot and returns the previous one.
     pub(crate) fn replace(&self, ejections: Ejections) -> Ejections {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         std::mem::replace(&mut current, ejections)
     }
 
     pub(crate) fn read(&self) -> Ejections {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().clone()
     }
 }

@@ -135,7 +135,8 @@ impl<F: Future> StreamSet<F> {
 mod tests {
     use std::cell::Cell;
     use std::future::poll_fn;
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -161,7 +162,7 @@ mod tests {
             let (polls, kept) = (&polls[at], &wakers[at]);
             Box::pin(poll_fn(move |cx| {
                 polls.set(polls.get() + 1);
-                *kept.lock().unwrap() = Some(cx.waker().clone());
+                *kept.lock() = Some(cx.waker().clone());
                 if polls.get() == polls_max {
                     Poll::Ready(at)
                 } else {
@@ -174,7 +175,7 @@ mod tests {
         let mut ended = Vec::new();
         streams.poll(&cx, |at| ended.push(at));
         assert!(ended.is_empty() && polls.iter().all(|polls| polls.get() == 1));
-        let wake = |at: usize| wakers[at].lock().unwrap().as_ref().unwrap().wake_by_ref();
+        let wake = |at: usize| wakers[at].lock().as_ref().unwrap().wake_by_ref();
         for at in [3, GROUP_SLOTS + 1, 3] {
             wake(at);
         }

@@ -6,10 +6,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mesh_report::report::InFlight;
+use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 
@@ -116,7 +117,7 @@ impl Requests {
             ages.0[latency_bucket(now - slot.started)] += 1;
         }
         let own = &self.published.0[self.worker];
-        *own.lock().unwrap_or_else(PoisonError::into_inner) = found;
+        *own.lock() = found;
     }
 }
 
@@ -136,7 +137,7 @@ impl PublishedAges {
     pub(super) fn read(&self) -> Vec<InFlight> {
         let mut sums = BySeries::new();
         for worker in &*self.0 {
-            for (id, flow) in &*worker.lock().unwrap_or_else(PoisonError::into_inner) {
+            for (id, flow) in &*worker.lock() {
                 let add = |sum: &mut InFlight| {
                     for bucket in 0..flow.waiting.0.len() {
                         sum.waiting.0[bucket] += flow.waiting.0[bucket];

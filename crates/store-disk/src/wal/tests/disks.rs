@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex};
+
+use parking_lot::{Condvar, Mutex};
 
 use super::*;
 
@@ -25,24 +26,21 @@ struct Gate {
 
 impl GatedDisk {
     pub(super) fn set_closed(&self, closed: bool) {
-        self.state.lock().unwrap().closed = closed;
+        self.state.lock().closed = closed;
         self.changed.notify_all();
     }
 
     pub(super) fn syncs(&self) -> u64 {
-        self.state.lock().unwrap().syncs
+        self.state.lock().syncs
     }
 
     /// Waits until the writer is blocked at the gate.
     pub(super) fn await_sync(&self) {
-        let state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let waited = self
             .changed
-            .wait_timeout_while(state, TIMEOUT, |gate| gate.waiting == 0);
-        assert!(
-            !waited.unwrap().1.timed_out(),
-            "timed out waiting for a sync"
-        );
+            .wait_while_for(&mut state, |gate| gate.waiting == 0, TIMEOUT);
+        assert!(!waited.timed_out(), "timed out waiting for a sync");
     }
 }
 
@@ -52,10 +50,10 @@ impl Disk for GatedDisk {
     }
 
     fn sync_data(&self, file: &File) -> io::Result<()> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.waiting += 1;
         self.changed.notify_all();
-        let mut state = self.changed.wait_while(state, |gate| gate.closed).unwrap();
+        self.changed.wait_while(&mut state, |gate| gate.closed);
         state.waiting -= 1;
         file.sync_data()?;
         state.syncs += 1;
@@ -141,7 +139,7 @@ impl PowerLossDisk {
 
 impl Disk for PowerLossDisk {
     fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut cache = self.cache.lock().unwrap();
+        let mut cache = self.cache.lock();
         cache
             .entry(file.as_raw_fd())
             .or_default()
@@ -153,7 +151,6 @@ impl Disk for PowerLossDisk {
         let cached = self
             .cache
             .lock()
-            .unwrap()
             .remove(&file.as_raw_fd())
             .unwrap_or_default();
         let left = self.syncs_left.load(Ordering::SeqCst);

@@ -1,7 +1,8 @@
 //! Tests of group commit, completion order and sticky failures.
 
-use std::sync::Mutex;
 use std::thread;
+
+use parking_lot::Mutex;
 
 use super::disks::{FailingDisk, Fails, GatedDisk};
 use super::*;
@@ -55,7 +56,7 @@ fn operations_complete_in_call_order() {
     for round in 0..100_u64 {
         let note = |name: u64| -> Done {
             let order = Arc::clone(&order);
-            Box::new(move |_| order.lock().unwrap().push(name))
+            Box::new(move |_| order.lock().push(name))
         };
         wal.append(entries(round..round + 1, "e"), note(round * 4));
         wal.save_vote(bytes("v"), note(round * 4 + 1));
@@ -64,7 +65,7 @@ fn operations_complete_in_call_order() {
         expected.extend(round * 4..round * 4 + 4);
     }
     wait(|done| wal.append(Vec::new(), done)).unwrap();
-    assert_eq!(*order.lock().unwrap(), expected);
+    assert_eq!(*order.lock(), expected);
 }
 
 #[test]

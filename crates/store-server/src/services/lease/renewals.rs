@@ -5,11 +5,12 @@
 //! shortens the interval. A keep-alive is acknowledged only after it has been applied.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Image, KeepAliveOp};
 use store_raft::RaftStatus;
@@ -131,11 +132,7 @@ impl Renewals {
     /// Adds the leases to the pending round. If it is full, returns that round as the error.
     fn join(&self, ids: &[i64]) -> Result<(Round, Range<usize>), Round> {
         let is_urgent = any_expiring(&self.inner.writer.local_image(), ids);
-        let mut next = self
-            .inner
-            .next
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.inner.next.lock();
         let pending_round = next.get_or_insert_with(|| {
             // A separate task: a stream whose client does not read is not polled, and must not
             // block its own round or later ones.
@@ -186,11 +183,7 @@ impl Inner {
             interval: KEEP_ALIVE_INTERVAL_MAX,
         });
         // From here on, new keep-alives go into the next round.
-        let pending_round = self
-            .next
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let pending_round = self.next.lock().take();
         let ids = pending_round.map_or_else(Vec::new, |pending_round| pending_round.ids);
         let outcome = self.renew(ids).await?;
         match outcome.response {

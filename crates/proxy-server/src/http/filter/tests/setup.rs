@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use model::ConfigRevision;
+use parking_lot::Mutex;
 use proxy_config::compiled::TargetNode;
 use proxy_config::{compile, parse_documents};
 use tokio::net::{TcpListener, TcpStream};
@@ -94,7 +95,7 @@ struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl io::Write for Log {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
+        self.0.lock().write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -165,13 +166,13 @@ impl Setup {
 
     /// The complete requests that have reached an upstream.
     pub(super) fn upstream_requests(&self) -> Vec<Message> {
-        self.requests.lock().unwrap().clone()
+        self.requests.lock().clone()
     }
 
     /// The first line of the access log.
     pub(super) async fn log_line(&self) -> serde_json::Value {
-        eventually(|| self.log.0.lock().unwrap().contains(&b'\n')).await;
-        let log = String::from_utf8(self.log.0.lock().unwrap().clone()).unwrap();
+        eventually(|| self.log.0.lock().contains(&b'\n')).await;
+        let log = String::from_utf8(self.log.0.lock().clone()).unwrap();
         serde_json::from_str(log.lines().next().unwrap()).unwrap()
     }
 
@@ -257,7 +258,7 @@ async fn echo(
     message.path = path.to_owned();
     let mut response = Response::new(Full::from(message.body.clone()));
     let is_first = {
-        let mut requests = requests.lock().unwrap();
+        let mut requests = requests.lock();
         requests.push(message);
         requests.iter().filter(|it| it.path == path).count() == 1
     };
