@@ -8,7 +8,6 @@
 mod backup;
 mod changes;
 mod config;
-mod demo;
 mod envoy;
 mod etcd;
 mod harness;
@@ -22,3 +21,4 @@ mod security;
 mod services;
 mod store;
 mod tutorial;
+mod unshared;

@@ -1,6 +1,5 @@
 //! The key-value store: reads, writes, disk failures and resource limits.
 
-mod abuse;
 mod disk_format;
 mod endpoints;
 mod full_disk;

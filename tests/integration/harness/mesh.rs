@@ -415,6 +415,13 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Whether one line of its log contains all of `parts`.
+    pub(crate) fn has_logged(&self, parts: &[&str]) -> bool {
+        let log = self.log();
+        let mut lines = log.lines();
+        lines.any(|line| parts.iter().all(|part| line.contains(part)))
+    }
+
     /// Its access log so far.
     pub(crate) fn access_log(&self) -> String {
         std::fs::read_to_string(&self.access_log).unwrap_or_default()

@@ -3,15 +3,7 @@
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
 
-use rustix::process::Signal;
-
-use crate::harness::{Authority, Mesh, Node, Writers, run_alone, until};
-
-fn logged(node: &Node, parts: &[&str]) -> bool {
-    let log = node.log();
-    let mut lines = log.lines();
-    lines.any(|line| parts.iter().all(|part| line.contains(part)))
-}
+use crate::harness::{Authority, Mesh, Node, Writers, until};
 
 fn ready(node: &Node) -> Option<u16> {
     node.admin("/ready").map(|response| response.status)
@@ -62,7 +54,7 @@ fn listeners_that_fail_on_every_node_leave_them_ready_also_after_a_restart() {
             });
             assert_eq!(ready(node), Some(200));
             assert_eq!(node.metric("skein_listeners_failed "), 1.0);
-            assert!(logged(node, &["a listener is not open", "in use"]));
+            assert!(node.has_logged(&["a listener is not open", "in use"]));
         }
     };
     check(&mesh);
@@ -118,54 +110,4 @@ fn a_node_that_joins_opens_a_listener_whose_secret_exists() {
     TcpStream::connect(joiner.address(8443)).expect("ready means listening");
     mesh.nodes.push(joiner);
     mesh.wait_synced();
-}
-
-#[test]
-fn failures_are_logged_with_names_and_counted_in_the_status() {
-    // An election of its own would change the names in the log.
-    run_alone();
-    let mut mesh = Mesh::start(3);
-    let tolerance = |node: &Node| node.status().map(|it| it["failure_tolerance"].clone());
-    let first = mesh.leader();
-    let (second, third) = ((first + 1) % 3, (first + 2) % 3);
-    let name = mesh.nodes[first].name.clone();
-    let (leader, peer) = (format!("leader={name}"), format!("peer={name}"));
-    let observer = &mesh.nodes[second];
-    until("one failure is tolerated", || {
-        tolerance(observer) == Some(1.into())
-    });
-    until("the election is logged", || {
-        logged(observer, &["leader elected", &leader])
-    });
-
-    // With only the leader stopped, the other follower could be elected before this one notices.
-    mesh.nodes[third].signal(Signal::STOP);
-    mesh.nodes[first].signal(Signal::STOP);
-    until("the peer is down", || {
-        logged(observer, &["peer is down", &peer])
-    });
-    until("the quorum is lost", || {
-        logged(observer, &["quorum lost", &leader])
-    });
-    mesh.nodes[third].signal(Signal::CONT);
-    until("the quorum returns", || {
-        logged(observer, &["quorum regained"])
-    });
-    until("no failure is tolerated", || {
-        tolerance(observer) == Some(0.into())
-    });
-    let status = observer.skein(&["status"]).ok().stdout;
-    assert!(status.contains("cannot tolerate"), "{status}");
-
-    mesh.nodes[first].kill();
-    let survivor = &mesh.nodes[third];
-    until("it is removed", || {
-        survivor.skein(&["member", "remove", &name]).code == 0
-    });
-    until("it is not listed", || {
-        let nodes = survivor
-            .status()
-            .map(|it| it["nodes"].as_array().unwrap().len());
-        nodes == Some(2)
-    });
 }

@@ -1,8 +1,6 @@
 //! Distributed health checks: each node checks its share, gossip spreads the results, and routing
 //! follows.
 
-mod many_clusters;
-
 use std::net::{SocketAddr, TcpListener};
 
 use crate::harness::{Mesh, Upstream, get, until, until_some};
