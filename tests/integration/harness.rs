@@ -23,7 +23,7 @@ pub(crate) use dns::{DnsBehavior, DnsServer};
 pub(crate) use http::{Connection, Response, get, request, send_raw};
 pub(crate) use https::https_get;
 pub(crate) use lines::Lines;
-pub(crate) use machine::run_alone;
+pub(crate) use machine::{Group, run_alone, run_in};
 pub(crate) use mesh::{Mesh, Node};
 pub(crate) use secure_mesh::{Login, SecureMesh};
 pub(crate) use services::{Caller, Run};

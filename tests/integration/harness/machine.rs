@@ -1,50 +1,72 @@
 //! Lets a test that needs a quiet machine run while the other tests of its binary do not.
 //!
 //! Cargo runs one test binary at a time, and each test on its own thread. A claim lasts until that
-//! thread ends. Tests that run alone have no priority, so they end up last and stall no others.
+//! thread ends. Waiting tests have no priority, but each occupies one of the test threads.
 
 use std::cell::RefCell;
 use std::sync::{Condvar, Mutex};
 
-/// The claims of all running tests add up to at most this.
-const WHOLE: usize = usize::MAX;
+/// Tests that may run beside each other, and beside no other test.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Group {
+    pub(crate) name: &'static str,
+    /// How many of them may run at once.
+    pub(crate) limit: usize,
+}
 
-static FREE: Mutex<usize> = Mutex::new(WHOLE);
+const SHARED: Group = Group {
+    name: "shared",
+    limit: usize::MAX,
+};
+const ALONE: Group = Group {
+    name: "alone",
+    limit: 1,
+};
+
+/// One entry for each running test. All are the same group.
+static RUNNING: Mutex<Vec<Group>> = Mutex::new(Vec::new());
 static RELEASED: Condvar = Condvar::new();
 
 thread_local! {
     static CLAIM: RefCell<Option<Claim>> = const { RefCell::new(None) };
 }
 
-struct Claim(usize);
+struct Claim(Group);
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        *FREE.lock().unwrap() += self.0;
+        RUNNING.lock().unwrap().pop();
         RELEASED.notify_all();
     }
 }
 
-fn claim(part: usize) {
+/// Waits until only tests of `group` run, and keeps others from starting. Call it first, and start
+/// nodes only from the test's own thread.
+pub(crate) fn run_in(group: Group) {
+    let is_busy = |running: &mut Vec<Group>| {
+        running.len() >= group.limit || running.iter().any(|other| *other != group)
+    };
     CLAIM.with_borrow_mut(|claim| {
-        // A smaller claim is released first, or two tests could wait for each other.
-        drop(claim.take_if(|claim| claim.0 < part));
+        // An earlier claim is released first, or two tests could wait for each other.
+        drop(claim.take_if(|claim| claim.0 != group));
         claim.get_or_insert_with(|| {
-            let free = RELEASED.wait_while(FREE.lock().unwrap(), |free| *free < part);
-            *free.unwrap() -= part;
-            Claim(part)
+            let running = RELEASED.wait_while(RUNNING.lock().unwrap(), is_busy);
+            running.unwrap().push(group);
+            Claim(group)
         });
     });
 }
 
-/// Waits while another test runs alone. The harness calls it before it starts anything.
+/// Joins the ordinary tests, unless this one has a group. The harness calls it before it starts
+/// anything.
 pub(crate) fn share() {
-    claim(1);
+    if CLAIM.with_borrow(Option::is_none) {
+        run_in(SHARED);
+    }
 }
 
-/// Waits for the other tests, and keeps new ones from starting. For a test that a short stall would
-/// fail, such as one that asserts that no timeout expires. Call it first, and start nodes only from
-/// the test's own thread.
+/// Like [`run_in`], without any other test. For a test that a short stall would fail, such as one
+/// that asserts that no timeout expires.
 pub(crate) fn run_alone() {
-    claim(WHOLE);
+    run_in(ALONE);
 }

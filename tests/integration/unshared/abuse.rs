@@ -1,7 +1,7 @@
 //! The client port under abusive load: ten thousand idle connections, unfinished requests, unread
 //! or slowly read streams, one watch per key, and malformed frames. Other clients and the admin
 //! port must still be served, and memory must stay bounded. `bench/run --rows abuse` measures the
-//! effect on latency. Each test can saturate a small machine, so it runs alone.
+//! effect on latency.
 //!
 //! `SKEIN_ABUSE=10` scales the load to 200,000 watchers and as many connections as half of `ulimit
 //! -n`.
@@ -19,7 +19,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Mesh, Node, WAIT_TIMEOUT, run_alone, until};
+use crate::harness::{Group, Mesh, Node, WAIT_TIMEOUT, run_in, until};
+
+/// Each test can saturate a core and take 1.5 GiB, which would stall ordinary tests.
+const ABUSE: Group = Group {
+    name: "abuse",
+    limit: 2,
+};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -202,7 +208,7 @@ fn is_open(socket: &mut TcpStream) -> bool {
 
 #[test]
 fn thousands_of_idle_connections_do_not_affect_other_clients() {
-    run_alone();
+    run_in(ABUSE);
     let capacity = usize::try_from(raise_file_limit() / 2).unwrap_or(usize::MAX);
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
@@ -239,7 +245,7 @@ fn thousands_of_idle_connections_do_not_affect_other_clients() {
 
 #[test]
 fn half_open_calls_and_malformed_frames_do_not_affect_other_clients() {
-    run_alone();
+    run_in(ABUSE);
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     assert_serves_others(node, "before");
@@ -309,7 +315,7 @@ const WINDOW_OF_1: &[u8] = &[0, INITIAL_WINDOW_SIZE, 0, 0, 0, 1];
 
 #[test]
 fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
-    run_alone();
+    run_in(ABUSE);
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -348,7 +354,7 @@ fn clients_that_do_not_read_share_a_memory_budget_and_are_disconnected() {
 
 #[test]
 fn unread_responses_use_bounded_memory() {
-    run_alone();
+    run_in(ABUSE);
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -389,7 +395,7 @@ fn unread_responses_use_bounded_memory() {
 
 #[test]
 fn unfinished_requests_share_a_memory_budget() {
-    run_alone();
+    run_in(ABUSE);
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     assert_serves_others(node, "before");
@@ -428,7 +434,7 @@ fn watch_from(key: &str, start_revision: u8) -> Vec<u8> {
 
 #[test]
 fn unread_and_slow_watches_share_a_memory_budget() {
-    run_alone();
+    run_in(ABUSE);
     let mesh = start_with_eager_purge();
     let node = &mesh.nodes[0];
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -471,7 +477,7 @@ fn watch_of(key: String) -> WatchRequest {
 
 #[test]
 fn one_watch_per_key_uses_little_memory() {
-    run_alone();
+    run_in(ABUSE);
     const STREAM: usize = 10_000;
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
