@@ -151,7 +151,7 @@ async fn without_a_quorum_errors_are_clear_and_timely() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_returns_does_not_disturb_the_leader() {
-    crate::machine::run_alone();
+    crate::machine::run_in(crate::harness::IDLE);
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     let leader = mesh.leader().await;

@@ -19,6 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::files::Files;
 
+/// Tests that a stall would fail, and whose own meshes are too idle to cause one.
+pub(crate) const IDLE: crate::machine::Group = crate::machine::Group {
+    name: "idle",
+    limit: 3,
+};
+
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
 
 /// Far above what anything takes on an idle machine, because tests run concurrently.
