@@ -1,21 +1,8 @@
-//! Runs `skein demo --smoke`. Its rate limit and roll-out depend on the pace of its traffic.
+//! Runs `skein demo --services --smoke`, whose roll-out depends on the pace of its traffic.
+//!
+//! `packaging/check` runs the demo without `--services`, from the installed package.
 
 use crate::harness::{run_alone, skein};
-
-#[test]
-fn the_smoke_test_passes() {
-    run_alone();
-    let result = skein(&["demo", "--smoke"]).ok();
-    for step in [
-        "a mesh-wide rate limit of 5 admits",
-        "writes resume after the leader is killed",
-        "a route to a dead cluster harms one node, and is reverted",
-        "the dashboard shows the roll-out",
-        "smoke test passed",
-    ] {
-        assert!(result.stderr.contains(step), "{}", result.stderr);
-    }
-}
 
 #[test]
 fn the_smoke_test_of_the_shop_passes() {
