@@ -1,11 +1,15 @@
 //! Node processes, each on its own loopback address.
 
+use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -64,7 +68,7 @@ impl Mesh {
     pub(crate) fn prepare(count: usize) -> Self {
         let Self { subnet, dir, .. } = Self::empty();
         let key = dir.path().join("gossip.key");
-        skein::skein(&["keygen", "-o", key.to_str().expect("UTF-8")]).ok();
+        write_gossip_key(&key);
         let ips: Vec<IpAddr> = (1..=count)
             .map(|n| subnet.ip(u8::try_from(n).expect("few nodes")).into())
             .collect();
@@ -521,6 +525,14 @@ impl Drop for Node {
             }
         }
     }
+}
+
+/// Writes what `skein keygen` would, without the cost of a process.
+fn write_gossip_key(path: &Path) {
+    let mut options = std::fs::File::options();
+    let file = options.write(true).create_new(true).mode(0o600).open(path);
+    let key = STANDARD.encode(rand::random::<[u8; 32]>());
+    writeln!(file.expect("a key file"), "{key}").expect("written");
 }
 
 /// The nodes of a status that are not DOWN.

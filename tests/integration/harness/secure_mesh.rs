@@ -127,6 +127,10 @@ impl SecureMesh {
         });
         self.wait_formed();
         if !node.is_agent() {
+            // The admin port is much cheaper to poll than a command.
+            until(&format!("{} knows that it votes", node.name), || {
+                votes(node)
+            });
             until(&format!("{} is a voter", node.name), || self.is_voter(node));
         }
         index
@@ -175,6 +179,13 @@ impl SecureMesh {
         login.skein(&["login", &self.token(role, &[])]).ok();
         login
     }
+}
+
+fn votes(node: &Node) -> bool {
+    node.overview().is_some_and(|status| {
+        let mut nodes = status["nodes"].as_array().expect("nodes").iter();
+        nodes.any(|it| it["name"] == *node.name && it["role"] != "learner")
+    })
 }
 
 impl Deref for SecureMesh {
