@@ -46,15 +46,20 @@ pub(crate) fn run_in(group: Group) {
     let is_busy = |running: &mut Vec<Group>| {
         running.len() >= group.limit || running.iter().any(|other| *other != group)
     };
-    CLAIM.with_borrow_mut(|claim| {
-        // An earlier claim is released first, or two tests could wait for each other.
-        drop(claim.take_if(|claim| claim.0 != group));
-        claim.get_or_insert_with(|| {
-            let running = RELEASED.wait_while(RUNNING.lock().unwrap(), is_busy);
-            running.unwrap().push(group);
-            Claim(group)
-        });
-    });
+    if CLAIM.with_borrow(|claim| claim.as_ref().is_some_and(|claim| claim.0 == group)) {
+        return;
+    }
+    // With their earlier claims, two tests could wait for each other.
+    release();
+    let running = RELEASED.wait_while(RUNNING.lock().unwrap(), is_busy);
+    running.unwrap().push(group);
+    CLAIM.set(Some(Claim(group)));
+}
+
+/// Ends this test's claim early. For a test that does little but wait from here on, and would hold up
+/// the tests that run alone.
+pub(crate) fn release() {
+    CLAIM.set(None);
 }
 
 /// Joins the ordinary tests, unless this one has a group. The harness calls it before it starts

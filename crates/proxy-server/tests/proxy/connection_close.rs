@@ -26,6 +26,11 @@ const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 /// A SETTINGS_INITIAL_WINDOW_SIZE large enough that flow control never blocks.
 const WIDE: [u8; 6] = [0, 4, 0x40, 0, 0, 0];
 
+async fn long_pause() {
+    crate::harness::machine::release();
+    sleep(LONG_PAUSE).await;
+}
+
 /// Starts a client that is limited only by its socket buffers.
 async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Raw<S> {
     let mut raw = Raw::on(stream, &WIDE).await;
@@ -169,7 +174,7 @@ async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
         .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
     proxy.apply(NOTHING).await;
-    sleep(LONG_PAUSE).await;
+    long_pause().await;
     assert!(
         raw.until(GOAWAY).await.is_some(),
         "the connection was cut off"
@@ -195,13 +200,13 @@ async fn an_http2_client_may_pause_while_the_kernel_holds_its_response() {
     raw.get(1, &GET).await;
     response_written(&proxy, &responses).await;
     proxy.apply(NOTHING).await;
-    sleep(LONG_PAUSE).await;
+    long_pause().await;
     assert_eq!(read(&mut raw, Duration::ZERO).await, LARGE);
 }
 
 /// Pauses, sends a second request, and only then reads the first response.
 async fn pipeline_after_pause<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
-    sleep(LONG_PAUSE).await;
+    long_pause().await;
     client.send(REQUEST).await;
     assert_eq!(client.response().await.body.len(), LARGE);
     assert!(client.is_closed_cleanly().await);
@@ -265,7 +270,7 @@ async fn a_cancelled_drain_does_not_truncate_a_response() {
         .await;
     response_written(&proxy, &responses).await;
     // Longer than the connection would linger without a drain.
-    sleep(LONG_PAUSE).await;
+    long_pause().await;
     proxy.apply(&yaml).await;
     pipeline_after_pause(client).await;
 }
