@@ -210,7 +210,7 @@ async fn nodes_share_a_session_its_refresh_and_its_logout() {
         &redirect,
         &provider.issuer,
         "name",
-        json!("n".repeat(8_000)),
+        json!("n".repeat(16_000)),
     );
     let login = get(&second, &target, &cookies(&redirect)).await;
     assert!(

@@ -217,7 +217,10 @@ impl Gateway {
             headers.insert("content-type", "application/grpc".parse().unwrap());
             headers.insert("te", "trailers".parse().unwrap());
         }
-        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream)
+        let (mut sender, connection) = http2::Builder::new(TokioExecutor::new())
+            // The cookies of the largest OIDC session exceed hyper's default of 16 KiB.
+            .max_header_list_size(64 * 1024)
+            .handshake(stream)
             .await
             .unwrap();
         tokio::spawn(connection);
