@@ -8,7 +8,6 @@ mod dns;
 mod http;
 mod https;
 mod lines;
-mod machine;
 mod mesh;
 mod secure_mesh;
 mod services;
@@ -23,17 +22,17 @@ pub(crate) use dns::{DnsBehavior, DnsServer};
 pub(crate) use http::{Connection, Response, get, request, send_raw};
 pub(crate) use https::https_get;
 pub(crate) use lines::Lines;
-pub(crate) use machine::{Group, run_alone, run_in};
 pub(crate) use mesh::{Mesh, Node};
 pub(crate) use secure_mesh::{Login, SecureMesh};
 pub(crate) use services::{Caller, Run};
 pub(crate) use skein::{CommandOutput, command, skein, skein_with_input};
 pub(crate) use subnet::Subnet;
+pub(crate) use testkit::machine::{Group, run_alone, run_in};
 pub(crate) use traffic::{DRAIN_IDLE, Traffic};
 pub(crate) use upstream::Upstream;
 pub(crate) use writers::Writers;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The timeout of every wait, generous enough for a busy machine.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -43,20 +42,12 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls until `condition` returns a value.
-pub(crate) fn until_some<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let mut pause = Duration::from_millis(10);
-    loop {
-        if let Some(value) = condition() {
-            return value;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out after {WAIT_TIMEOUT:?} waiting until: {what}"
-        );
-        std::thread::sleep(pause);
-        pause = (pause * 3 / 2).min(POLL_INTERVAL);
-    }
+pub(crate) fn until_some<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    let wait = testkit::Wait {
+        timeout: WAIT_TIMEOUT,
+        interval: POLL_INTERVAL,
+    };
+    wait.blocking(what, condition)
 }
 
 /// Polls until `condition` is true.

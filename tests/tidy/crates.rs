@@ -15,6 +15,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("line-diff", 0, ""),
     ("planted", 0, ""),
     ("telemetry", 0, ""),
+    ("testkit", 0, ""),
     ("store-mvcc", 1, "store"),
     ("mesh-health", 1, "mesh"),
     ("mesh-report", 1, "mesh"),

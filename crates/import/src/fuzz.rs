@@ -41,11 +41,7 @@ fn assert_valid(conversion: &Conversion) {
     validate_config(&set).expect("the output is a valid config");
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn fuzz_seeds_still_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

@@ -140,26 +140,14 @@ fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
-
-    async fn until(condition: impl Fn() -> bool) {
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(5);
-        while !condition() {
-            assert!(
-                tokio::time::Instant::now() < deadline,
-                "timed out after 5 s"
-            );
-            tokio::task::yield_now().await;
-        }
-    }
 
     #[tokio::test]
     async fn a_panic_and_a_return_are_both_failures() {
         let tasks = Tasks::default();
         tasks.spawn("first", async { panic!("out of luck") });
-        until(|| tasks.failures().len() == 1).await;
+        testkit::eventually("the tasks", || tasks.failures().len() == 1).await;
         tasks.spawn("second", async {});
-        until(|| tasks.failures().len() == 2).await;
+        testkit::eventually("the tasks", || tasks.failures().len() == 2).await;
         assert_eq!(tasks.failures()[0].error, "it panicked: out of luck");
         assert_eq!(tasks.failures()[1].task, "second");
     }

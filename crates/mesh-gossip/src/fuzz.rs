@@ -97,11 +97,7 @@ fn report(bytes: &[u8]) {
     }
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn saved_fuzz_inputs_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

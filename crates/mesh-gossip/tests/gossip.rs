@@ -77,15 +77,11 @@ async fn until(node: &Gossip, label: &str, holds: impl Fn(&Peers) -> bool) -> Ar
 }
 
 async fn until_count(label: &str, count: impl Fn() -> u64, least: u64) {
-    let deadline = Instant::now() + TIMEOUT;
-    while count() < least {
-        assert!(
-            Instant::now() < deadline,
-            "{label}: {} instead of {least}",
-            count()
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    testkit::Wait::LONG
+        .until(&format!("{label}: at least {least}"), async || {
+            count() >= least
+        })
+        .await;
 }
 
 fn is(peers: &Peers, id: u64, liveness: Liveness) -> bool {

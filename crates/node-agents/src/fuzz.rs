@@ -11,11 +11,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("relay_update", check_update_round_trip),
 ];
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

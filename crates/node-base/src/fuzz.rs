@@ -48,11 +48,7 @@ fn last_known_good(bytes: &[u8]) {
     assert_eq!(compacted, Some(found));
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

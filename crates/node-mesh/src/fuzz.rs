@@ -7,11 +7,7 @@ type Feed = fn(&[u8]);
 /// The targets by name.
 pub const TARGETS: &[(&str, Feed)] = &[("report", check_report)];
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

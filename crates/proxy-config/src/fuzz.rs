@@ -374,11 +374,7 @@ fn registration(bytes: &[u8]) {
     assert!(registry.is_empty() && registry.errors().next().is_none());
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

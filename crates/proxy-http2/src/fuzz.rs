@@ -173,11 +173,7 @@ pub(crate) fn take_output(connection: &Connection) -> Vec<u8> {
     output
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

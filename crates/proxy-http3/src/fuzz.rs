@@ -84,13 +84,9 @@ fn read_control(input: &[u8], packet_bytes: usize) -> Result<(), Violation> {
     streams.close(id)
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }
 
 #[cfg(test)]

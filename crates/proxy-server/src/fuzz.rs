@@ -217,11 +217,7 @@ fn check_client_hello(bytes: &[u8]) {
     }
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_fuzz_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

@@ -41,11 +41,7 @@ fn plugin_module(bytes: &[u8]) {
     }
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn saved_fuzz_inputs_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

@@ -76,11 +76,7 @@ fn plain_messages(bytes: &[u8], chunk: usize) -> Vec<Result<Bytes, Code>> {
     messages
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn fuzz_seeds_still_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

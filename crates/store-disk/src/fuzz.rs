@@ -78,11 +78,7 @@ fn round_trip<T: Decode<()> + Encode>(body: &[u8]) {
     }
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn replays_the_regression_corpus() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

@@ -114,11 +114,7 @@ fn token(bytes: &[u8]) {
     }
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn fuzz_seeds_still_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

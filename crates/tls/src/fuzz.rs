@@ -60,11 +60,7 @@ fn certificate(bytes: &[u8]) {
     assert!(count("Subject") <= 1, "{xfcc}");
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn saved_fuzz_inputs_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

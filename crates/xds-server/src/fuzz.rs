@@ -77,11 +77,7 @@ fn resources(variant: u8) -> Snapshot {
     Snapshot::new(Resources::from_iter(resources), variant.into())
 }
 
-#[cfg(test)]
-#[path = "../../../fuzz/replay.rs"]
-mod replay;
-
 #[test]
 fn fuzz_seeds_still_pass() {
-    replay::replay(TARGETS);
+    testkit::replay_seeds(TARGETS);
 }

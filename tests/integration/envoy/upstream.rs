@@ -5,10 +5,11 @@ mod http2;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use parking_lot::{Mutex, MutexGuard};
 use sha1::{Digest as _, Sha1};
 use socket2::SockRef;
 
@@ -71,7 +72,7 @@ struct Recorded {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Recorded> {
-        self.recorded.lock().expect("not poisoned")
+        self.recorded.lock()
     }
 }
 

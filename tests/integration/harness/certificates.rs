@@ -1,16 +1,14 @@
-//! Certificates generated at test time, so that none is checked in and can expire.
+//! Certificates in files, for nodes and their clients.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
-};
+use rcgen::{CertificateParams, DnType};
+use testkit::Ca;
 
 /// A CA with its certificate in a file.
 pub(crate) struct Authority {
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Ca,
     /// Its certificate.
     pub(crate) pem: PathBuf,
 }
@@ -27,18 +25,10 @@ pub(crate) struct Pair {
 impl Authority {
     /// Creates a CA and writes its certificate to `NAME.pem` in `dir`.
     pub(crate) fn new(dir: &Path, name: &str) -> Self {
-        let mut parameters = CertificateParams::default();
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        parameters.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = parameters.self_signed(&key).expect("a certificate");
+        let issuer = Ca::new(name);
         let pem = dir.join(format!("{name}.pem"));
-        std::fs::write(&pem, certificate.pem()).expect("written");
-        Self {
-            issuer: Issuer::new(parameters, key),
-            pem,
-        }
+        std::fs::write(&pem, issuer.pem()).expect("written");
+        Self { issuer, pem }
     }
 
     /// The path of its certificate.
@@ -53,10 +43,7 @@ impl Authority {
 
     /// Issues an expired certificate.
     pub(crate) fn issue_expired(&self, name: &str, ips: &[IpAddr]) -> Pair {
-        self.issue_with(name, ips, |parameters| {
-            parameters.not_before = date_time_ymd(2020, 1, 1);
-            parameters.not_after = date_time_ymd(2021, 1, 1);
-        })
+        self.issue_with(name, ips, testkit::expire)
     }
 
     /// Issues a certificate whose parameters are adjusted by `change`.
@@ -66,18 +53,10 @@ impl Authority {
         ips: &[IpAddr],
         change: impl FnOnce(&mut CertificateParams),
     ) -> Pair {
-        let mut parameters = CertificateParams::default();
-        parameters.distinguished_name.push(DnType::CommonName, name);
-        parameters.subject_alt_names = ips.iter().map(|ip| SanType::IpAddress(*ip)).collect();
-        parameters.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
-        change(&mut parameters);
-        let key = KeyPair::generate().expect("a key");
-        let certificate = parameters
-            .signed_by(&key, &self.issuer)
-            .expect("a certificate");
+        let issued = self.issuer.issue(ips, |parameters| {
+            parameters.distinguished_name.push(DnType::CommonName, name);
+            change(parameters);
+        });
         let directory = self.pem.parent().expect("a directory");
         let write = |ending: &str, text: String| {
             let path = directory.join(format!("{name}.{ending}"));
@@ -85,8 +64,8 @@ impl Authority {
             path.to_str().expect("UTF-8").to_owned()
         };
         Pair {
-            cert: write("crt", certificate.pem()),
-            key: write("key", key.serialize_pem()),
+            cert: write("crt", issued.certificate),
+            key: write("key", issued.key),
         }
     }
 }

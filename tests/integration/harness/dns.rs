@@ -8,8 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::thread;
+
+use parking_lot::Mutex;
 
 const A: u16 = 1;
 const AAAA: u16 = 28;
@@ -77,7 +79,7 @@ impl DnsServer {
         thread::spawn(move || {
             let mut question = [0; 512];
             while let Ok((length, from)) = udp.recv_from(&mut question) {
-                if let Some(response) = lock(&known).response(&question[..length], true) {
+                if let Some(response) = known.lock().response(&question[..length], true) {
                     let _ = udp.send_to(&response, from);
                 }
             }
@@ -91,7 +93,7 @@ impl DnsServer {
                     if stream.read_exact(&mut question).is_err() {
                         break;
                     }
-                    let Some(response) = lock(&known).response(&question, false) else {
+                    let Some(response) = known.lock().response(&question, false) else {
                         break;
                     };
                     let length = u16::try_from(response.len()).unwrap().to_be_bytes();
@@ -121,7 +123,7 @@ impl DnsServer {
     }
 
     fn set(&self, name: &str, records: Vec<(u16, Vec<u8>)>) {
-        let mut zone = lock(&self.zone);
+        let mut zone = self.zone.lock();
         match records.is_empty() {
             true => drop(zone.records.remove(name)),
             false => drop(zone.records.insert(name.to_owned(), records)),
@@ -130,22 +132,18 @@ impl DnsServer {
 
     /// Changes how the server responds.
     pub fn set_behavior(&self, behavior: DnsBehavior) {
-        lock(&self.zone).behavior = behavior;
+        self.zone.lock().behavior = behavior;
     }
 
     /// Makes queries for `name` fail with SERVFAIL.
     pub fn fail(&self, name: &str) {
-        lock(&self.zone).failing.insert(name.to_owned());
+        self.zone.lock().failing.insert(name.to_owned());
     }
 
     /// The number of queries received.
     pub fn questions(&self) -> usize {
-        lock(&self.zone).questions
+        self.zone.lock().questions
     }
-}
-
-fn lock(zone: &Mutex<Zone>) -> MutexGuard<'_, Zone> {
-    zone.lock().unwrap()
 }
 
 fn encoded(name: &str) -> Vec<u8> {

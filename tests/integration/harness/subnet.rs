@@ -14,7 +14,7 @@ pub(crate) struct Subnet {
 impl Subnet {
     /// Claims a free block.
     pub(crate) fn claim() -> Self {
-        super::machine::share();
+        testkit::machine::share();
         for _ in 0..1000 {
             let random = rand::random::<u16>().to_be_bytes();
             let block = [64 | (random[0] & 0x3f), random[1]];

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A running HTTP/1.1 upstream with keep-alive and a `/healthz` path.
 pub(crate) struct Upstream {
@@ -28,7 +30,7 @@ struct Shared {
 
 impl Shared {
     fn open(&self) -> MutexGuard<'_, BTreeMap<usize, TcpStream>> {
-        self.open.lock().expect("not poisoned")
+        self.open.lock()
     }
 }
 

@@ -3,22 +3,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use envoy_types::pb::envoy::config::cluster::v3::Cluster;
 use envoy_types::pb::envoy::config::core::v3::{self as core, HealthStatus};
 use envoy_types::pb::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use envoy_types::pb::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use envoy_types::pb::envoy::config::listener::v3::{Listener, filter};
-use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::{
-    HttpConnectionManager, http_connection_manager::RouteSpecifier,
-};
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::HttpConnectionManager;
+use envoy_types::pb::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
 use envoy_types::pb::envoy::extensions::transport_sockets::tls::v3::DownstreamTlsContext;
-use envoy_types::pb::envoy::service::discovery::v3::{
-    DiscoveryRequest, DiscoveryResponse,
-    aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
-};
-use envoy_types::pb::google::protobuf::{Struct, Value, value::Kind};
+use envoy_types::pb::envoy::service::discovery::v3::{DiscoveryRequest, DiscoveryResponse};
+use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
+use envoy_types::pb::google::protobuf::{Struct, Value};
+use envoy_types::pb::google::protobuf::value::Kind;
 use envoy_types::pb::google::rpc;
 use prost::Message;
 use tls::Dialer;
@@ -77,15 +76,13 @@ impl XdsClient {
     /// Connects again, with the versions and subscriptions of this stream but nothing accepted.
     pub(super) fn resume(&self, address: SocketAddr, id: &str, labels: &[(&str, &str)]) -> Self {
         let mut state = State::default();
-        state
-            .requests
-            .clone_from(&self.state.lock().unwrap().requests);
+        state.requests.clone_from(&self.state.lock().requests);
         Self::start(address, Dialer::plain(), node(id, labels), state)
     }
 
     /// Whether the first response with clusters contained `text`.
     pub(super) fn first_clusters_had(&self, text: &str) -> bool {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         state
             .first_clusters
             .iter()
@@ -100,7 +97,7 @@ impl XdsClient {
         let shared = Arc::clone(&state);
         runtime.spawn(async move {
             let result = follow(address, dialer, node, &shared).await;
-            shared.lock().unwrap().end = Some(result.err().unwrap_or_else(|| Status::ok("")));
+            shared.lock().end = Some(result.err().unwrap_or_else(|| Status::ok("")));
         });
         Self {
             state,
@@ -110,13 +107,13 @@ impl XdsClient {
 
     /// Whether an accepted resource of this type contains `text`.
     pub(super) fn has(&self, kind: ResourceType, text: &str) -> bool {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         (state.accepted.get(&kind).into_iter().flatten()).any(|it| contains(it, text))
     }
 
     pub(super) fn wait_for(&self, kind: ResourceType, text: &str) {
         until(&format!("a {kind} has {text:?}"), || {
-            let end = self.state.lock().unwrap().end.clone();
+            let end = self.state.lock().end.clone();
             assert!(end.is_none(), "the stream ended: {end:?}");
             self.has(kind, text)
         });
@@ -126,7 +123,7 @@ impl XdsClient {
     pub(super) fn wait_for_endpoints(&self, cluster: &str, expected: &[SocketAddr]) {
         let expected = BTreeSet::from_iter(expected.iter().copied());
         until(&format!("{cluster} has {expected:?}"), || {
-            let state = self.state.lock().unwrap();
+            let state = self.state.lock();
             let all = state.accepted.get(&ResourceType::Endpoints).into_iter();
             let mut all = all.flatten().map(|it| decode::<ClusterLoadAssignment>(it));
             all.any(|it| it.cluster_name == cluster && healthy(it) == expected)
@@ -135,7 +132,7 @@ impl XdsClient {
 
     /// Waits until the stream ends.
     pub(super) fn end(&self) -> Status {
-        until_some("the stream ends", || self.state.lock().unwrap().end.clone())
+        until_some("the stream ends", || self.state.lock().end.clone())
     }
 }
 
@@ -148,7 +145,7 @@ async fn follow(
     let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
     let channel = endpoint.connect_with_connector_lazy(dialer);
     let (sender, requests) = mpsc::channel(64);
-    let first = state.lock().unwrap().requests.clone();
+    let first = state.lock().requests.clone();
     for mut request in first.into_values() {
         request.node = Some(node.clone());
         sender.try_send(request).unwrap();
@@ -157,7 +154,7 @@ async fn follow(
     let call = client.stream_aggregated_resources(ReceiverStream::new(requests));
     let mut responses = call.await?.into_inner();
     while let Some(response) = responses.message().await? {
-        let requests = state.lock().unwrap().receive(response);
+        let requests = state.lock().receive(response);
         for request in requests {
             // The next response reports why the stream ended.
             let _ = sender.send(request).await;

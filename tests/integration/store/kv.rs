@@ -1,10 +1,11 @@
 //! Reads, writes and watches through every node, and under node failures.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use store_api::etcdserverpb as pb;
@@ -494,7 +495,7 @@ impl Writers {
     }
 
     fn count(&self) -> usize {
-        self.acknowledged.lock().unwrap().len()
+        self.acknowledged.lock().len()
     }
 
     /// Stops the writers and returns the key and revision of each acknowledged write.
@@ -503,7 +504,7 @@ impl Writers {
         for task in self.tasks {
             self.runtime.block_on(task).expect("no writer panics");
         }
-        std::mem::take(&mut *self.acknowledged.lock().unwrap())
+        std::mem::take(&mut *self.acknowledged.lock())
     }
 }
 
@@ -521,7 +522,7 @@ async fn write(
         match client.put(put(key.clone(), key.clone())).await {
             Ok(done) => {
                 let revision = done.header.expect("a header").revision;
-                acknowledged.lock().unwrap().insert(key, revision);
+                acknowledged.lock().insert(key, revision);
             }
             Err(ClientError::OutcomeUnknown { .. } | ClientError::Unavailable { .. }) => {
                 tokio::time::sleep(Duration::from_millis(20)).await;

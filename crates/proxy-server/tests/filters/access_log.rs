@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
+use testkit::eventually;
 use tokio::net::UdpSocket;
 
-use crate::harness::{Backend, Client, TestProxy, config, eventually, fresh_address};
+use crate::harness::{Backend, Client, TestProxy, config, fresh_address};
 use crate::pki::{Authority, connect};
 use crate::support::{Gateway, PROTOCOLS, Protocol, guide_example, with_host};
 

@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
+use testkit::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, eventually};
+use crate::harness::{Backend, TIMEOUT, TestProxy};
 use crate::pki::{Authority, connect};
 use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters};
 

@@ -137,13 +137,12 @@ async fn navigate(node: &Gateway) -> Reply {
         .await
 }
 
-async fn until(mut holds: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !holds().await {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
+async fn until(holds: impl AsyncFnMut() -> bool) {
+    let wait = testkit::Wait {
+        timeout: TIMEOUT,
+        interval: std::time::Duration::from_millis(50),
     };
-    tokio::time::timeout(TIMEOUT, polling).await.unwrap();
+    wait.until("the session", holds).await;
 }
 
 #[tokio::test]

@@ -16,10 +16,11 @@ use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use proxy_server::ProxyOptions;
 use serde_json::Value;
+use testkit::eventually;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, eventually};
+use crate::harness::{Backend, TIMEOUT, TestProxy};
 
 /// How the client sends a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,9 +8,10 @@ use std::future::pending;
 use http::Response;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use proxy_server::ProxyOptions;
+use testkit::eventually;
 
 use self::collector::{Span, collector, drain, traced};
-use crate::harness::{Backend, Client, eventually, fresh_address};
+use crate::harness::{Backend, Client, fresh_address};
 use crate::support::{
     Gateway, PROTOCOLS, Protocol, Server, body, guide_example, with_filters, with_host,
 };

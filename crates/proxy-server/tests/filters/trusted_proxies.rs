@@ -6,8 +6,9 @@ use std::sync::Arc;
 use proxy_server::ProxyOptions;
 use proxy_wasm::ModuleSource;
 use sha2::{Digest as _, Sha256};
+use testkit::eventually;
 
-use crate::harness::{Backend, TestProxy, config, eventually};
+use crate::harness::{Backend, TestProxy, config};
 use crate::pki::{Authority, connect};
 use crate::support::{Gateway, PROTOCOLS, Server, with_filters, with_host};
 

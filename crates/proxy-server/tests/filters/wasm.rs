@@ -8,8 +8,8 @@ use std::sync::Arc;
 use proxy_server::ProxyOptions;
 use proxy_wasm::ModuleSource;
 use sha2::{Digest as _, Sha256};
+use testkit::eventually;
 
-use crate::harness::eventually;
 use crate::support::{Gateway, PROTOCOLS, Protocol, Server, body, guide_example, with_filters};
 
 const SHOWCASE: &[u8] =

@@ -259,7 +259,7 @@ async fn a_client_disconnect_closes_the_upstream_connection() {
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut client = proxy.connect().await;
     client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
-    crate::harness::eventually("a request upstream", || {
+    testkit::eventually("a request upstream", || {
         proxy.metric("cluster_upstream_rq_total", "") == 1.0
     })
     .await;
@@ -268,7 +268,7 @@ async fn a_client_disconnect_closes_the_upstream_connection() {
         .await
         .expect("the upstream connection to close")
         .unwrap();
-    crate::harness::eventually("the flag", || {
+    testkit::eventually("the flag", || {
         proxy.metric("http_downstream_rq_flags_total", "\"DC\"") == 1.0
     })
     .await;

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use h2::Reason;
 use h2::server::Builder;
+use testkit::eventually;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::harness::{Backend, Client, TestProxy, config, eventually, ok, read_request, status};
+use crate::harness::{Backend, Client, TestProxy, config, ok, read_request, status};
 use crate::http2::{self, Call, fields, read_all, read_response, request_to, upstream};
 
 const BUFFERED: &str = "skein_http_buffered_bytes";

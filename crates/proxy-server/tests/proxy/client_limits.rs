@@ -1,9 +1,10 @@
 //! Routes by client address, and limits on one client's connections and requests.
 
 use proxy_config::filter::api_key::KeyHash;
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, Client, Response, TestProxy, config, eventually, ok, read_head};
+use crate::harness::{Backend, Client, Response, TestProxy, config, ok, read_head};
 use crate::http2;
 
 const IN_FLIGHT: &str = "skein_rate_limit_in_flight";

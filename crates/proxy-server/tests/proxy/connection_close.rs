@@ -27,7 +27,7 @@ const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const WIDE: [u8; 6] = [0, 4, 0x40, 0, 0, 0];
 
 async fn long_pause() {
-    crate::harness::machine::release();
+    testkit::machine::release();
     sleep(LONG_PAUSE).await;
 }
 

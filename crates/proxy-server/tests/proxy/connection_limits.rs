@@ -5,12 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use proxy_server::ProxyOptions;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, eventually, ok, read_request};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, ok, read_request};
 use crate::http2::{self, GOAWAY, Raw};
 
 #[tokio::test]

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use mesh_health::Health::{self, Healthy, Unhealthy, Unknown};
 use mesh_health::{EndpointKey, HealthView, Verdict};
 use proxy_server::health_check::HealthChecker;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, compiled, eventually, fresh_address};
+use crate::harness::{Backend, TIMEOUT, TestProxy, compiled, fresh_address};
 
 const CLOSED: &str = "cluster_upstream_cx_closed_unhealthy_total";
 

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, EndpointSource, ResourceName};
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, fresh_address, ok, status};
+use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok, status};
 
 const EDGE: &str = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\n\
     ---\nkind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n  - to: web\n    \

@@ -7,8 +7,9 @@ use std::fs;
 use proxy_server::ProxyOptions;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use testkit::eventually;
 
-use crate::harness::{Backend, Client, Response, TestProxy, eventually, fresh_address, status};
+use crate::harness::{Backend, Client, Response, TestProxy, fresh_address, status};
 
 const CONFIG: &str = r#"
 kind: Listener

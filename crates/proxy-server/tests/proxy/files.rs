@@ -10,9 +10,10 @@ use mesh_report::report::Effect;
 use proxy_server::ProxyOptions;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use tempfile::TempDir;
+use testkit::eventually;
 use tokio::io::AsyncReadExt as _;
 
-use crate::harness::{Backend, Client, Response, TestProxy, compiled, eventually, fresh_address};
+use crate::harness::{Backend, Client, Response, TestProxy, compiled, fresh_address};
 use crate::http2;
 
 /// The mtime of every file.

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use h2::server;
 use http::Response;
+use testkit::eventually;
 
-use crate::harness::{Backend, TestProxy, config, eventually};
+use crate::harness::{Backend, TestProxy, config};
 use crate::http2::{
     Call, Client, FullResponse, echo, fields, read_all, read_response, request_to, send_all,
     upstream,
@@ -284,7 +285,7 @@ async fn a_call_that_times_out_mid_response_ends_with_a_status() {
         ("idle_timeout: 1s", Some("1H"), "14", "the response stalled"),
     ];
     // Each proxy's start blocks this thread while the deadlines of the other calls run.
-    crate::harness::machine::run_alone();
+    testkit::machine::run_alone();
     let calls = ends.map(async |(route, timeout, code, message)| {
         let proxy = start_proxy(&backend, route).await;
         let client = Client::connect(proxy.address("edge")).await;

@@ -1,8 +1,5 @@
 //! The test harness: a proxy, scripted upstreams, and a byte-level HTTP/1 client.
 
-#[path = "../../../../tests/integration/harness/machine.rs"]
-pub(crate) mod machine;
-
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
@@ -18,10 +15,11 @@ use parking_lot::Mutex;
 use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{Compiled, ConfigSet, compile, parse_documents};
 use proxy_server::{ListenerOutcome, ProxyOptions, ProxyServer};
+use testkit::eventually;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// An upper bound for any operation that succeeds.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,9 +50,9 @@ impl TestProxy {
     /// Like [`Self::start`], with custom options.
     pub(crate) async fn start_with(options: ProxyOptions, yaml: &str) -> Self {
         if has_short_timeout(yaml) {
-            machine::run_alone();
+            testkit::machine::run_alone();
         } else {
-            machine::share();
+            testkit::machine::share();
         }
         let log = Log::default();
         let server = ProxyServer::start(ProxyOptions {
@@ -188,18 +186,6 @@ pub(crate) fn config(route: &str, cluster: &str, endpoints: &[SocketAddr]) -> St
          ---\nkind: Cluster\nname: web\nendpoints: [{}]\n{cluster}\n",
         endpoints.join(", ")
     )
-}
-
-/// Waits until `condition` holds.
-pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting for: {description}"
-        );
-        sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// Waits until an upstream that writes as fast as it can stops making progress. Returns the bytes

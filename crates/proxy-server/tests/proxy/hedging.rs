@@ -8,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::server;
 use http::Response;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, config, eventually, ok, read_request, status};
+use crate::harness::{Backend, TIMEOUT, TestProxy, config, ok, read_request, status};
 use crate::http2::{self, Call, request_to, upstream};
 
 const ENFORCED: &str = "cluster_outlier_detection_ejections_enforced_total";

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::Reason;
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Backend, TestProxy, config, eventually, ok, read_head, read_request, status};
+use crate::harness::{Backend, TestProxy, config, ok, read_head, read_request, status};
 use crate::http2::{Client, FullResponse, Raw, fields, read_response, request_to, send_all};
 
 /// More than all flow-control windows and buffers on the path can hold.

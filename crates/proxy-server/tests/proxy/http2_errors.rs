@@ -2,8 +2,9 @@
 //! code.
 
 use h2::Reason;
+use testkit::eventually;
 
-use crate::harness::{Backend, TestProxy, config, eventually};
+use crate::harness::{Backend, TestProxy, config};
 use crate::http2::{
     ACK, CONTINUATION, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, PING,
     RST_STREAM, Raw, SETTINGS, WINDOW_UPDATE, block, block_frames, packed, read_response,

@@ -11,10 +11,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use h2::{Reason, server};
 use http::Response;
+use testkit::eventually;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Barrier, Semaphore, mpsc};
 
-use crate::harness::{Backend, TestProxy, config, eventually, wait_for_backpressure};
+use crate::harness::{Backend, TestProxy, config, wait_for_backpressure};
 use crate::http2::{
     Call, Client, DATA, END_HEADERS, END_STREAM, Frame, GOAWAY, HEADERS, RST_STREAM, Raw, block,
     echo, fields, read_all, read_response, request_to, send_text, upstream,

@@ -12,9 +12,10 @@ use h3::error::{Code, StreamError};
 use http::HeaderMap;
 use proxy_config::compiled::CertificateId;
 use proxy_server::BindError;
+use testkit::eventually;
 
 use self::client::{Client, in_time, read_response};
-use crate::harness::{Backend, TestProxy, eventually, ok};
+use crate::harness::{Backend, TestProxy, ok};
 use crate::http2::{read_all, request_to, send_all};
 use crate::pki::{self, Authority};
 

@@ -1,9 +1,10 @@
 //! The predicted impact of a config, compared with what the proxy then does.
 
 use mesh_report::report::{Effect, NodeImpact};
+use testkit::eventually;
 use tokio::net::UdpSocket;
 
-use crate::harness::{Backend, Client, TestProxy, compiled, eventually, fresh_address};
+use crate::harness::{Backend, Client, TestProxy, compiled, fresh_address};
 use crate::pki::{Authority, try_connect};
 
 async fn impact(proxy: &TestProxy, old: &str, new: &str) -> NodeImpact {

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::harness::{
-    Backend, Client, TestProxy, config, eventually, fresh_address, ok, read_request,
-};
+use crate::harness::{Backend, Client, TestProxy, config, fresh_address, ok, read_request};
 use crate::http2::{self, Frame, Raw, WINDOW_UPDATE};
 
 /// Much shorter than any default timeout.
@@ -60,7 +59,7 @@ async fn closes_an_http2_connection_after_a_ping_timeout() {
 /// WINDOW_UPDATE.
 #[tokio::test]
 async fn any_http2_frame_postpones_the_ping_timeout() {
-    crate::harness::machine::run_alone();
+    testkit::machine::run_alone();
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 1s }";
     let proxy = TestProxy::start(&listener_config(keepalive, &backend)).await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use mesh_health::{Health, HealthView};
 use proxy_server::{BindError, ProxyOptions, ProxyServer};
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -15,8 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Client, TIMEOUT, TestProxy, compiled, config, eventually, fresh_address, ok,
-    read_request,
+    Backend, Client, TIMEOUT, TestProxy, compiled, config, fresh_address, ok, read_request,
 };
 use crate::http2;
 

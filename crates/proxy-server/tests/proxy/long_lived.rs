@@ -72,7 +72,7 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
         .await
         .0;
     let silent_call = client.start(call("/silent"), true).await.0;
-    crate::harness::machine::release();
+    testkit::machine::release();
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
     let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
         .await

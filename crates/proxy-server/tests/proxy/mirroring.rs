@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{Backend, TestProxy, eventually, ok, read_request};
+use crate::harness::{Backend, TestProxy, ok, read_request};
 use crate::http2;
 
 /// A listener whose only route goes to `web` and is mirrored to `copies`.

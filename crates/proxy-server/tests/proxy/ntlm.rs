@@ -4,9 +4,10 @@ use std::collections::HashSet;
 
 use parking_lot::Mutex;
 use proxy_server::ProxyOptions;
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, Client, Response, TestProxy, config, eventually, ok, read_head};
+use crate::harness::{Backend, Client, Response, TestProxy, config, ok, read_head};
 use crate::http2;
 use crate::pki::Authority;
 

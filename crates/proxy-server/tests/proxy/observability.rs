@@ -1,6 +1,8 @@
 //! Checks that the documentation lists every metric and access log field.
 
-use crate::harness::{Backend, TestProxy, config, eventually, fresh_address};
+use testkit::eventually;
+
+use crate::harness::{Backend, TestProxy, config, fresh_address};
 
 const METRICS_PAGE: &str = include_str!("../../../../docs/reference/metrics.md");
 const ACCESS_LOG_PAGE: &str = include_str!("../../../../docs/operate/access-logs.md");

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, fresh_address, ok, read_head,
-    read_request, status,
+    Backend, Blackhole, TIMEOUT, TestProxy, config, fresh_address, ok, read_head, read_request,
+    status,
 };
 use crate::http2::{self, Call};
 
@@ -235,7 +236,7 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
 #[tokio::test]
 async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_endpoint() {
     // Otherwise the second proxy's start would wait for this, and block the first call meanwhile.
-    crate::harness::machine::run_alone();
+    testkit::machine::run_alone();
     let silent = http2::upstream(server::Builder::new(), |call: Call, _| async move {
         std::future::pending::<()>().await;
         drop(call);

@@ -1,6 +1,8 @@
 //! Idle connections are parked, and resume transparently.
 
-use crate::harness::{Backend, TestProxy, config, eventually};
+use testkit::eventually;
+
+use crate::harness::{Backend, TestProxy, config};
 use crate::pki::{Authority, connect};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

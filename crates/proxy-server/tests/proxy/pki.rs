@@ -1,14 +1,12 @@
-//! Certificates generated at test time, and independent TLS peers built on tokio-rustls.
+//! Certificates in files, and independent TLS peers built on tokio-rustls.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
-};
+use rcgen::CertificateParams;
 use tempfile::TempDir;
+use testkit::Ca;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
@@ -27,7 +25,7 @@ pub(crate) type Tls = TlsStream<TcpStream>;
 
 /// A CA, and a directory for the certificates that it issues.
 pub(crate) struct Authority {
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Ca,
     directory: TempDir,
 }
 
@@ -40,18 +38,9 @@ pub(crate) struct Pair {
 
 impl Authority {
     pub(crate) fn new() -> Self {
-        let mut parameters = CertificateParams::default();
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        parameters.distinguished_name.push(DnType::CommonName, "ca");
-        let key = KeyPair::generate().unwrap();
-        let directory = tempfile::tempdir().unwrap();
-        let certificate = parameters.self_signed(&key).unwrap();
-        std::fs::write(directory.path().join("ca.pem"), certificate.pem()).unwrap();
-        Self {
-            issuer: Issuer::new(parameters, key),
-            directory,
-        }
+        let (issuer, directory) = (Ca::new("ca"), tempfile::tempdir().unwrap());
+        std::fs::write(directory.path().join("ca.pem"), issuer.pem()).unwrap();
+        Self { issuer, directory }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -70,10 +59,7 @@ impl Authority {
 
     /// Issues a certificate that has expired.
     pub(crate) fn issue_expired(&self, file: &str, names: &[&str]) -> Pair {
-        self.issue_with(file, names, |parameters| {
-            parameters.not_before = date_time_ymd(2020, 1, 1);
-            parameters.not_after = date_time_ymd(2021, 1, 1);
-        })
+        self.issue_with(file, names, testkit::expire)
     }
 
     pub(crate) fn issue_with(
@@ -82,26 +68,13 @@ impl Authority {
         names: &[&str],
         change: impl FnOnce(&mut CertificateParams),
     ) -> Pair {
-        let mut parameters = CertificateParams::default();
-        let name = |name: &&str| match name.parse() {
-            Ok(ip) => SanType::IpAddress(ip),
-            Err(_) if name.contains("://") => SanType::URI((*name).try_into().unwrap()),
-            Err(_) => SanType::DnsName((*name).try_into().unwrap()),
-        };
-        parameters.subject_alt_names = names.iter().map(name).collect();
-        parameters.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
-        change(&mut parameters);
-        let key = KeyPair::generate().unwrap();
-        let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
+        let issued = self.issuer.issue(names, change);
         let pair = Pair {
             certificate: self.path().join(format!("{file}.crt")),
             key: self.path().join(format!("{file}.key")),
         };
-        std::fs::write(&pair.key, key.serialize_pem()).unwrap();
-        std::fs::write(&pair.certificate, certificate.pem()).unwrap();
+        std::fs::write(&pair.key, issued.key).unwrap();
+        std::fs::write(&pair.certificate, issued.certificate).unwrap();
         pair
     }
 

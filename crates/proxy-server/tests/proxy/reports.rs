@@ -1,12 +1,11 @@
 //! What the proxy counts and keeps for the node's reports.
 
 use mesh_report::report::{FailureQuery, Outcomes, ReportRequest};
+use testkit::eventually;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::harness::{
-    Backend, Client, TestProxy, config, eventually, fresh_address, read_head, status,
-};
+use crate::harness::{Backend, Client, TestProxy, config, fresh_address, read_head, status};
 use crate::pki::{Authority, connect, try_connect};
 
 async fn wait_for_cause(proxy: &TestProxy, cause: &str) {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::harness::{Backend, Client, TestProxy, config, eventually, ok};
+use testkit::eventually;
+
+use crate::harness::{Backend, Client, TestProxy, config, ok};
 use crate::http2;
 
 #[tokio::test]

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use proxy_server::ProxyOptions;
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Barrier, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::harness::{
-    Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, fresh_address, ok, read_request,
-    status,
+    Backend, Blackhole, TIMEOUT, TestProxy, config, fresh_address, ok, read_request, status,
 };
 use crate::http2;
 use crate::pki::Authority;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Backend, TestProxy, config, eventually, ok, read_request};
+use crate::harness::{Backend, TestProxy, config, ok, read_request};
 
 /// An upstream that sends this response first, and 200 afterwards.
 async fn first_responding_with(response: &'static str) -> Backend {

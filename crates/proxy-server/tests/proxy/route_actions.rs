@@ -1,6 +1,8 @@
 //! Route actions besides plain forwarding: redirects, direct responses and rewrites.
 
-use crate::harness::{Backend, TestProxy, eventually};
+use testkit::eventually;
+
+use crate::harness::{Backend, TestProxy};
 
 fn routes(yaml: &str, backend: &Backend) -> String {
     format!(

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use testkit::eventually;
 use tokio::time::sleep;
 
-use crate::harness::{Blackhole, Client, TestProxy, eventually, fresh_address};
+use crate::harness::{Blackhole, Client, TestProxy, fresh_address};
 use crate::listeners::endless;
 
 /// A listener, the given virtual hosts and clusters, and a drain timeout. A host routes to the

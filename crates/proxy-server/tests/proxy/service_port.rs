@@ -13,6 +13,7 @@ use mesh_report::report::FailureQuery;
 use proxy_config::Address;
 use proxy_config::compiled::{DiscoveryTarget, Endpoint, ResourceName};
 use proxy_server::{Callers, HostedInstance, Identified, ProxyOptions, ServiceOptions};
+use testkit::eventually;
 use tls::Session;
 use tls::service::testing::TestCa;
 use tls::service::{ServiceCertificates, ServiceId};
@@ -20,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, fresh_address, ok, read_request};
+use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok, read_request};
 use crate::http2::{Client, FullResponse, fields, read_all, read_response, request_to};
 
 const SERVICES: &str = "\

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use crate::harness::{Backend, Client, TestProxy, eventually, fresh_address};
+use testkit::eventually;
+
+use crate::harness::{Backend, Client, TestProxy, fresh_address};
 
 /// Routes `/v1`, `/v2` and `/v3` to the version of that name, and all other paths to any endpoint.
 fn yaml(endpoints: [(SocketAddr, &str); 3], fallback: &str) -> String {

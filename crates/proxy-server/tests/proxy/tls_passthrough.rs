@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, TIMEOUT, TestProxy, eventually};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy};
 use crate::pki::{Authority, connect, try_connect};
 
 /// A passthrough listener with these routes (match, cluster) and settings.

@@ -1,10 +1,9 @@
 //! Whatever the config does not change reaches the other side as it was sent.
 
+use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{
-    Backend, Client, Response, TestProxy, config, eventually, ok, read_head, status,
-};
+use crate::harness::{Backend, Client, Response, TestProxy, config, ok, read_head, status};
 use crate::http2;
 
 async fn send(proxy: &TestProxy, request: &str) -> Response {

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proxy_server::{BindError, ProxyOptions};
+use testkit::eventually;
 use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, eventually, fresh_address, ok};
+use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok};
 
 /// A server that responds to each datagram with its name followed by the payload.
 struct Server {

@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use mesh_health::{EndpointKey, Verdict};
 use proxy_server::health_check::HealthChecker;
 use tempfile::TempDir;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, compiled, eventually, ok, read_request};
+use crate::harness::{Backend, TIMEOUT, TestProxy, compiled, ok, read_request};
 use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";

@@ -8,14 +8,13 @@ use h2::{Reason, RecvStream, SendStream, server};
 use http::{Method, Request, Response, StatusCode, Version};
 use sha1::{Digest as _, Sha1};
 use socket2::SockRef;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::harness::{
-    Backend, Client, TIMEOUT, TestProxy, config, eventually, ok, read_head, status,
-};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, config, ok, read_head, status};
 use crate::http2::{
     self, Call, DATA, END_HEADERS, Frame, HEADERS, RST_STREAM, Raw, SETTINGS, fields, read_all,
     send_all, upstream,

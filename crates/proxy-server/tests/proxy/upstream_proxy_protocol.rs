@@ -6,11 +6,12 @@ use std::sync::Arc;
 use mesh_health::EndpointKey;
 use parking_lot::Mutex;
 use proxy_server::health_check::HealthChecker;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::harness::{Backend, Client, TIMEOUT, TestProxy, compiled, config, eventually, ok};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, compiled, config, ok};
 use crate::http2;
 use crate::pki::Authority;
 

@@ -7,13 +7,14 @@ use std::time::Instant;
 use mesh_health::{EndpointKey, Verdict};
 use proxy_server::ProxyOptions;
 use proxy_server::health_check::HealthChecker;
+use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_rustls::rustls::HandshakeKind;
 use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
-use crate::harness::{Backend, Blackhole, TIMEOUT, TestProxy, config, eventually, ok};
+use crate::harness::{Backend, Blackhole, TIMEOUT, TestProxy, config, ok};
 use crate::pki::{Authority, Pair};
 
 /// A TLS upstream that responds with "hi".

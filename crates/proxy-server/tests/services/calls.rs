@@ -2,10 +2,11 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use sha1::{Digest as _, Sha1};
+use testkit::eventually;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 
-use crate::harness::{Backend, Client, eventually, fresh_address, read_head};
+use crate::harness::{Backend, Client, fresh_address, read_head};
 use crate::http2::{self, echo, fields, upstream};
 use crate::support::{Mesh, SERVICES, address_of, connect, expect, get, greeter};
 

@@ -1,6 +1,8 @@
 //! Calls while an instance is away, and while a node stops.
 
-use crate::harness::{Backend, TIMEOUT, eventually};
+use testkit::eventually;
+
+use crate::harness::{Backend, TIMEOUT};
 use crate::support::{Mesh, expect, get, greeter};
 
 #[tokio::test]

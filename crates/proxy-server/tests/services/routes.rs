@@ -2,8 +2,9 @@
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use prost::Message as _;
+use testkit::eventually;
 
-use crate::harness::{Backend, TIMEOUT, eventually, status};
+use crate::harness::{Backend, TIMEOUT, status};
 use crate::support::{Mesh, get};
 
 const ROUTES: &str = r#"

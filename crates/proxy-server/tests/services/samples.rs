@@ -1,6 +1,8 @@
 //! Calls to a Service of whose instances the node has only a sample.
 
-use crate::harness::{Backend, eventually};
+use testkit::eventually;
+
+use crate::harness::Backend;
 use crate::support::{Mesh, expect, get, greeter, name};
 
 async fn mark_as_sample(mesh: &Mesh, service: &str) {

@@ -15,13 +15,14 @@ use proxy_server::{
     CallerNetwork, Callers, HostedInstance, Identified, ProxyOptions, ServiceListeners,
     ServiceOptions,
 };
+use testkit::eventually;
 use tls::service::ServiceId;
 use tls::service::testing::TestCa;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::harness::{Backend, Client, Response, TIMEOUT, TestProxy, eventually};
+use crate::harness::{Backend, Client, Response, TIMEOUT, TestProxy};
 
 /// The port of every service's address. Each node has its own addresses.
 pub(crate) const PORT: u16 = 18_080;

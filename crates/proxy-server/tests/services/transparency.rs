@@ -1,6 +1,8 @@
 //! The rules of the edge do not apply to calls between services.
 
-use crate::harness::{Backend, eventually};
+use testkit::eventually;
+
+use crate::harness::Backend;
 use crate::support::Mesh;
 
 const STRICT_EDGE: &str =

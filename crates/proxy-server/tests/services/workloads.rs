@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use proxy_server::{CallerNetwork, Identified, ProxyOptions, ProxyServer, WorkloadCalls};
+use testkit::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 
-use crate::harness::{Backend, Client, TestProxy, eventually};
+use crate::harness::{Backend, Client, TestProxy};
 use crate::support::{Mesh, PORT, SERVICES, get, listeners, name, open_address, service_options};
 
 fn web() -> Identified {

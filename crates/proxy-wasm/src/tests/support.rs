@@ -168,10 +168,8 @@ pub(super) fn on_worker(test: impl Future<Output = ()>) {
     LocalSet::new().block_on(&runtime, test).unwrap();
 }
 
-pub(super) async fn eventually(mut is_met: impl AsyncFnMut() -> bool) {
-    while !is_met().await {
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
+pub(super) async fn eventually(is_met: impl AsyncFnMut() -> bool) {
+    testkit::Wait::LONG.until("the plugin", is_met).await;
 }
 
 /// A filter on one worker.

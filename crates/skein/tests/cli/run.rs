@@ -8,7 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use service_local::protocol::{NodeMessage, Refusal, RefusalKind, RunMessage};
@@ -34,15 +34,8 @@ struct Run {
     output: Box<dyn Iterator<Item = String>>,
 }
 
-fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+fn wait_for<T>(what: &str, poll: impl FnMut() -> Option<T>) -> T {
+    testkit::Wait::LONG.blocking(what, poll)
 }
 
 impl FakeNode {

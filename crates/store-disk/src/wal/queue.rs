@@ -221,7 +221,6 @@ impl Shared {
                 }
             }
         }
-        // Notifying is a system call, even if no caller waits.
         if state.is_full() {
             self.space.notify_all();
         }

@@ -9,8 +9,9 @@ use store_mvcc::{Command, Proposal, PutOp};
 use store_raft::{
     InvalidProposal, Member, MembershipError, PROPOSAL_BYTES_MAX, ProposeError, ReadError, Role,
 };
+use testkit::until;
 
-use crate::harness::{MESH, Mesh, Options, TIMEOUT, id_of, until};
+use crate::harness::{MESH, Mesh, Options, TIMEOUT, id_of};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_write_and_read_everywhere() {

@@ -8,8 +8,9 @@ use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{Backend, BackendBatch, CorruptionMarker, DataDir};
 use store_raft::{ProposeError, ReadError, Role, SnapshotLimits};
+use testkit::until;
 
-use crate::harness::{Mesh, Options, until};
+use crate::harness::{Mesh, Options};
 
 async fn cluster_with_keys(options: Options) -> Mesh {
     let mesh = Mesh::form(3, options).await;
@@ -96,7 +97,7 @@ fn assert_images_equal(mesh: &Mesh) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_follower_is_detected_and_repaired_during_writes() {
-    crate::machine::run_alone();
+    testkit::machine::run_alone();
     let mut mesh = cluster_with_keys(Options::default()).await;
     let index = (mesh.leader().await + 1) % 3;
     corrupt(&mut mesh, index, "k3", "wrong").await;

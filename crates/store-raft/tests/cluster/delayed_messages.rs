@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use store_raft::{ReadError, Role, SnapshotLimits};
+use testkit::until;
 
-use crate::harness::{Mesh, Options, TIMEOUT, closed_port, until};
+use crate::harness::{Mesh, Options, TIMEOUT, closed_port};
 use crate::relay::{Flow, Relay};
 
 /// Routes the leader's traffic to each follower through a relay. Returns the leader's index, and

@@ -15,8 +15,9 @@ use store_disk::DataDir;
 use store_mvcc::Image;
 use store_raft::{Store, StoreConfig, SurvivingState};
 use tempfile::TempDir;
+use testkit::until;
 
-use crate::harness::{Mesh, Options, until};
+use crate::harness::{Mesh, Options};
 
 /// How many truncation points one thread tries. Opening a store is mostly waiting.
 const CUTS_IN_A_ROW: usize = 256;

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use store_disk::{Disk, RealDisk};
 use store_raft::{ProposeError, Role};
+use testkit::until;
 
-use crate::harness::{Mesh, Options, TIMEOUT, until};
+use crate::harness::{Mesh, Options, TIMEOUT};
 
 /// A disk that can be broken.
 #[derive(Debug, Default)]

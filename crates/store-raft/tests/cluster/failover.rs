@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use store_raft::{ProposeError, ReadError, Role, Timings};
+use testkit::until;
 use tokio::time::Instant;
 
-use crate::harness::{Mesh, Options, TIMEOUT, closed_port, id_of, until};
+use crate::harness::{Mesh, Options, TIMEOUT, closed_port, id_of};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_is_replaced_without_losing_acknowledged_writes() {
@@ -151,7 +152,7 @@ async fn without_a_quorum_errors_are_clear_and_timely() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_returns_does_not_disturb_the_leader() {
-    crate::machine::run_in(crate::harness::IDLE);
+    testkit::machine::run_in(crate::harness::IDLE);
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     let leader = mesh.leader().await;

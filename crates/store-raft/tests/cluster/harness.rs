@@ -1,6 +1,5 @@
 //! The test harness: starts, kills and queries nodes.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,14 +12,14 @@ use store_disk::{DataDir, Disk, WalOptions};
 use store_mvcc::{Command, Outcome, Proposal, PutOp};
 use store_raft::{Member, ProposeError, Role, SnapshotLimits, Store, StoreConfig, Timings};
 use tempfile::TempDir;
+use testkit::until;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Runtime;
-use tokio::time::{Instant, sleep};
 
 use crate::files::Files;
 
 /// Tests that a stall would fail, and whose own meshes are too idle to cause one.
-pub(crate) const IDLE: crate::machine::Group = crate::machine::Group {
+pub(crate) const IDLE: testkit::machine::Group = testkit::machine::Group {
     name: "idle",
     limit: 3,
 };
@@ -107,7 +106,7 @@ impl Options {
 
 impl Node {
     pub(crate) async fn start(dir: &Path, addr: Option<SocketAddr>, options: &Options) -> Self {
-        crate::machine::share();
+        testkit::machine::share();
         let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
         let addr = addr.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
         let listener = until("the port to be free", async || {
@@ -292,19 +291,4 @@ pub(crate) fn closed_port() -> TcpSocket {
 
 pub(crate) fn id_of(node: &Node) -> NodeId {
     node.store.id()
-}
-
-/// Polls until `check` returns a value.
-pub(crate) async fn until<T, F>(what: &str, mut check: impl FnMut() -> F) -> T
-where
-    F: Future<Output = Option<T>>,
-{
-    let begin = Instant::now();
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        sleep(Duration::from_millis(10)).await;
-    }
 }

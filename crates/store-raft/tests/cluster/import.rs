@@ -5,8 +5,9 @@ use store_mvcc::{
     Proposal, SetVersionOp,
 };
 use store_raft::RecoverySource;
+use testkit::until;
 
-use crate::harness::{Mesh, Options, until};
+use crate::harness::{Mesh, Options};
 
 const BASE: i64 = 500;
 

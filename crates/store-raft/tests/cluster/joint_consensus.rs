@@ -5,8 +5,9 @@ use std::pin::pin;
 use futures_util::FutureExt;
 use model::NodeId;
 use store_raft::{MembershipError, Store};
+use testkit::until;
 
-use crate::harness::{Mesh, Options, id_of, until};
+use crate::harness::{Mesh, Options, id_of};
 
 /// Three voters and `learners` learners. The leader's id comes first.
 async fn mesh(learners: usize) -> (Mesh, Vec<NodeId>) {

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use store_disk::{Disk, RealDisk};
 use store_raft::{Member, Role, Store};
+use testkit::until;
 
-use crate::harness::{MESH, Mesh, Options, until};
+use crate::harness::{MESH, Mesh, Options};
 use crate::relay::DelayingRelay;
 
 const ROUND_TRIP: Duration = Duration::from_millis(350);
@@ -66,7 +67,7 @@ async fn fail_over(mesh: &mut Mesh) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_round_trips_cause_no_election_and_fail_no_request() {
-    crate::machine::run_in(crate::harness::IDLE);
+    testkit::machine::run_in(crate::harness::IDLE);
     let (mesh, _relays) = distant_mesh(Options::default()).await;
     let leader = mesh.leader_node().await;
     let term = leader.store.status().term;
@@ -98,7 +99,7 @@ async fn a_dead_leader_is_replaced_over_long_round_trips() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_transferred_over_long_round_trips() {
-    crate::machine::run_in(crate::harness::IDLE);
+    testkit::machine::run_in(crate::harness::IDLE);
     let (mesh, _relays) = distant_mesh(Options::default()).await;
     let leader = mesh.leader().await;
     let (old, new) = (mesh.node(leader), mesh.node((leader + 1) % 3));
@@ -144,7 +145,7 @@ async fn mesh_on_slow_disks(size: usize) -> Mesh {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_disks_cause_no_election_and_fail_no_request() {
-    crate::machine::run_in(crate::harness::IDLE);
+    testkit::machine::run_in(crate::harness::IDLE);
     let mesh = mesh_on_slow_disks(3).await;
     let leader = mesh.leader_node().await;
     let term = leader.store.status().term;

@@ -4,8 +4,9 @@ use store_mvcc::{
     Command, GrantOp, Image, KeepAliveOp, Outcome, Proposal, PutOp, Response, TickOp,
 };
 use store_raft::SnapshotLimits;
+use testkit::until;
 
-use crate::harness::{Mesh, Options, until};
+use crate::harness::{Mesh, Options};
 use crate::restart::restart_gracefully;
 
 fn frequent_snapshots() -> Options {

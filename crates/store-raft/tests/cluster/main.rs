@@ -30,9 +30,6 @@ mod latency;
 #[cfg(test)]
 mod leases;
 #[cfg(test)]
-#[path = "../../../../tests/integration/harness/machine.rs"]
-mod machine;
-#[cfg(test)]
 mod peers;
 #[cfg(test)]
 mod relay;

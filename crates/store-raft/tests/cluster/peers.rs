@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use store_raft::{Member, Role};
+use testkit::until;
 
-use crate::harness::{MESH, Mesh, Node, Options, id_of, until};
+use crate::harness::{MESH, Mesh, Node, Options, id_of};
 use crate::relay::{Flow, Relay};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,7 +68,7 @@ async fn traffic_and_failures_are_counted_for_each_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_follower_cannot_depose_the_leader() {
-    crate::machine::run_in(crate::harness::IDLE);
+    testkit::machine::run_in(crate::harness::IDLE);
     let mut mesh = Mesh::form(3, Options::default()).await;
     mesh.put("a", "1").await;
     mesh.settle().await;

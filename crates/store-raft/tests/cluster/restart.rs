@@ -3,8 +3,9 @@
 use std::fs;
 
 use store_raft::{RecoverySource, SnapshotLimits};
+use testkit::until;
 
-use crate::harness::{Mesh, Options, until};
+use crate::harness::{Mesh, Options};
 
 fn frequent_snapshots() -> Options {
     let snapshots = SnapshotLimits {

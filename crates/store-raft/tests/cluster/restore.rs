@@ -6,9 +6,10 @@ use store_disk::DataDir;
 use store_mvcc::{Command, GrantOp, Proposal, PutOp};
 use store_raft::{ProposeError, SurvivingState, restore};
 use tempfile::TempDir;
+use testkit::until;
 
 use crate::files::Files;
-use crate::harness::{Mesh, Node, Options, until};
+use crate::harness::{Mesh, Node, Options};
 
 /// A temporary directory with the original node in `old` and the restored node in `new`.
 struct Dirs {

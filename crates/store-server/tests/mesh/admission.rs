@@ -10,10 +10,11 @@ use store_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Proposal, PutOp};
 use store_server::{LeaderDeadline, Limits};
+use testkit::until;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, delete, put, until};
+use crate::harness::{Mesh, delete, put};
 
 const WEB: &str = "/skein/config/default/Cluster/web";
 

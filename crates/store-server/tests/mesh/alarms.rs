@@ -7,9 +7,10 @@ use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use store_api::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, LeaseGrantRequest, StatusRequest,
 };
+use testkit::until;
 use tonic::Status;
 
-use crate::harness::{Mesh, Node, delete, get, put, until};
+use crate::harness::{Mesh, Node, delete, get, put};
 
 async fn alarm(node: &Node, action: AlarmAction, alarm: AlarmMember) -> Vec<AlarmMember> {
     let request = AlarmRequest {

@@ -27,11 +27,12 @@ use store_api::v3lockpb::{LockRequest, UnlockRequest};
 use store_api::verdict::Proposed;
 use store_client::prefix_end;
 use store_server::Limits;
+use testkit::until;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::harness::{Mesh, Node, delete, get, put, until};
+use crate::harness::{Mesh, Node, delete, get, put};
 
 /// A user name and password.
 #[derive(Clone, Copy)]

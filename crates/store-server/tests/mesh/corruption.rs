@@ -10,9 +10,10 @@ use store_api::etcdserverpb::{
 };
 use store_api::verdict::Proposed;
 use store_disk::{CorruptionMarker, DataDir};
+use testkit::until;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, Node, get, put, until};
+use crate::harness::{Mesh, Node, get, put};
 
 /// Node 0 of three restarts with a corruption marker, while the others are down and cannot repair
 /// it.

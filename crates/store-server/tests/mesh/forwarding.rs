@@ -1,25 +1,25 @@
 //! Every node serves requests: followers forward writes, and report whether a failed one was
 //! proposed.
 
-use futures_util::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use model::ConfigRevision;
-use store_api::errors;
 use store_api::etcdserverpb::{MemberListRequest, RangeRequest, RequestOp, TxnRequest, request_op};
-use store_api::skeinpb as pb;
 use store_api::skeinpb::forward_client::ForwardClient;
 use store_api::verdict::Proposed;
+use store_api::{errors, skeinpb as pb};
 use store_client::ClientError;
 use store_mvcc::{Caller, Command, Proposal, PutOp};
 use store_server::{LeaderDeadline, Limits, Writer};
+use testkit::until;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Mesh, get, put, until};
+use crate::harness::{Mesh, get, put};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_on_any_node_is_immediately_readable_on_every_node() {

@@ -1,7 +1,6 @@
 //! Starts and kills nodes, with fake admission and gossip.
 
 use std::collections::HashMap;
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,9 +21,10 @@ use store_server::{
     NodeDescription, StoreServer, request_rejoin,
 };
 use tempfile::TempDir;
+use testkit::until;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response};
 
@@ -522,20 +522,5 @@ pub(crate) fn delete(key: &str) -> DeleteRangeRequest {
     DeleteRangeRequest {
         key: key.to_owned().into(),
         ..Default::default()
-    }
-}
-
-/// Polls until `check` returns `Some`.
-pub(crate) async fn until<T, F>(what: &str, mut check: impl FnMut() -> F) -> T
-where
-    F: Future<Output = Option<T>>,
-{
-    let start = Instant::now();
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        sleep(Duration::from_millis(10)).await;
     }
 }

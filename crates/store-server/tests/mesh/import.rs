@@ -10,13 +10,15 @@ use store_api::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest,
 };
 use store_api::importpb::import_client::ImportClient;
-use store_api::importpb::{self as pb, step::Action};
+use store_api::importpb::step::Action;
+use store_api::importpb::{self as pb};
 use store_api::mvccpb::{Event, KeyValue};
 use store_api::verdict::Proposed;
 use store_server::{HistoryLimits, Limits, import_warning};
+use testkit::until;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, Node, NodeSettings, get, put, until};
+use crate::harness::{Mesh, Node, NodeSettings, get, put};
 use crate::watching::{next, watch};
 
 const SESSION: u64 = 7;

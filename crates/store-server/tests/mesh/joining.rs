@@ -4,8 +4,9 @@
 use model::{MeshId, Version};
 use store_raft::Member;
 use store_server::{JoinError, MemberState, request_join, request_rejoin};
+use testkit::until;
 
-use crate::harness::{MESH, Mesh, get, put, until};
+use crate::harness::{MESH, Mesh, get, put};
 
 async fn voters(mesh: &Mesh, expected: &[u64]) {
     let mut expected = expected.to_vec();

@@ -10,12 +10,13 @@ use store_api::etcdserverpb::*;
 use store_api::verdict::Proposed;
 use store_client::ClientError;
 use store_server::Limits;
+use testkit::until;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Mesh, Node, get, put, until};
+use crate::harness::{Mesh, Node, get, put};
 
 fn lease(node: &Node) -> LeaseClient<Channel> {
     LeaseClient::new(node.channel())

@@ -15,9 +15,10 @@ use store_api::etcdserverpb::{
 };
 use store_mvcc::{Caller, Command, PutOp};
 use store_server::{HistoryLimits, Limits};
+use testkit::until;
 use tonic::Status;
 
-use crate::harness::{Mesh, Node, delete, get, put, until};
+use crate::harness::{Mesh, Node, delete, get, put};
 
 fn assert_same(got: &Status, expected: &Status) {
     assert_eq!(

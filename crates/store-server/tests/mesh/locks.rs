@@ -11,11 +11,12 @@ use store_api::v3electionpb::election_client::ElectionClient;
 use store_api::v3electionpb::*;
 use store_api::v3lockpb::lock_client::LockClient;
 use store_api::v3lockpb::{LockRequest, UnlockRequest};
+use testkit::until;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::harness::{Mesh, Node, delete, put, until};
+use crate::harness::{Mesh, Node, delete, put};
 
 fn lock(node: &Node) -> LockClient<Channel> {
     LockClient::new(node.channel())

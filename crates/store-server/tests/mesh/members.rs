@@ -8,10 +8,11 @@ use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::*;
 use store_raft::Role;
 use store_server::{Limits, MemberState};
+use testkit::until;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, get, put, until};
+use crate::harness::{Mesh, get, put};
 
 fn cluster(mesh: &Mesh, index: usize) -> ClusterClient<Channel> {
     ClusterClient::new(mesh.node(index).channel())

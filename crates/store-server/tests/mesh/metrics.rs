@@ -2,8 +2,9 @@
 
 use prost::Message;
 use store_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use testkit::until;
 
-use crate::harness::{Mesh, get, put, until};
+use crate::harness::{Mesh, get, put};
 use crate::limits::metrics;
 use crate::watching::{next, watch};
 

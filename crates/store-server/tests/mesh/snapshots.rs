@@ -5,10 +5,11 @@ use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use store_api::etcdserverpb::*;
 use store_raft::read_archive;
+use testkit::until;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use crate::harness::{Mesh, Node, put, until};
+use crate::harness::{Mesh, Node, put};
 
 /// MiB of data: more than all windows and buffers on the way can hold.
 const LARGE: usize = 12;

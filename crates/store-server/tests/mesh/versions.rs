@@ -9,9 +9,10 @@ use store_disk::DataDir;
 use store_mvcc::{AgreedVersion, Caller, Command, SetVersionOp};
 use store_raft::{StartError, Store, StoreConfig};
 use store_server::{JoinError, request_join};
+use testkit::until;
 use tonic::{Code, Status};
 
-use crate::harness::{Mesh, Node, NodeSettings, put, until};
+use crate::harness::{Mesh, Node, NodeSettings, put};
 
 fn v(minor: u16) -> Version {
     Version { major: 0, minor }

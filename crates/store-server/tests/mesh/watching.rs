@@ -7,13 +7,14 @@ use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use testkit::until;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_stream::StreamExt;
 use tonic::transport::Endpoint;
 use tonic::{Code, Streaming};
 
-use crate::harness::{Mesh, Node, put, until};
+use crate::harness::{Mesh, Node, put};
 use crate::limits::metrics;
 
 fn all(start_revision: i64) -> WatchCreateRequest {

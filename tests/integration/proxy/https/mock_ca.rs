@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use parking_lot::{Mutex, MutexGuard};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PublicKeyData,
     SignatureAlgorithm, date_time_ymd,
@@ -93,7 +94,7 @@ impl MockCa {
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                if shared.lock().is_ok_and(|state| state.is_stopped) {
+                if shared.lock().is_stopped {
                     break;
                 }
                 // A node may be killed in the middle of a request.
@@ -104,7 +105,7 @@ impl MockCa {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("the CA has not panicked")
+        self.state.lock()
     }
 
     pub(super) fn directory(&self) -> String {
@@ -118,9 +119,7 @@ impl MockCa {
 
 impl Drop for MockCa {
     fn drop(&mut self) {
-        if let Ok(mut state) = self.state.lock() {
-            state.is_stopped = true;
-        }
+        self.state.lock().is_stopped = true;
         // Wakes the thread.
         let _ = TcpStream::connect(self.address);
     }
@@ -142,7 +141,7 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
     let jws: Value = serde_json::from_slice(&body).unwrap_or_default();
     let part = |name| serde_json::from_slice(&decode(&jws[name])).unwrap_or_default();
     let path = head.split(' ').nth(1).expect("a path");
-    let mut state = state.lock().expect("the test has not panicked");
+    let mut state = state.lock();
     let Reply {
         status,
         header,

@@ -2,7 +2,9 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::{PLAIN, files, forms, holds};
 use crate::harness::{Mesh, SecureMesh, get, until};
@@ -24,7 +26,7 @@ fn recorder() -> (SocketAddr, Arc<Mutex<String>>) {
             while !head.ends_with("\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
                 head.push(byte[0].into());
             }
-            requests.lock().expect("not poisoned").push_str(&head);
+            requests.lock().push_str(&head);
             let body = if head.starts_with("GET") {
                 head.as_str()
             } else {
@@ -78,10 +80,7 @@ fn values_are_used_changed_resealed_and_restored_without_a_leak() {
     shown += &create("token=-", SECOND).ok().stdout;
     until("the collector gets the token", || {
         wait_until_sent(&mesh, SECOND);
-        requests
-            .lock()
-            .expect("not poisoned")
-            .contains(&format!("x-key: {SECOND}\r\n"))
+        requests.lock().contains(&format!("x-key: {SECOND}\r\n"))
     });
 
     // Only a real write reveals that a value is the stored one.

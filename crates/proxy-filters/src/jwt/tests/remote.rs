@@ -79,15 +79,8 @@ fn key(id: &str) -> (Signer, String) {
     (signer, token)
 }
 
-async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
-    let polling = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), polling)
-        .await
-        .unwrap();
+async fn eventually(condition: impl AsyncFnMut() -> bool) {
+    testkit::Wait::LONG.until("the key set", condition).await;
 }
 
 fn saved_file(cache_dir: &Path) -> Option<PathBuf> {

@@ -86,7 +86,7 @@ async fn spans_go_to_a_new_collector_while_the_old_one_hangs() {
     let direct = with_host("routes: [{ respond: { status: 200 } }]");
     let mut gateway = Gateway::start(&traced(&old, "", &direct)).await;
     gateway.get(Protocol::Http1, "/old", &[]).await.assert_ok();
-    crate::harness::eventually("an export", || old.requests().len() == 1).await;
+    testkit::eventually("an export", || old.requests().len() == 1).await;
 
     gateway.apply(&traced(&new, "", &direct)).await;
     gateway.get(Protocol::Http1, "/new", &[]).await.assert_ok();

@@ -14,6 +14,7 @@ use proxy_config::compiled::{
 };
 use proxy_server::{Callers, HostedInstance, Identified, ProxyOptions, ServiceOptions};
 use socket2::SockRef;
+use testkit::eventually;
 use tls::service::testing::TestCa;
 use tls::service::{ServiceCertificates, ServiceId};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -22,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::harness::{
-    Backend, Client, Response, TIMEOUT, TestProxy, eventually, fresh_address, read_request,
+    Backend, Client, Response, TIMEOUT, TestProxy, fresh_address, read_request,
     wait_for_backpressure,
 };
 

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use proxy_server::ProxyOptions;
+use testkit::eventually;
 use tokio::io::{AsyncWriteExt as _, BufStream};
 use tokio::net::TcpStream;
 
-use crate::harness::{Backend, TestProxy, config, eventually};
+use crate::harness::{Backend, TestProxy, config};
 use crate::http2::{
     ACK, Client, DATA, END_HEADERS, END_STREAM, Frame, GET, GOAWAY, HEADERS, RST_STREAM, Raw,
     SETTINGS, WINDOW_UPDATE, block, cancel, read_all, read_response, request_to,

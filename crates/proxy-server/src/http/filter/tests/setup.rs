@@ -5,7 +5,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -21,7 +20,6 @@ use proxy_config::compiled::TargetNode;
 use proxy_config::{compile, parse_documents};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 
 use crate::{ProxyOptions, ProxyServer};
 
@@ -122,12 +120,7 @@ pub(super) async fn for_each_pairing(test: impl AsyncFn(Setup)) {
 }
 
 pub(super) async fn eventually(is_done: impl Fn() -> bool) {
-    let polling = async {
-        while !is_done() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(Duration::from_secs(10), polling).await.unwrap();
+    testkit::eventually("the filter", is_done).await;
 }
 
 impl Setup {

@@ -4,14 +4,16 @@
 //! thread ends. Waiting tests have no priority, but each occupies one of the test threads.
 
 use std::cell::RefCell;
-use std::sync::{Condvar, Mutex};
+
+use parking_lot::{Condvar, Mutex};
 
 /// Tests that may run beside each other, and beside no other test.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Group {
-    pub(crate) name: &'static str,
+pub struct Group {
+    /// Distinguishes groups with the same limit.
+    pub name: &'static str,
     /// How many of them may run at once.
-    pub(crate) limit: usize,
+    pub limit: usize,
 }
 
 const SHARED: Group = Group {
@@ -35,14 +37,14 @@ struct Claim(Group);
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        RUNNING.lock().unwrap().pop();
+        RUNNING.lock().pop();
         RELEASED.notify_all();
     }
 }
 
 /// Waits until only tests of `group` run, and keeps others from starting. Call it first, and start
 /// nodes only from the test's own thread.
-pub(crate) fn run_in(group: Group) {
+pub fn run_in(group: Group) {
     let is_busy = |running: &mut Vec<Group>| {
         running.len() >= group.limit || running.iter().any(|other| *other != group)
     };
@@ -51,20 +53,22 @@ pub(crate) fn run_in(group: Group) {
     }
     // With their earlier claims, two tests could wait for each other.
     release();
-    let running = RELEASED.wait_while(RUNNING.lock().unwrap(), is_busy);
-    running.unwrap().push(group);
+    let mut running = RUNNING.lock();
+    RELEASED.wait_while(&mut running, is_busy);
+    running.push(group);
+    drop(running);
     CLAIM.set(Some(Claim(group)));
 }
 
 /// Ends this test's claim early. For a test that does little but wait from here on, and would hold up
 /// the tests that run alone.
-pub(crate) fn release() {
+pub fn release() {
     CLAIM.set(None);
 }
 
 /// Joins the ordinary tests, unless this one has a group. The harness calls it before it starts
 /// anything.
-pub(crate) fn share() {
+pub fn share() {
     if CLAIM.with_borrow(Option::is_none) {
         run_in(SHARED);
     }
@@ -72,6 +76,6 @@ pub(crate) fn share() {
 
 /// Like [`run_in`], without any other test. For a test that a short stall would fail, such as one
 /// that asserts that no timeout expires.
-pub(crate) fn run_alone() {
+pub fn run_alone() {
     run_in(ALONE);
 }

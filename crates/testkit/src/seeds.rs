@@ -5,7 +5,7 @@ use std::path::Path;
 type Target = fn(&[u8]);
 
 /// Runs every target on its seeds. Each file name is printed first, to identify a failing input.
-pub(crate) fn replay(targets: &[(&str, Target)]) {
+pub fn replay_seeds(targets: &[(&str, Target)]) {
     let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/seeds");
     for (name, run) in targets {
         let files = std::fs::read_dir(seeds.join(name)).expect("each target has a seed directory");

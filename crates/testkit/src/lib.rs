@@ -1,0 +1,17 @@
+//! Support for the tests of every crate: waiting for a condition, sharing the machine, a CA, and
+//! replaying fuzz seeds.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "test support fails by panicking"
+)]
+
+mod ca;
+pub mod machine;
+mod seeds;
+mod wait;
+
+pub use ca::{Ca, Issued, expire};
+pub use seeds::replay_seeds;
+pub use wait::{Wait, eventually, until};
