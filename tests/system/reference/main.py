@@ -7,6 +7,7 @@
 # needs: openssl pebble named python:aioquic=pip:aioquic==1.*
 # takes: 4m
 # timeout: 15m
+# alone: its steady clients overload a debug build that gets less than a core
 """Runs the reference deployment. README.md describes it."""
 
 import argparse

@@ -7,4 +7,5 @@
 # needs: openssl pebble named python:aioquic=pip:aioquic==1.*
 # takes: 35m
 # timeout: 45m
+# alone: its steady clients overload a debug build that gets less than a core
 exec "$(dirname "$0")/main.py" --soak "$@"
