@@ -10,6 +10,7 @@ nodes, because no single mesh exports them all.
 """
 
 import argparse
+import functools
 import json
 import re
 from collections import defaultdict
@@ -32,6 +33,12 @@ def listed_flags(text: str) -> set[str]:
     return {flag + ("=" if value else "") for *flags, value in rows for flag in flags if flag}
 
 
+@functools.cache
+def help_text(host: Host, command: str) -> str:
+    return host.run(*command.split(), "--help")
+
+
+@functools.cache
 def accepts(host: Host, command: str, flag: str) -> bool:
     """Asks the parser, since --help may hide a flag. The command never runs."""
     done = host.attempt(*command.split(), flag.rstrip("="), "--help")
@@ -41,7 +48,7 @@ def accepts(host: Host, command: str, flag: str) -> bool:
 
 
 def commands(host: Host, command: str = "skein") -> Iterator[Offer]:
-    text = host.run(*command.split(), "--help")
+    text = help_text(host, command)
     flags = listed_flags(text)
     # Aliases, which the descriptions mention.
     flags |= accepted(host, command, " ".join(re.findall(r"\[alias(?:es)?: (.*?)\]", text)), flags)
@@ -110,7 +117,7 @@ def compare(host: Host, path: Path) -> None:
     recorded = {(place, item) for places, items in lines for place in places.split(", ") for item in items.split()}
     offered = {*config_fields(host), *metrics(ROOT / "docs")}
     for command in {place for place, _ in recorded if place.startswith("skein")}:
-        listed = listed_flags(host.run(*command.split(), "--help"))
+        listed = listed_flags(help_text(host, command))
         flags = (flag for place, flag in recorded if place == command)
         offered |= {(command, flag) for flag in flags if flag in listed or accepts(host, command, flag)}
     missing = "".join(f"\n  {place}: {item}" for place, item in sorted(recorded - offered))
