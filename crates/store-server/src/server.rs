@@ -3,6 +3,7 @@
 //! Nothing is spawned here: the node runs the tasks and serves the services.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use lifecycle::Shutdown;
@@ -332,16 +333,18 @@ impl StoreServer {
     }
 
     /// The task that delivers changes to watchers until the store or the node stops.
-    pub fn watch_task(&self) -> impl Future<Output = ()> + Send + 'static {
+    ///
+    /// It is boxed, so that this crate compiles it with full optimisation, whichever crate spawns it.
+    pub fn watch_task(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let reset = reset_on_corruption(self.store.clone(), self.hub.clone());
         let leader_wait = require_leader::grace_period(self.store.timings());
         let hub = self.hub.clone().run(leader_wait);
-        async move {
+        Box::pin(async move {
             tokio::select! {
                 () = hub => {}
                 () = reset => {}
             }
-        }
+        })
     }
 
     /// The task that advances the lease clock while this node is the leader.

@@ -51,9 +51,35 @@ pub fn run(
     options: &Options,
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
+    run_boxed(Box::new(command), options, output)
+}
+
+/// A command without its type, so that the code around it is compiled once.
+trait BoxedCommand {
+    fn start<'a>(self: Box<Self>, session: &'a Session, output: &'a mut Output<'_>) -> Running<'a>
+    where
+        Self: 'a;
+}
+
+impl<C: MeshCommand> BoxedCommand for C {
+    fn start<'a>(self: Box<Self>, session: &'a Session, output: &'a mut Output<'_>) -> Running<'a>
+    where
+        Self: 'a,
+    {
+        Box::pin(self.run(session, output))
+    }
+}
+
+type Running<'a> = Pin<Box<dyn Future<Output = Result<(), CommandError>> + 'a>>;
+
+fn run_boxed(
+    command: Box<dyn BoxedCommand + '_>,
+    options: &Options,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
     block_on(Box::pin(async {
         let session = Session::resolve(options).await?;
-        let result = command.run(&session, output).await;
+        let result = command.start(&session, output).await;
         session.report_failover(output);
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
