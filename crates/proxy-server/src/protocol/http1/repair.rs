@@ -57,13 +57,13 @@ fn fields(section: &[u8]) -> Vec<u8> {
 }
 
 /// Like [`fields`], without those that have an invalid name. The body is complete by now, and a
-/// recipient may discard trailers (RFC 9112, 7.1.2). A line without a colon stays invalid, because
-/// it may be the start of another response.
+/// recipient may discard trailers (RFC 9112, 7.1.2). A status line, or any line without a colon, stays
+/// invalid, because it may be the start of another response.
 pub(super) fn trailers(section: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(section.len());
     for line in fields(section).split_inclusive(|byte| *byte == b'\n') {
         let is_misnamed = memchr::memchr(b':', line).is_some_and(|end| !is_token(&line[..end]));
-        if !is_misnamed || line.trim_ascii_end().contains(&b'\r') {
+        if !is_misnamed || line.starts_with(b"HTTP/") || line.trim_ascii_end().contains(&b'\r') {
             out.extend_from_slice(line);
         }
     }

@@ -109,7 +109,7 @@ mod tests {
             write_trailers(&mut out, trailers.as_ref());
             assert_eq!(out, b"0\r\nx-sum: 1\r\n\r\n", "{line:?}");
         }
-        for line in ["HTTP/1.1 200 OK", "x a: b\rc: d"] {
+        for line in ["HTTP/1.1 200 OK", "HTTP/1.1 500 Error: x", "x a: b\rc: d"] {
             assert!(parse(line, LineEnds::Lenient).is_err(), "{line:?}");
         }
     }
