@@ -280,7 +280,6 @@ async fn cancelled_calls_release_their_window_and_memory() {
 async fn an_early_response_waits_for_a_body_of_declared_length() {
     let (_served, stream) = served(200);
     let mut client = connect(stream).await;
-    let started = Instant::now();
     let [mut unread, mut echoed, stalled] = ["/hello", "/echo", "/hello"].map(|path| {
         let mut head = request(path);
         head.headers_mut().insert("content-length", 2.into());
@@ -288,12 +287,12 @@ async fn an_early_response_waits_for_a_body_of_declared_length() {
     });
     // The server handles this call after the others.
     assert_eq!(call(&mut client, "/hello").await.unwrap(), "hello");
+    assert!((&mut unread.0).now_or_never().is_none());
     unread.1.send_data("hi".into(), true).unwrap();
     echoed.1.send_data("hi".into(), true).unwrap();
     assert_eq!(text(unread.0).await.unwrap(), "hello");
     assert_eq!(text(echoed.0).await.unwrap(), "hi");
     assert_eq!(text(stalled.0).await.unwrap(), "hello");
-    assert!(started.elapsed() >= Duration::from_secs(1));
 }
 
 #[tokio::test]
