@@ -153,7 +153,7 @@ export interface CallRow {
   would_deny_per_second: number; would_deny: number; would_deny_by: string | null;
 }
 
-// `skein ui` builds this view, in `cmd/inspect/ui/keys.rs`.
+// `skein ui` builds this view, in `cli-observe/src/ui/keys.rs`.
 export interface Keys extends View { path: KeyName[]; listing?: KeyListing; key?: Key }
 export interface KeyName { label: string; text: string | null; base64: string }
 export interface KeyListing { count: number; rows: KeyRow[]; next_base64: string | null }

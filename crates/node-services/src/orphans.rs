@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::ids::lease_id;
 
-/// The wait after a sweep that failed.
+/// How often the leader checks for a sweep that is still due.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sweeps after each removal while this server leads. Never returns.
