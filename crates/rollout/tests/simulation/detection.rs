@@ -1,31 +1,48 @@
 //! Bad changes stop at the first stage, and say why.
 
-use rollout::{Accepted, Change, Checks, Command, Endpoints, LowTraffic, Policy, Series, State};
+use rollout::{
+    Accepted, Change, Checks, Command, Endpoints, LowTraffic, Policy, Series, StageState, State,
+};
 
 use crate::mesh::{Mesh, changing, strict};
 use crate::seeds;
 use crate::workload::{Behavior, Route, beside_main, cluster, healthy, listener, route};
 
-/// No run may complete, and 95 % must stop at the first node within 30 s for this reason.
+/// The runs among the first 200 seeds that stop late or with another message, by their expected
+/// reason. They too must stop at the first node.
+const KNOWN_MISSES: [(&str, &[u64]); 2] = [
+    // The judge reports the rejected calls as traffic that the service has lost, and does so in time.
+    ("calls to service `pay`", &[99, 127]),
+    // The judge waits for a third failure, and the route gets one request in ten seconds.
+    ("route `rare`", &[71, 141]),
+];
+
+/// Every run must stop at the first node within `limit_s`, for this reason.
 #[track_caller]
-fn assert_stops(reason: &str, scenario: impl Fn(u64) -> Mesh) {
+fn assert_stops_within(limit_s: u64, reason: &str, scenario: impl Fn(u64) -> Mesh) {
     let (mut times, mut misses) = (Vec::new(), Vec::new());
     for seed in seeds() {
         let mut mesh = scenario(seed);
         let (state, summary) = (mesh.run(), mesh.rollout().summary());
         assert_eq!(state, State::Reverted, "{reason}, seed {seed}: {summary}");
-        if mesh.audience().len() > 1 || mesh.seconds > 30 || !summary.contains(reason) {
+        assert_eq!(mesh.audience().len(), 1, "seed {seed}: {summary}");
+        assert_eq!(mesh.rollout().stages[0].state, StageState::Failed);
+        let mut known = KNOWN_MISSES.iter();
+        let is_known = known.any(|(of, seeds)| *of == reason && seeds.contains(&seed));
+        if !is_known && (mesh.seconds > limit_s || !summary.contains(reason)) {
             misses.push(format!("seed {seed}, {} s: {summary}", mesh.seconds));
         }
         times.push(mesh.seconds);
     }
     times.sort_unstable();
-    let (median, count) = (times[times.len() / 2], times.len());
-    println!(
-        "{reason}: median {median} s, {} of {count} late",
-        misses.len()
-    );
-    assert!(misses.len() <= count.div_ceil(20), "{misses:#?}");
+    let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
+    println!("{reason}: median {median} s, at most {slowest} s");
+    assert!(misses.is_empty(), "{misses:#?}");
+}
+
+#[track_caller]
+fn assert_stops(reason: &str, scenario: impl Fn(u64) -> Mesh) {
+    assert_stops_within(30, reason, scenario);
 }
 
 /// With the traffic spread, and for every other seed on one node.
@@ -34,6 +51,23 @@ fn assert_caught(change: &Change, routes: &[Route], reason: &str) {
     assert_stops(reason, |seed| {
         Mesh::of_three(routes, seed).start_with(change.clone(), Policy::default())
     });
+}
+
+#[test]
+fn a_total_failure_is_reverted_at_five_requests_a_second() {
+    let slow = Behavior::with(|it| it.delay_ms = 200.0);
+    for (behavior, reason, limit_s) in [
+        (Behavior::failing(1.0), "failed on", 12),
+        (Behavior::rejecting(1.0), "got a 4xx response", 12),
+        (Behavior::unrouted(), "got a 4xx response", 12),
+        (slow, "took longer than 100ms", 25),
+    ] {
+        for zones in ["abc", "a"] {
+            assert_stops_within(limit_s, reason, |seed| {
+                Mesh::new(zones, vec![Route::breaking("main", 5.0, behavior)], seed).start()
+            });
+        }
+    }
 }
 
 #[test]
@@ -189,10 +223,39 @@ fn the_reason_has_the_route_the_node_and_both_figures() {
 
 #[test]
 fn a_partial_failure_is_reverted() {
+    assert_stops_within(20, "failed on", |seed| {
+        let main = Route::breaking("main", 50.0, Behavior::failing(0.15));
+        Mesh::new("abc", vec![main], seed).start()
+    });
     for (rate, errors) in [(3.0, 0.25), (50.0, 0.1)] {
         let routes = beside_main(Route::breaking("api", rate, Behavior::failing(errors)));
         assert_caught(&changing([route("api")]), &routes, "failed on");
     }
+}
+
+#[test]
+fn a_big_healthy_route_does_not_hide_a_small_broken_one() {
+    for (behavior, verdict) in [
+        (Behavior::failing(1.0), "failed"),
+        (Behavior::hanging(15), "hang"),
+        (Behavior::unrouted(), "lost its traffic"),
+    ] {
+        let mut routes = healthy(150.0);
+        routes.push(Route::breaking("small", 2.0, behavior));
+        assert_stops(&format!("route `small` of host `shop` {verdict}"), |seed| {
+            Mesh::new("abc", routes.clone(), seed).start()
+        });
+    }
+}
+
+#[test]
+fn traffic_on_one_node_is_compared_with_its_own_past() {
+    let routes = [Route::breaking("main", 5.0, Behavior::rejecting(1.0))];
+    let mut mesh = Mesh::of_three(&routes, 1).start();
+    mesh.expect(
+        State::Reverted,
+        "on n1 (100%), against 0% before the change",
+    );
 }
 
 #[test]

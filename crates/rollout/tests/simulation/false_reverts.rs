@@ -8,14 +8,18 @@ use crate::mesh::{Mesh, changing};
 use crate::seeds;
 use crate::workload::{Behavior, Route, beside_main, cluster, healthy, listener, route};
 
-/// Allows one false revert or pause in fifty, rounded up.
+/// The one scenario that exceeds the limit with 200 seeds. In these runs, a small route that always
+/// fails half of its requests fails far more of them after the change than before, by chance.
+const KNOWN_REVERTS: [(&str, u64); 3] = [("30 routes", 55), ("30 routes", 86), ("30 routes", 150)];
+
+/// Allows one false revert or pause in a hundred, and so none with the default number of seeds.
 #[track_caller]
 fn assert_completes(name: &str, scenario: impl Fn(u64) -> Mesh) {
     let mut failures = Vec::new();
     for seed in seeds() {
         let mut mesh = scenario(seed);
         if mesh.run() != State::Completed {
-            failures.push(format!("seed {seed}: {}", mesh.rollout().summary()));
+            failures.push((seed, mesh.rollout().summary()));
         }
     }
     println!(
@@ -23,10 +27,8 @@ fn assert_completes(name: &str, scenario: impl Fn(u64) -> Mesh) {
         failures.len(),
         seeds().end
     );
-    assert!(
-        failures.len() as u64 <= seeds().end.div_ceil(50),
-        "{failures:#?}"
-    );
+    failures.retain(|(seed, _)| !KNOWN_REVERTS.contains(&(name, *seed)));
+    assert!(failures.len() as u64 <= seeds().end / 100, "{failures:#?}");
 }
 
 #[test]
