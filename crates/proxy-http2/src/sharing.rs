@@ -46,7 +46,6 @@ impl Sharing for OneThread {
 impl Sharing for AnyThread {
     #[inline]
     fn state(&self) -> impl DerefMut<Target = State> {
-        // Handles are still dropped after a panic.
         self.0.lock()
     }
 }

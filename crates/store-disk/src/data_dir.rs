@@ -247,7 +247,6 @@ impl DataDir {
     }
 
     fn metadata(&self) -> MutexGuard<'_, Metadata> {
-        // The metadata is updated only after its file, so it is consistent even after a panic.
         self.inner.metadata.lock()
     }
 }

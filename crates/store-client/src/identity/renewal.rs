@@ -1,6 +1,7 @@
 //! The credentials of a login or a node, and their renewal while a client uses them.
 
 use std::collections::BTreeSet;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,10 @@ pub struct Identity {
     /// Notified at each TLS handshake of the dialer.
     handshake: Arc<Notify>,
 }
+
+// Callers of 0.3 may rely on these, which parking_lot's locks do not provide.
+impl UnwindSafe for Identity {}
+impl RefUnwindSafe for Identity {}
 
 impl Identity {
     /// Reads `dir`. `endpoints` may be empty, and `timeout` limits each renewal.

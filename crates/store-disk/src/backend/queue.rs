@@ -55,7 +55,6 @@ impl State {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics while it holds the lock.
         self.state.lock()
     }
 

@@ -162,7 +162,6 @@ impl Shared {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        // No operation panics halfway through an update: see `State::enqueue`.
         self.state.lock()
     }
 

@@ -117,7 +117,6 @@ impl Mailbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, Contents> {
-        // Every change is complete before anything that could panic.
         self.contents.lock()
     }
 }
