@@ -90,8 +90,6 @@ mod change {
 }
 
 mod identity {
-    use std::hash::Hash;
-
     use control_api::identity::*;
 
     messages! {
