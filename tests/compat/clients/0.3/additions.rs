@@ -22,6 +22,8 @@ fn reexports() {
     let _: Option<tls::Dialer> = None::<store_client::Dialer>;
     let _: Option<tonic::Code> = None::<store_client::Code>;
     let _: Option<tonic::Status> = None::<store_client::Status>;
+    #[allow(unused_qualifications)]
+    let _: Option<tonic::Status> = None::<store_client::tonic::Status>;
 }
 
 fn invalid_variable() -> Option<&'static str> {
