@@ -2,12 +2,13 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::time::Instant;
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::harness::{Connection, Mesh, Node, send_raw, until};
+use crate::harness::{Connection, Mesh, Node, WAIT_TIMEOUT, send_raw, until};
 
 const GUIDE: &str = include_str!("../../../docs/traffic/filters.md");
 const ORIGIN: &str = "origin: https://app.example.com\r\n";
@@ -109,11 +110,18 @@ fn the_example_of_the_filter_guide_works_on_every_node() {
     // The fault's replies are the quickest that count against the limit.
     let request = format!("GET /chaos HTTP/1.1\r\nhost: api.example.com\r\n{authorization}\r\n");
     let mut connection = Connection::open(mesh.nodes[0].address(8080)).unwrap();
-    until("the rate limit rejects a request", || {
+    // Unlike `until`, this does not pause, which would let the bucket refill.
+    let (deadline, mut is_rejected) = (Instant::now() + WAIT_TIMEOUT, false);
+    while !is_rejected {
+        assert!(
+            Instant::now() < deadline,
+            "the rate limit rejects no request"
+        );
         connection.send(request.repeat(100).as_bytes()).unwrap();
         let responses: Vec<_> = (0..100)
             .map(|_| connection.read_response().unwrap())
             .collect();
-        (responses.iter()).any(|it| it.status == 429 && it.header("retry-after").is_some())
-    });
+        is_rejected =
+            (responses.iter()).any(|it| it.status == 429 && it.header("retry-after").is_some());
+    }
 }

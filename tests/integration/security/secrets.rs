@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Authority, Mesh, Pair, get, request, skein, until};
+use crate::harness::{Authority, Mesh, Pair, get, request, run_alone, skein, until};
 
 const SECURE: u16 = 8443;
 const PLAIN: u16 = 8080;
@@ -149,6 +149,8 @@ fn channels_mentioning_secret(mesh: &Mesh, file: &str, renewed: &str) -> Vec<Cha
 
 #[test]
 fn a_private_key_never_leaks() {
+    // With trace logs, nodes that get only a part of a core miss their election timeouts.
+    run_alone();
     let mut mesh = Mesh::prepare(3);
     for node in &mut mesh.nodes {
         node.start_after("export SKEIN_LOG=trace");
