@@ -111,9 +111,7 @@ impl Report for ValidateReport {
 
 /// Writes the JSON Schema of all kinds.
 pub(crate) fn write_schema(output: &mut Output<'_>) -> Result<(), CommandError> {
-    let schema = serde_json::to_string_pretty(&proxy_config::json_schema())
-        .map_err(|error| CommandError::failed(format!("failed to encode the schema: {error}")))?;
-    output.raw(format!("{schema}\n").as_bytes())
+    output.raw(proxy_config::JSON_SCHEMA.as_bytes())
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validat
 pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::lenient::{decode_text, parse_put, parse_settings};
 pub use pipeline::parse::{parse_documents, parse_sources, parse_value};
-pub use pipeline::schema::json_schema;
+pub use pipeline::schema::{JSON_SCHEMA, json_schema};
 pub use pipeline::scope::{NodeSet, Reach, Scope, TrafficPart};
 pub use pipeline::selection::{NodeClass, Selection, SelectorTerms};
 pub use pipeline::set::{Change, ConfigSet};

@@ -8,7 +8,11 @@ use serde_json::{Map, Value, json};
 use crate::kind::Kind;
 use crate::kind::resource::{Metadata, SCHEMA};
 
-/// The JSON Schema (draft 2020-12) of one document.
+/// The text of [`json_schema`], which a test keeps current. The code that derives it is five times as
+/// large, so the product uses only this.
+pub static JSON_SCHEMA: &str = include_str!("../../../../config-examples/skein.schema.json");
+
+/// Derives the JSON Schema (draft 2020-12) of one document.
 pub fn json_schema() -> Value {
     let mut generator = SchemaGenerator::default();
     let kinds: Vec<Value> = Kind::ALL

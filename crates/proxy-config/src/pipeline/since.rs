@@ -17,7 +17,7 @@ use crate::diagnostic::Diagnostic;
 use crate::kind::Spec;
 use crate::kind::resource::ResourceId;
 use crate::pipeline::parse::parse_value;
-use crate::pipeline::schema::json_schema;
+use crate::pipeline::schema::JSON_SCHEMA;
 use crate::syntax::tree::json::parse_json;
 use crate::syntax::tree::{Node, Value};
 
@@ -39,7 +39,8 @@ struct Addition {
 
 /// Built on first use, which happens only in a mesh that has older nodes.
 static ADDITIONS: LazyLock<Vec<Addition>> = LazyLock::new(|| {
-    let mut all = additions(&json_schema());
+    let schema = serde_json::from_str(JSON_SCHEMA).expect("the embedded schema is JSON");
+    let mut all = additions(&schema);
     // A Cluster has the same type of probe, but not this value.
     all.push(Addition {
         kind: "Service".to_owned(),
