@@ -2,7 +2,6 @@
 //!
 //! All ports accept connections from the start. Calls that need the store fail until it is open.
 
-mod gate;
 mod guards;
 
 use std::sync::{Arc, OnceLock};
@@ -21,12 +20,11 @@ use control_api::identity::adoption_server::AdoptionServer;
 use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
-use futures_util::future::join_all;
-use gate::Gate;
 use lifecycle::{Executor, Shutdown, ShutdownTrigger, Tasks};
 use node_base::audit::record_calls;
 use node_base::net::certificates::Certificates;
-use node_base::net::sockets::Sockets;
+use node_base::net::gate::Gate;
+use node_base::net::sockets::{Sockets, serve_all};
 use node_base::state::info::NodeInfo;
 use node_base::state::store::StoreHandle;
 use node_config::admission::ConfigAdmission;
@@ -45,7 +43,6 @@ use parking_lot::MutexGuard;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use rpc::{MessageLimits, Protocols, Services};
-use store_raft::Store;
 use store_server::{MetricsText, NodeDescription, StoreServer};
 use telemetry::Registry;
 use tokio::net::TcpListener;
@@ -331,16 +328,15 @@ impl Ports {
     }
 
     /// Starts serving the store on the peer port.
-    pub fn open_to_peers(&self, store: &Store, server: &StoreServer) {
+    pub fn open_to_peers(&self, server: &StoreServer) {
         let info = Arc::clone(&self.api.info);
         let describe = Arc::new(move || NodeDescription {
             node: info.member(),
             is_bootstrapping: info.data_dir.commitment().is_some(),
         });
-        let services = Services::default()
-            .with(store.peer_service())
-            .with(self.api.reporters.peer_service())
-            .with(server.forward_service(describe, Arc::new(self.api.data_keys.clone())));
+        let services = server
+            .peer_services(describe, Arc::new(self.api.data_keys.clone()))
+            .with(self.api.reporters.peer_service());
         self.peer.open(Arc::new(services));
     }
 }
@@ -409,18 +405,6 @@ async fn serve_admin(admin: AdminServer, listener: TcpListener) {
         Ok(listener) => admin.serve(listener).await,
         Err(error) => tracing::error!(%error, "failed to serve the admin port"),
     }
-}
-
-/// Serves one port on all its sockets.
-fn serve_all(
-    listeners: Vec<TcpListener>,
-    port: rpc::Port,
-    services: Arc<dyn rpc::Handler>,
-    shutdown: &Shutdown,
-) -> impl Future<Output = ()> + use<> {
-    let serve = |listener| rpc::serve(listener, port.clone(), services.clone(), shutdown.clone());
-    let all = join_all(listeners.into_iter().map(serve));
-    async move { drop(all.await) }
 }
 
 fn spawn(

@@ -1,5 +1,6 @@
-//! The sockets and TLS certificates of the node's own ports.
+//! The sockets, gates and TLS certificates of the node's own ports.
 
 pub mod certificates;
+pub mod gate;
 pub mod routes;
 pub mod sockets;

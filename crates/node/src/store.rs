@@ -107,7 +107,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
             identity.start_authority(&node.info, &server, keys, &node.gossip, &node.tasks);
         (identity, authority)
     });
-    ports.open_to_peers(store, &server);
+    ports.open_to_peers(&server);
     tracing::info!(
         name = %options.name,
         id = %node.info.id,

@@ -44,7 +44,7 @@ pub use request::context::ChangeContext;
 pub use request::deadline::LeaderDeadline;
 pub use request::response::{CommandResponse, WriteOutcome, auth_error};
 pub use server::StoreServer;
-pub use services::forward::{DataKeyStore, ForwardService, NodeDescription};
+pub use services::forward::{DataKeyStore, NodeDescription};
 pub use services::import::import_warning;
 pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;

@@ -16,7 +16,6 @@ use store_api::etcdserverpb::kv_server::KvServer;
 use store_api::etcdserverpb::lease_server::LeaseServer;
 use store_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use store_api::skeinpb::change_members_request::Change;
-use store_api::skeinpb::forward_server::ForwardServer;
 use store_api::v3electionpb::election_server::ElectionServer;
 use store_api::v3lockpb::lock_server::LockServer;
 use store_mvcc::{Caller, Command, Image};
@@ -314,22 +313,24 @@ impl StoreServer {
         )
     }
 
-    /// The `Forward` service, which runs on the peer port next to [`Store::peer_service`].
+    /// The store's services on the peer port: Raft and `Forward`.
     /// `describe` returns this node's current description, and `keys` holds its data keys.
-    pub fn forward_service(
+    pub fn peer_services(
         &self,
         describe: Arc<dyn Fn() -> NodeDescription + Send + Sync>,
         keys: Arc<dyn DataKeyStore>,
-    ) -> ForwardServer<ForwardService> {
-        ForwardService::new(
+    ) -> Services {
+        let forward = ForwardService::new(
             self.store.clone(),
             self.writer.clone(),
             self.members.clone(),
             self.liveness.clone(),
             describe,
             keys,
-        )
-        .into_server()
+        );
+        Services::default()
+            .with(self.store.peer_service())
+            .with(forward.into_server())
     }
 
     /// The task that delivers changes to watchers until the store or the node stops.

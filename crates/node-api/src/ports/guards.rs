@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use admin::AdminGuard;
+use node_base::net::gate::Gate;
 use node_base::state::store::StoreHandle;
 use node_trust::identity::guard::{AdminPortGuard, ClientGuard, PeerGuard};
 use node_trust::identity::local::LocalIdentity;
 use node_trust::identity::verifier::Verifier;
 use rpc::Handler;
-
-use super::gate::Gate;
 
 /// What the guards of one node share.
 pub struct Guards {

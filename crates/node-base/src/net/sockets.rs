@@ -5,7 +5,10 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
+use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, join_all};
+use lifecycle::Shutdown;
 use model::HostPort;
 use socket_store::{Endpoint, Transport};
 use tokio::net::TcpListener;
@@ -239,6 +242,19 @@ fn covers(listeners: &[TcpListener], address: SocketAddr) -> bool {
         let is_wider = bound.ip().is_unspecified() && (bound.is_ipv6() || address.is_ipv4());
         bound.port() == address.port() && (is_wider || bound.ip() == address.ip())
     })
+}
+
+/// Serves one port on all its sockets. The future is boxed, so that this crate compiles it with full
+/// optimisation.
+pub fn serve_all(
+    listeners: Vec<TcpListener>,
+    port: rpc::Port,
+    services: Arc<dyn rpc::Handler>,
+    shutdown: &Shutdown,
+) -> BoxFuture<'static, ()> {
+    let serve = |listener| rpc::serve(listener, port.clone(), services.clone(), shutdown.clone());
+    let all = join_all(listeners.into_iter().map(serve));
+    Box::pin(async move { drop(all.await) })
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ use crate::write::{Writer, internal};
 
 /// Serves the other members, and nodes that want to join.
 #[derive(Clone)]
-pub struct ForwardService {
+pub(crate) struct ForwardService {
     store: Store,
     writer: Writer,
     join_handler: JoinHandler,

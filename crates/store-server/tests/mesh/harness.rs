@@ -229,9 +229,7 @@ impl Node {
             is_bootstrapping: false,
         };
         let describe = Arc::new(move || description.clone());
-        let peers = Services::default()
-            .with(store.peer_service())
-            .with(server.forward_service(describe, Arc::new(NoKeys)));
+        let peers = server.peer_services(describe, Arc::new(NoKeys));
         let port = Port::plain(Protocols::Http2);
         serve(&runtime, port, Arc::new(peers), requested, listening);
         let (name, runtime) = (name.to_owned(), Some(runtime));

@@ -6,16 +6,17 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use node_base::state::store::{StoreHandle, StoreState};
 use rpc::{Answering, Call, Handler, MessageLimits, Services};
 use store_server::Operation;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http;
 
+use crate::state::store::{StoreHandle, StoreState};
+
 /// The request handler of one port. Clones share the state.
 #[derive(Clone)]
-pub(super) struct Gate {
+pub struct Gate {
     store: StoreHandle,
     /// The services that work without the store.
     storeless: Arc<Services>,
@@ -29,7 +30,7 @@ pub(super) struct Gate {
 
 impl Gate {
     /// A gate that rejects all calls except those of `storeless` until it is opened.
-    pub(super) fn for_peers(store: StoreHandle, storeless: Services) -> Self {
+    pub fn for_peers(store: StoreHandle, storeless: Services) -> Self {
         Self {
             store,
             storeless: Arc::new(storeless),
@@ -40,7 +41,7 @@ impl Gate {
     }
 
     /// A gate that serves only `storeless` until it is opened.
-    pub(super) fn for_clients(store: StoreHandle, storeless: Services, wait: Duration) -> Self {
+    pub fn for_clients(store: StoreHandle, storeless: Services, wait: Duration) -> Self {
         Self {
             wait,
             ..Self::for_peers(store, storeless)
@@ -48,7 +49,7 @@ impl Gate {
     }
 
     /// Routes all further calls to `services`, including those on existing connections.
-    pub(super) fn open(&self, services: Arc<dyn Handler>) {
+    pub fn open(&self, services: Arc<dyn Handler>) {
         // The store opens only once.
         let _ = self.services.set(services);
         self.opened.send_replace(true);
