@@ -1,0 +1,36 @@
+//! Shrinks the release binary with the linker options that work on this machine.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Folding identical functions needs lld or gold. Packed relocations need glibc 2.36.
+const OPTIONS: [&str; 2] = ["--icf=all", "-z,pack-relative-relocs"];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    // The `dist` profile has another level: a package must also run with an older glibc.
+    let is_for_size = env::var("OPT_LEVEL").is_ok_and(|level| level == "z");
+    if !is_for_size || env::var("HOST") != env::var("TARGET") {
+        return;
+    }
+    for option in OPTIONS {
+        if links_and_runs(option) == Some(true) {
+            println!("cargo::rustc-link-arg-bins=-Wl,{option}");
+        }
+    }
+}
+
+/// Tries `option` on an empty program, with the linker and the flags of this build.
+fn links_and_runs(option: &str) -> Option<bool> {
+    let program = PathBuf::from(env::var_os("OUT_DIR")?).join("probe");
+    let source = program.with_extension("rs");
+    std::fs::write(&source, "fn main() {}").ok()?;
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let mut rustc = Command::new(env::var_os("RUSTC")?);
+    rustc.arg(&source).arg("-o").arg(&program);
+    rustc.args(flags.split('\x1f').filter(|flag| !flag.is_empty()));
+    rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+    rustc.arg(format!("-Clink-arg=-Wl,--fatal-warnings,{option}"));
+    Some(rustc.status().ok()?.success() && Command::new(program).status().ok()?.success())
+}
