@@ -1,6 +1,6 @@
 //! How the harness connects to the nodes' client and admin ports.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -52,13 +52,28 @@ impl Access {
         Ok(endpoint.connect_with_connector(dialer).await?)
     }
 
+    pub(crate) async fn get(
+        &self,
+        address: SocketAddr,
+        path: &str,
+    ) -> anyhow::Result<http::Response> {
+        match &self.tls {
+            Some(dialer) => http::get_over_tls(dialer, address, path).await,
+            None => http::get(address, path).await,
+        }
+    }
+
+    /// The value of a metric without labels, if the node responds and has it.
+    pub(crate) async fn metric(&self, ip: Ipv4Addr, name: &str) -> Option<u64> {
+        let response = self.get((ip, ADMIN_PORT).into(), "/metrics").await.ok()?;
+        let text = String::from_utf8(response.body).ok()?;
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    }
+
     /// Fetches a JSON page from a node's admin port.
     pub(crate) async fn admin_page(&self, ip: Ipv4Addr, path: &str) -> anyhow::Result<Value> {
-        let address = (ip, ADMIN_PORT).into();
-        let response = match &self.tls {
-            Some(dialer) => http::get_over_tls(dialer, address, path).await?,
-            None => http::get(address, path).await?,
-        };
+        let response = self.get((ip, ADMIN_PORT).into(), path).await?;
         let status = response.status;
         anyhow::ensure!(status == 200, "{path} returned {status}");
         Ok(serde_json::from_slice(&response.body)?)
@@ -73,6 +88,16 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
+    /// Runs a command for at most `limit`, and returns its output.
+    pub(crate) async fn run(&self, arguments: &[&str], limit: Duration) -> anyhow::Result<String> {
+        let mut command = self.command(arguments);
+        let output = tokio::time::timeout(limit, command.output()).await;
+        let output = output.with_context(|| format!("`skein {}` timed out", arguments[0]))??;
+        let error = String::from_utf8_lossy(&output.stderr);
+        anyhow::ensure!(output.status.success(), "{}", error.trim());
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
     /// A command whose process is killed when it is dropped.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);

@@ -10,8 +10,9 @@ use planted::Bug;
 
 use crate::builds;
 use crate::cluster::setup::Setup;
+use crate::liveness;
 use crate::nemesis::schedule::FaultKind;
-use crate::sweep::{self, SweepOptions};
+use crate::sweep;
 use crate::workload::Workload;
 
 /// The list value that selects everything.
@@ -27,7 +28,8 @@ const ALL: &str = "all";
   cargo run --release -p jepsen -- --time 10m --faults kill,partition --seed 7
   cargo run --release -p jepsen -- --faults none --workloads watch --nodes 5
   cargo run --release -p jepsen -- --faults none --latency 350ms
-  cargo run --release -p jepsen -- crash-points --points 500")]
+  cargo run --release -p jepsen -- crash-points --points 500
+  cargo run --release -p jepsen -- liveness --seed 100 --sequences 20")]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Arguments {
     /// How long the workloads run: 90s, 10m, 1h
@@ -84,31 +86,36 @@ pub(crate) struct Arguments {
     pub(crate) out: Option<PathBuf>,
 
     #[command(subcommand)]
-    pub(crate) command: Option<SweepCommand>,
+    pub(crate) command: Option<Mode>,
 }
 
-/// The single-node sweeps.
+/// The modes other than workloads under a nemesis.
 #[derive(Debug, Subcommand)]
-pub(crate) enum SweepCommand {
+pub(crate) enum Mode {
     /// Records one node's disk operations, then recovers its store from a simulated power loss at
     /// each point
     CrashPoints(sweep::crash_points::Options),
     /// Fails each of one node's writes and syncs in turn, then cuts the power and verifies the
     /// store
     FailingDisk(sweep::failing_disk::Options),
+    /// Runs sequences of faults and operator actions, heals only a majority, and checks that it works
+    Liveness(liveness::Options),
 }
 
 impl Arguments {
-    pub(crate) fn sweep(&self) -> Option<&SweepOptions> {
-        self.command.as_ref().map(|command| match command {
-            SweepCommand::CrashPoints(options) => &options.sweep,
-            SweepCommand::FailingDisk(options) => &options.sweep,
-        })
+    /// The binary under test, and the output directory if one was given.
+    pub(crate) fn paths(&self) -> (&PathBuf, &Option<PathBuf>) {
+        match &self.command {
+            None => (&self.program, &self.out),
+            Some(Mode::CrashPoints(it)) => (&it.sweep.program, &it.sweep.out),
+            Some(Mode::FailingDisk(it)) => (&it.sweep.program, &it.sweep.out),
+            Some(Mode::Liveness(it)) => (&it.program, &it.out),
+        }
     }
 
     /// Creates the output directory and returns its absolute path.
     pub(crate) fn output_dir(&self) -> anyhow::Result<PathBuf> {
-        let out = self.sweep().map_or(&self.out, |sweep| &sweep.out);
+        let (_, out) = self.paths();
         let dir = match out {
             Some(dir) => dir.clone(),
             None => {

@@ -2,25 +2,26 @@
 //! status.
 
 mod corruption;
+mod node;
 pub(crate) mod setup;
 pub(crate) mod tmpfs;
 
-use std::net::Ipv4Addr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use store_api::etcdserverpb::MemberListRequest;
 use store_client::Client;
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::corruption::{Corruption, undetected};
+pub(crate) use self::node::Node;
 use crate::access::Access;
 use crate::builds::Builds;
 use crate::cluster::setup::Setup;
@@ -31,6 +32,8 @@ use crate::network::{Link, Network};
 
 /// The size of each log file. Four times this triggers a snapshot and a purge.
 pub(crate) const LOG_FILE_BYTES: u64 = 4 * 1024;
+/// Messages that must never appear in a node's log, whatever the faults.
+pub(crate) const ALARMS: [&str; 2] = ["panicked at", "this member's state is corrupt"];
 /// How long a node may take to shut down gracefully.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,9 +53,11 @@ pub(crate) struct Cluster {
     /// Whether the spare node is currently a member.
     pub(crate) has_grown: Arc<AtomicBool>,
     pub(crate) setup: Setup,
+    /// By default short enough that every node renews several times in a run.
+    pub(crate) certificate_ttl: Duration,
     pub(crate) access: Access,
     /// The run's directory.
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// The number of nodes without the spare one.
     founders: usize,
     pub(crate) network: Network,
@@ -65,27 +70,6 @@ pub(crate) struct Cluster {
     pub(crate) crashes: Vec<String>,
     /// The highest revision that the nemesis asked to compact.
     pub(crate) compacted: Arc<AtomicI64>,
-}
-
-/// One node.
-pub(crate) struct Node {
-    pub(crate) name: String,
-    pub(crate) ip: Ipv4Addr,
-    /// Whether it runs the next version, if there is a build of that.
-    pub(crate) is_newer: bool,
-    /// The number of times that it was started.
-    pub(crate) starts: Arc<AtomicU32>,
-    /// The corruptions applied to its disk.
-    pub(crate) corruptions: Vec<Corruption>,
-    pub(crate) data: PathBuf,
-    pub(crate) log: PathBuf,
-    /// The file from which libfaketime reads the clock offset.
-    clock: PathBuf,
-    child: Option<Child>,
-    /// Its traced disk, if power or fsync faults are enabled.
-    pub(crate) disk: Option<TracedDisk>,
-    /// The file system of its data directory, if disk-full faults are enabled.
-    tmpfs: Option<Tmpfs>,
 }
 
 /// Whether a process exited properly after SIGTERM. Just after startup the signal itself may kill
@@ -131,6 +115,7 @@ impl Cluster {
             spare,
             has_grown: Arc::default(),
             setup: Setup::Flags,
+            certificate_ttl: Duration::from_secs(60),
             access: Access::default(),
             dir: dir.to_owned(),
             founders: count,
@@ -197,7 +182,7 @@ impl Cluster {
                 .open(path)
         };
         node.free_space()?;
-        let mut command = self.network.command(index, "env");
+        let mut command = self.network.command(node.host, "env");
         let mut libraries = Vec::new();
         if let Some(library) = self.faketime {
             libraries.push(library.to_owned());
@@ -406,80 +391,6 @@ impl Drop for Cluster {
         if let Err(error) = self.shut_down() {
             print_line(&format!("failed to save the nodes' disks: {error:#}"));
         }
-    }
-}
-
-impl Node {
-    fn new(index: usize, ip: Ipv4Addr, dir: &Path) -> Self {
-        let name = format!("n{}", index + 1);
-        let data = dir.join(&name).join("data");
-        Self {
-            ip,
-            is_newer: false,
-            starts: Arc::default(),
-            corruptions: Vec::new(),
-            data,
-            log: dir.join(format!("{name}.log")),
-            clock: dir.join(format!("{name}.clock")),
-            child: None,
-            disk: None,
-            tmpfs: None,
-            name,
-        }
-    }
-
-    /// Its client address.
-    pub(crate) fn client(&self) -> String {
-        format!("{}:2379", self.ip)
-    }
-
-    fn pid(&self) -> Option<Pid> {
-        let id = self.child.as_ref()?.id();
-        Pid::from_raw(i32::try_from(id).ok()?)
-    }
-
-    /// Whether it was started and has not been killed by the nemesis.
-    pub(crate) fn is_up(&self) -> bool {
-        self.child.is_some()
-    }
-
-    /// Sends a signal, if it runs.
-    pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        if let Some(pid) = self.pid() {
-            kill_process(pid, signal)?;
-        }
-        Ok(())
-    }
-
-    /// The directory that contains only its data directory.
-    fn mount_point(&self) -> &Path {
-        self.data.parent().expect("the data directory has a parent")
-    }
-
-    /// Makes its disk full.
-    pub(crate) fn fill_disk(&self) -> anyhow::Result<()> {
-        self.tmpfs.as_ref().map_or(Ok(()), Tmpfs::fill)
-    }
-
-    /// Frees space on its disk.
-    pub(crate) fn free_space(&self) -> anyhow::Result<()> {
-        self.tmpfs.as_ref().map_or(Ok(()), Tmpfs::free)
-    }
-
-    /// Injects a disk fault, which lasts until the next start.
-    pub(crate) fn inject_disk_fault(&self, disk_fault: DiskFault) -> anyhow::Result<()> {
-        match &self.disk {
-            Some(disk) => Ok(disk.inject(disk_fault)?),
-            None => Ok(()),
-        }
-    }
-
-    /// Offsets its wall clock by this many seconds.
-    pub(crate) fn set_clock(&self, seconds: i64) -> anyhow::Result<()> {
-        // Replace the file atomically: a process that reads a partial one exits.
-        let temporary = self.clock.with_extension("new");
-        std::fs::write(&temporary, format!("{seconds:+}\n"))?;
-        Ok(std::fs::rename(&temporary, &self.clock)?)
     }
 }
 

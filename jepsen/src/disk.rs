@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 
 use content::Content;
 pub(crate) use events::Event;
-pub(crate) use traced::{DiskFault, Library, TracedDisk};
+pub(crate) use traced::{Condition, DiskFault, Library, TracedDisk};
 
 /// The unit of atomic writes.
 const SECTOR: u64 = 512;

@@ -16,6 +16,7 @@ mod edn;
 mod elections;
 mod history;
 mod http;
+mod liveness;
 mod nemesis;
 mod network;
 mod planted_bugs;
@@ -35,7 +36,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use cli::{Arguments, SweepCommand};
+use cli::{Arguments, Mode};
 
 /// Set in the process that runs inside the namespaces.
 const ISOLATED: &str = "JEPSEN_APART";
@@ -56,13 +57,14 @@ fn main() -> ExitCode {
 
 /// The part that runs outside the namespaces.
 fn run_on_host(arguments: &Arguments) -> anyhow::Result<ExitCode> {
-    let program = arguments
-        .sweep()
-        .map_or(&arguments.program, |sweep| &sweep.program);
+    let (program, _) = arguments.paths();
     builds::refresh(program, arguments.planted.is_some())?;
-    match arguments.planted {
-        Some(_) => planted_bugs::run(arguments),
-        None => run_in_namespaces(),
+    match &arguments.command {
+        Some(Mode::Liveness(options)) if options.steps.is_empty() => {
+            liveness::search(options, &arguments.output_dir()?)
+        }
+        _ if arguments.planted.is_some() => planted_bugs::run(arguments),
+        _ => run_in_namespaces(),
     }
 }
 
@@ -100,12 +102,9 @@ async fn run_isolated(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let dir = arguments.output_dir()?;
     let run = async {
         match &arguments.command {
-            Some(SweepCommand::CrashPoints(options)) => {
-                sweep::crash_points::run(options, &dir).await
-            }
-            Some(SweepCommand::FailingDisk(options)) => {
-                sweep::failing_disk::run(options, &dir).await
-            }
+            Some(Mode::CrashPoints(options)) => sweep::crash_points::run(options, &dir).await,
+            Some(Mode::FailingDisk(options)) => sweep::failing_disk::run(options, &dir).await,
+            Some(Mode::Liveness(options)) => Box::pin(liveness::replay(options, &dir)).await,
             None => run::run(&arguments, &dir).await,
         }
     };

@@ -19,7 +19,7 @@ use crate::cli::Arguments;
 use crate::client::{Ledger, lock};
 use crate::clock::Clock;
 use crate::cluster::setup::Setup;
-use crate::cluster::{self, Cluster, Corruption, Node, undetected};
+use crate::cluster::{self, ALARMS, Cluster, Corruption, Node, undetected};
 use crate::disk::Library;
 use crate::nemesis::schedule::{FaultKind, generate};
 use crate::nemesis::{self, FaultRecord};
@@ -35,8 +35,6 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long workloads may take to finish after that. They finish even without a quorum; if one
 /// hangs, the others are still checked.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
-/// Messages that must never appear in a node's log, whatever the faults.
-const ALARMS: [&str; 2] = ["panicked at", "this member's state is corrupt"];
 
 /// Runs the test and returns whether all guarantees held.
 pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<bool> {

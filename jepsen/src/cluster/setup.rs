@@ -5,17 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context;
 use mesh_identity::CredentialsDir;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Cluster, LOG_FILE_BYTES, Node, POLL_INTERVAL};
 use crate::access::{Access, Cli};
 
 /// The server token, in the run's directory. It exists once the mesh is founded.
 const TOKEN_FILE: &str = "token";
-/// Short enough that every node renews several times in a run.
-const CERTIFICATE_TTL: &str = "--certificate-ttl=1m";
 /// How long the first node may take to found the mesh.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command that takes longer is killed, so that it does not hold up the nemesis.
@@ -45,7 +42,7 @@ impl Cluster {
         self.setup = setup;
         if setup == Setup::Join {
             self.start(0)?;
-            self.log_in().await?;
+            self.log_in(0).await?;
             self.replace_token().await?;
         }
         (0..self.nodes.len()).try_for_each(|index| self.start(index))?;
@@ -69,7 +66,7 @@ impl Cluster {
             ],
             Setup::Join => vec![
                 "init".to_owned(),
-                CERTIFICATE_TTL.to_owned(),
+                format!("--certificate-ttl={}s", self.certificate_ttl.as_secs()),
                 format!("--advertise={ip}"),
             ],
         };
@@ -77,11 +74,15 @@ impl Cluster {
             format!("--name={}", node.name),
             format!("--data-dir={}", node.data.display()),
             format!("--proxy-ip={ip}"),
-            format!("--log-file={LOG_FILE_BYTES}B"),
             "--workers=1".to_owned(),
-            // The members' own corruption check serves as one more checker.
-            "--compare-every=5s".to_owned(),
         ]);
+        arguments.extend(node.flags.clone().unwrap_or_else(|| {
+            vec![
+                format!("--log-file={LOG_FILE_BYTES}B"),
+                // The members' own corruption check serves as one more checker.
+                "--compare-every=5s".to_owned(),
+            ]
+        }));
         arguments
     }
 
@@ -109,9 +110,9 @@ impl Cluster {
         arguments
     }
 
-    /// Logs the harness in as an admin, with a token from the founding node.
-    async fn log_in(&mut self) -> anyhow::Result<()> {
-        let data_dir = format!("--data-dir={}", self.nodes[0].data.display());
+    /// Logs the harness in as an admin, with a token from this node.
+    pub(crate) async fn log_in(&mut self, index: usize) -> anyhow::Result<()> {
+        let data_dir = format!("--data-dir={}", self.nodes[index].data.display());
         let deadline = Instant::now() + FOUNDING_TIMEOUT;
         let token = loop {
             match self
@@ -123,8 +124,12 @@ impl Cluster {
                 Err(_) => sleep(POLL_INTERVAL).await,
             }
         };
+        let context = self.dir.join("config/skein/contexts/default");
+        if context.exists() {
+            std::fs::remove_dir_all(&context)?;
+        }
         self.skein(&["login", token.trim()]).await?;
-        let login = CredentialsDir::new(self.dir.join("config/skein/contexts/default"));
+        let login = CredentialsDir::new(context);
         let servers = self
             .nodes
             .iter()
@@ -136,7 +141,12 @@ impl Cluster {
     /// Replaces the server token with one that has the current servers and root. It outlasts the
     /// `clock` fault's jumps.
     pub(crate) async fn replace_token(&self) -> anyhow::Result<()> {
-        let create = ["token", "create", "--role=server", "--uses=0", "--ttl=72h"];
+        self.replace_token_with("--role=server").await
+    }
+
+    /// The same for any role. The next node that joins gets that role.
+    pub(crate) async fn replace_token_with(&self, role: &str) -> anyhow::Result<()> {
+        let create = ["token", "create", role, "--uses=0", "--ttl=72h"];
         let token = self.administer(&create).await?;
         // Replace the file atomically: a node may be starting.
         let temporary = self.dir.join("token.new");
@@ -146,7 +156,7 @@ impl Cluster {
 
     /// Whether the node has yet to get its identity. Until then `skein join` exits if a fault keeps
     /// it from the mesh.
-    pub(super) fn is_enrolling(&self, index: usize) -> bool {
+    pub(crate) fn is_enrolling(&self, index: usize) -> bool {
         self.setup == Setup::Join && !CredentialsDir::of_node(&self.nodes[index].data).is_set_up()
     }
 
@@ -189,12 +199,7 @@ impl Cluster {
     }
 
     async fn skein(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        let mut command = self.cli().command(arguments);
-        let output = timeout(COMMAND_TIMEOUT, command.output()).await;
-        let output = output.with_context(|| format!("`skein {}` timed out", arguments[0]))??;
-        let error = String::from_utf8_lossy(&output.stderr);
-        anyhow::ensure!(output.status.success(), "{}", error.trim());
-        Ok(String::from_utf8(output.stdout)?)
+        self.cli().run(arguments, COMMAND_TIMEOUT).await
     }
 }
 

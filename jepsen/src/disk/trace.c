@@ -40,7 +40,10 @@ struct control {
     uint64_t sync_fails;  // the Nth sync from now fails, once; 0 for none
     uint64_t write_fails; // the same for writes
     uint64_t error;       // the errno of that failure
+    uint64_t condition;   // lasts until it is changed, also across processes
 };
+
+enum condition { WORKING, HUNG, FAILING };
 
 // Higher descriptors are not traced; no node opens that many.
 #define FILES 65536
@@ -211,8 +214,13 @@ static int sync_file(int file, long call) {
     if (!is_ours(file, &info)) return syscall(call, file);
     uint64_t before = now(&control->events);
     usleep(now(&control->sync_micros));
+    while (now(&control->condition) == HUNG) usleep(50000);
     // As in Linux, pages that failed to write are marked clean, and no later sync retries them.
     int failed = fails(&control->sync_fails);
+    if (now(&control->condition) == FAILING) {
+        failed = 1;
+        errno = EIO;
+    }
     if (!failed && syscall(call, file)) return -1;
     if (!failed) fstat(file, &info);
     char buffer[PATH_MAX];

@@ -4,10 +4,10 @@
 //! a shared control page.
 
 use std::fs::File;
-use std::io::{self, BufReader, PipeWriter};
+use std::io::{self, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -35,6 +35,16 @@ pub(crate) enum DiskFault {
     Full(u32),
 }
 
+/// A lasting state of a disk, which a restart does not change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Condition {
+    Working,
+    /// No sync returns.
+    Hung,
+    /// Every sync fails with `EIO`.
+    Failing,
+}
+
 /// The fields of the control page.
 #[derive(Debug, Clone, Copy)]
 enum ControlWord {
@@ -43,6 +53,7 @@ enum ControlWord {
     SyncFails,
     WriteFails,
     Error,
+    Condition,
 }
 
 /// A disk model and the thread that updates it while a process runs.
@@ -56,6 +67,8 @@ pub(crate) struct TracedDisk {
     reader: Option<JoinHandle<Disk>>,
     /// The fault to inject at the next start.
     startup_fault: Option<DiskFault>,
+    /// Without the model there is no power loss, and other programs may change the directory.
+    pub(crate) has_model: bool,
 }
 
 impl Library {
@@ -80,7 +93,7 @@ impl TracedDisk {
         let mut options = File::options();
         let options = options.read(true).write(true).create(true).truncate(true);
         let page = options.open(&control)?;
-        page.set_len(8 * (ControlWord::Error as u64 + 1))?;
+        page.set_len(8 * (ControlWord::Condition as u64 + 1))?;
         Ok(Self {
             library: library.clone(),
             control,
@@ -88,12 +101,20 @@ impl TracedDisk {
             disk: Disk::default(),
             reader: None,
             startup_fault: None,
+            has_model: true,
         })
     }
 
     /// Writes the disk's state into `dir`. Returns the environment and the standard input for a
     /// process that is started with the library preloaded.
-    pub(crate) fn start(&mut self, dir: &Path) -> anyhow::Result<([String; 2], PipeWriter)> {
+    pub(crate) fn start(&mut self, dir: &Path) -> anyhow::Result<([String; 2], Stdio)> {
+        let environment = [
+            format!("DISK_ROOT={}", dir.display()),
+            format!("DISK_CONTROL={}", self.control.display()),
+        ];
+        if !self.has_model {
+            return Ok((environment, File::create("/dev/null")?.into()));
+        }
         self.model().materialize(dir)?;
         for word in [
             ControlWord::SyncMicros,
@@ -117,11 +138,7 @@ impl TracedDisk {
             }
             disk
         }));
-        let environment = [
-            format!("DISK_ROOT={}", dir.display()),
-            format!("DISK_CONTROL={}", self.control.display()),
-        ];
-        Ok((environment, to))
+        Ok((environment, to.into()))
     }
 
     /// The disk model, after waiting for the process to exit.
@@ -159,6 +176,10 @@ impl TracedDisk {
                 fails(ControlWord::WriteFails, after, rustix::io::Errno::NOSPC)
             }
         }
+    }
+
+    pub(crate) fn set_condition(&self, condition: Condition) -> io::Result<()> {
+        self.set(ControlWord::Condition, condition as u64)
     }
 
     /// The number of events emitted so far, which includes all that precede any response already

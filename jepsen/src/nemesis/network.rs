@@ -93,12 +93,11 @@ pub(super) fn degrade(packet_faults: PacketFaults, cluster: &Cluster) -> String 
     } = packet_faults;
     cluster.network.change(|_, _, link| {
         *link = Link {
-            cut: link.cut,
-            blocked_port: link.blocked_port,
             loss,
             duplication: twice,
             delay,
             jitter,
+            ..*link
         };
     });
     format!(

@@ -20,6 +20,8 @@ const PACKET_MAX: usize = 65_536;
 const DESTINATION: usize = 16;
 /// Maximum number of delayed packets; further ones are dropped.
 const DELAYED_MAX: usize = 100_000;
+/// The buffer of a link with a limited capacity.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The faults of one direction of a link.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +38,10 @@ pub(crate) struct Link {
     pub(crate) delay: Duration,
     /// The maximum additional random delay, which reorders packets.
     pub(crate) jitter: Duration,
+    /// Larger packets are dropped without an ICMP message, as in a tunnel with a wrong MTU.
+    pub(crate) packet_bytes_max: Option<usize>,
+    /// The capacity. Packets queue for up to [`QUEUE_TIME_MAX`].
+    pub(crate) bits_per_second: Option<u32>,
 }
 
 pub(super) struct Switch {
@@ -101,10 +107,11 @@ impl Switch {
     /// Forwards every packet that arrives on a port.
     fn read_port(&self, from: usize, mut rng: SmallRng) {
         let mut packet = vec![0; PACKET_MAX];
+        let mut idle_at = vec![Instant::now(); self.ports.len()];
         while let Ok(length) = self.ports[from].1.recv(&mut packet) {
             let packet = &packet[..length];
             if let Some(to) = self.destination(packet) {
-                self.forward(from, to, packet, &mut rng);
+                self.forward(from, to, packet, &mut idle_at[to], &mut rng);
             }
         }
     }
@@ -116,15 +123,32 @@ impl Switch {
         ports.position(|(port, _)| is_ipv4 && port.octets() == address)
     }
 
-    fn forward(&self, from: usize, to: usize, packet: &[u8], rng: &mut SmallRng) {
+    /// `idle_at` is when the link will have sent its queued packets.
+    fn forward(
+        &self,
+        from: usize,
+        to: usize,
+        packet: &[u8],
+        idle_at: &mut Instant,
+        rng: &mut SmallRng,
+    ) {
         let link = self.link(from, to);
         let is_blocked =
             link.blocked_port.is_some() && link.blocked_port == destination_port(packet);
-        if link.cut || is_blocked || rng.random_bool(link.loss) {
+        let is_too_large = link.packet_bytes_max.is_some_and(|max| packet.len() > max);
+        if link.cut || is_blocked || is_too_large || rng.random_bool(link.loss) {
             return;
         }
         let between_nodes = from.max(to) + 1 < self.ports.len();
-        let delay = link.delay + self.latency * u32::from(between_nodes);
+        let mut delay = link.delay + self.latency * u32::from(between_nodes);
+        if let Some(rate) = link.bits_per_second {
+            let now = Instant::now();
+            if *idle_at > now + QUEUE_TIME_MAX {
+                return;
+            }
+            *idle_at = now.max(*idle_at) + Duration::from_secs(8 * packet.len() as u64) / rate;
+            delay += *idle_at - now;
+        }
         for _ in 0..1 + usize::from(rng.random_bool(link.duplication)) {
             let total_delay = delay + link.jitter.mul_f64(rng.random());
             if total_delay.is_zero() {
