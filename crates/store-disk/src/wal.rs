@@ -8,13 +8,13 @@
 //! segments ([`segment`]). Each segment begins with a summary of all earlier ones, so purged
 //! segments can simply be deleted. At startup the records are replayed ([`recovery`]).
 
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::Instant;
+use std::{fmt, io};
 
 use bytes::Bytes;
 
@@ -300,6 +300,17 @@ impl Wal {
     pub fn failure(&self) -> Option<io::Error> {
         let state = self.shared.lock();
         state.failure.as_ref().map(Failure::to_error)
+    }
+
+    /// Makes an idle log write to the disk without adding a record. A problem then shows in
+    /// [`Wal::busy_since`] or [`Wal::failure`].
+    pub fn probe(&self) {
+        self.shared.probe();
+    }
+
+    /// When the write that is in progress began.
+    pub fn busy_since(&self) -> Option<Instant> {
+        self.shared.lock().busy_since
     }
 
     /// Write statistics since the log was opened.

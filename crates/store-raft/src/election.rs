@@ -3,3 +3,4 @@
 pub(crate) mod failover;
 pub(crate) mod follower_lease;
 pub(crate) mod leader_liveness;
+pub(crate) mod stalled_leader;

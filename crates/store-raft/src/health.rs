@@ -1,8 +1,8 @@
 //! The health of voters: which of them count towards the failure tolerance.
 //!
-//! A voter counts while the leader replicates to it, and while it and the other voters that count
-//! can call each other. The leader may be the next to fail, and then any majority of them must be
-//! able to elect another.
+//! A voter counts while the leader replicates to it, while it stores and applies entries
+//! (`progress`), and while it and the other voters that count can call each other. The leader may be
+//! the next to fail, and then any majority of them must be able to elect another.
 //!
 //! Members exchange observations with their probes (`evidence`). The leader's includes its verdicts,
 //! so that all members report the same. A member without those, as under a 0.2 leader, applies the
@@ -10,5 +10,6 @@
 
 pub(crate) mod evidence;
 pub(crate) mod judge;
+pub(crate) mod progress;
 #[cfg(test)]
 mod tests;

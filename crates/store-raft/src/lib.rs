@@ -45,6 +45,7 @@ pub use recovery::{Recovery, RecoverySource};
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
 pub use status::integrity::Integrity;
+pub use status::stall::Stall;
 pub use status::voter_problem::VoterProblem;
 pub use status::{Leader, Member, RaftStatus, Role};
 pub use store::Store;

@@ -77,6 +77,22 @@ impl LogStore {
         completed(|done| self.wal.append(Vec::new(), done)).await
     }
 
+    /// When the write that is in progress began.
+    pub(crate) fn busy_since(&self) -> Option<Instant> {
+        self.wal.busy_since()
+    }
+
+    /// Tests the disk after each `interval` without a write. Never returns.
+    pub(crate) async fn probe_while_idle(self, interval: Duration) {
+        loop {
+            let syncs = self.counters().syncs;
+            tokio::time::sleep(interval).await;
+            if self.counters().syncs == syncs {
+                self.wal.probe();
+            }
+        }
+    }
+
     pub(crate) fn counters(&self) -> WalCounters {
         self.wal.counters()
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod counters;
 pub(crate) mod integrity;
+pub(crate) mod stall;
 pub(crate) mod voter_problem;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use openraft::RaftMetrics;
 
 use self::voter_problem::VoterProblem;
 use crate::recovery::{Recovery, RecoverySource};
+use crate::status::stall::Stall;
 use crate::types::{MemberInfo, StoredMembership, Types};
 
 /// A member of the store cluster, as recorded in the membership.
@@ -91,6 +93,8 @@ pub struct RaftStatus {
     pub responsive: Vec<NodeId>,
     /// The voters that do not count towards the failure tolerance. Every member knows them.
     pub unhealthy: BTreeMap<NodeId, VoterProblem>,
+    /// Set while this member fails to make entries durable or to apply them.
+    pub stall: Option<Stall>,
     /// The error that stopped the store, if any.
     pub fatal: Option<String>,
     /// Where the state came from at startup, and any corruption that was found.
@@ -118,6 +122,7 @@ impl RaftStatus {
             matched: Vec::new(),
             responsive: Vec::new(),
             unhealthy: BTreeMap::new(),
+            stall: None,
             fatal: None,
             recovery: Recovery {
                 source: RecoverySource::Empty,
@@ -140,6 +145,27 @@ impl RaftStatus {
     /// Whether this node is a voter or a learner.
     pub fn is_member(&self) -> bool {
         self.member(self.id).is_some()
+    }
+
+    /// Whether this node receives, stores and applies new writes.
+    pub fn is_progressing(&self) -> bool {
+        let is_lagging = self.unhealthy.get(&self.id) == Some(&VoterProblem::Lagging);
+        self.leader.is_some() && self.quorum && self.stall.is_none() && !is_lagging
+    }
+
+    /// On the leader, the best other voter to take over.
+    pub(crate) fn successor(&self) -> Option<NodeId> {
+        let votes = |id: &NodeId| self.voters.iter().any(|voter| voter.id == *id);
+        let voters = self.matched.iter().filter(|(id, _)| votes(id));
+        // A voter that is dead or stalled may have a complete log.
+        let best = voters.max_by_key(|(id, index)| {
+            (
+                self.responsive.contains(id),
+                !self.unhealthy.contains_key(id),
+                *index,
+            )
+        });
+        best.map(|(id, _)| *id)
     }
 
     /// Updates the log progress from openraft's metrics.
@@ -175,6 +201,7 @@ impl RaftStatus {
             matched: _,
             responsive,
             unhealthy,
+            stall,
             fatal,
             recovery,
         } = last;
@@ -187,6 +214,7 @@ impl RaftStatus {
             && self.learners == *learners
             && self.responsive == *responsive
             && self.unhealthy == *unhealthy
+            && self.stall == *stall
             && self.fatal == *fatal
             && self.recovery == *recovery
     }

@@ -39,6 +39,7 @@ pub(crate) fn leading_status() -> RaftStatus {
         matched: Vec::new(),
         unhealthy: Default::default(),
         responsive: Vec::new(),
+        stall: None,
         fatal: None,
         recovery: Recovery {
             source: RecoverySource::Empty,

@@ -178,6 +178,7 @@ impl StatusHandle {
         store
             .stop_reason()
             .or_else(|| store_server::state_error(&store.store()?))
+            .or_else(|| Some(store.store()?.status().stall?.to_string()))
             .or_else(|| sources.membership.borrow().error.clone())
             .or_else(|| store_server::import_warning(&store.store()?))
             .or_else(|| sources.identity.as_ref()?.warning())

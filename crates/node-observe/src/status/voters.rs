@@ -48,7 +48,7 @@ fn explain(raft: &RaftStatus, problem: VoterProblem) -> String {
     match problem {
         VoterProblem::Unconfirmed => "its health is not confirmed yet".to_owned(),
         VoterProblem::Silent => "the leader cannot replicate to it".to_owned(),
-        VoterProblem::Lagging => "its log is far behind the leader's".to_owned(),
+        VoterProblem::Lagging => "its log is far behind the leader's, or has stalled".to_owned(),
         VoterProblem::Corrupt => "its state is corrupt".to_owned(),
         VoterProblem::CannotReach(peer) => {
             format!("it cannot reach the peer port of {}", name(peer))

@@ -137,6 +137,10 @@ pub(super) struct State {
     bytes: usize,
     /// The newest unwritten commit position. It replaces any older one.
     committed: Option<Bytes>,
+    /// Whether to sync even if there is nothing to write.
+    must_probe: bool,
+    /// When the writer began its current batch; `None` while it has no work.
+    pub(super) busy_since: Option<Instant>,
     closed: bool,
     /// Whether the writer is waiting without a timeout and must be notified.
     writer_sleeps: bool,
@@ -150,6 +154,8 @@ impl Shared {
             jobs: VecDeque::new(),
             bytes: 0,
             committed: None,
+            must_probe: false,
+            busy_since: None,
             closed: false,
             writer_sleeps: false,
         };
@@ -200,14 +206,20 @@ impl Shared {
         }
     }
 
-    /// Waits for work and takes up to one batch. Returns `None` when the log is closed and the
-    /// queue is empty.
+    pub(super) fn probe(&self) {
+        self.lock().must_probe = true;
+        self.work.notify_one();
+    }
+
+    /// Waits for work and takes up to one batch, which is empty for a probe. Returns `None` when
+    /// the log is closed and the queue is empty.
     pub(super) fn take(&self) -> Option<Vec<Job>> {
         // A commit position usually follows right after a batch, so the first wait has a timeout
         // and the caller does not need to wake this thread.
         let mut linger = Some(Instant::now() + COMMITTED_LINGER);
         let mut state = self.lock();
-        while state.jobs.is_empty() && !state.closed {
+        state.busy_since = None;
+        while state.jobs.is_empty() && !state.closed && !state.must_probe {
             match linger.map(|until| until.saturating_duration_since(Instant::now())) {
                 Some(Duration::ZERO) if state.committed.is_some() => break,
                 Some(Duration::ZERO) => linger = None,
@@ -223,6 +235,7 @@ impl Shared {
         if state.is_full() {
             self.space.notify_all();
         }
+        (state.must_probe, state.busy_since) = (false, Some(Instant::now()));
         let jobs = state.take_batch();
         if jobs.is_empty() && state.closed {
             None

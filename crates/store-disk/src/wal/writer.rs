@@ -105,6 +105,9 @@ impl Writer {
     }
 
     fn write(&mut self, jobs: &[Job]) -> io::Result<()> {
+        if jobs.is_empty() {
+            return self.probe();
+        }
         let mut batch: Vec<&Queued> = Vec::new();
         let mut bytes = 0;
         for queued in jobs.iter().flat_map(|job| &job.records) {
@@ -130,6 +133,15 @@ impl Writer {
             self.remove_purged()?;
         }
         Ok(())
+    }
+
+    /// Rewrites a zero after the last record, because a sync of clean pages may not reach the disk.
+    fn probe(&self) -> io::Result<()> {
+        let (disk, file) = (&self.options.disk, &self.active.segment.file);
+        if self.active.has_space(1) {
+            disk.write_all_at(file, &[0], self.active.position)?;
+        }
+        disk.sync_data(file)
     }
 
     /// Writes and syncs one batch, which must fit in the active segment.
@@ -163,6 +175,7 @@ impl Writer {
         self.batch += 1;
 
         let mut state = self.shared.lock();
+        state.busy_since = Some(Instant::now());
         for (index, ticket, location) in locations {
             state.log_index.set_location(index, ticket, location);
         }

@@ -1,6 +1,7 @@
 //! What probes have shown about the other members, and when.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use model::NodeId;
@@ -13,6 +14,8 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The metadata that holds the sender's observation. Skein 0.2 ignores it.
 const OBSERVATION_KEY: &str = "skein-observation-bin";
+/// Present while the sender has stalled. The observation is public API, so it cannot gain a field.
+const STALLED_KEY: &str = "skein-stalled";
 
 /// The evidence about one member.
 #[derive(Debug, Clone, Default)]
@@ -25,6 +28,8 @@ pub(crate) struct PeerEvidence {
     pub(crate) is_legacy: bool,
     /// Its last observation, with the time of arrival.
     pub(crate) observed: Option<(Observation, Instant)>,
+    /// Whether it had stalled at that time.
+    pub(crate) is_stalled: bool,
     /// The last term in which it was known to follow a leader, and when.
     pub(crate) followed: Option<(u64, Instant)>,
 }
@@ -34,6 +39,8 @@ pub(crate) struct PeerEvidence {
 pub(crate) struct Evidence {
     /// This node's observation. A change is sent to the other members at once.
     pub(crate) own: watch::Sender<Observation>,
+    /// Sent with the observation.
+    pub(crate) is_stalled: AtomicBool,
     pub(crate) peers: watch::Sender<BTreeMap<NodeId, PeerEvidence>>,
 }
 
@@ -42,6 +49,9 @@ impl Evidence {
     pub(crate) fn attach(&self, metadata: &mut MetadataMap) {
         let encoded = self.own.borrow().encode_to_vec();
         metadata.insert_bin(OBSERVATION_KEY, MetadataValue::from_bytes(&encoded));
+        if self.is_stalled.load(Ordering::Relaxed) {
+            metadata.insert(STALLED_KEY, MetadataValue::from_static("1"));
+        }
     }
 
     /// Records the observation in a probe or its response, and returns whether there is one.
@@ -59,6 +69,7 @@ impl Evidence {
                 .as_ref()
                 .is_none_or(|(last, _)| *last != observation);
             may_be_back = peer.is_failing && is_news;
+            peer.is_stalled = metadata.contains_key(STALLED_KEY);
             if observation.follows {
                 peer.followed = Some((observation.term, now));
             }

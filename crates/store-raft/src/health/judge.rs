@@ -86,6 +86,9 @@ impl Judge {
         let Some((_, since)) = self.term else {
             return Some(VoterProblem::Unconfirmed);
         };
+        if inputs.is_stalled(id) {
+            return Some(VoterProblem::Lagging);
+        }
         match self.replication_problem(inputs, id) {
             // A new leader has yet to hear from its followers.
             Some(_) if inputs.now - since < inputs.timings.call() => {
@@ -143,6 +146,13 @@ impl Inputs<'_> {
             .is_some_and(|leader| leader.id == id)
     }
 
+    fn is_stalled(&self, id: NodeId) -> bool {
+        match id == self.status.id {
+            true => self.status.stall.is_some(),
+            false => self.received(id).is_some() && self.peers[&id].is_stalled,
+        }
+    }
+
     /// Evidence lasts until the next probe must have succeeded.
     fn is_fresh(&self, at: Instant) -> bool {
         self.now - at < PROBE_INTERVAL + self.timings.call()
@@ -152,7 +162,7 @@ impl Inputs<'_> {
         let mut own = Observation {
             node_id: self.status.id.0,
             term: self.status.term,
-            follows: self.status.quorum && self.has_caught_up,
+            follows: self.status.quorum && self.has_caught_up && self.status.stall.is_none(),
             corrupt: self.is_corrupt,
             ..Observation::default()
         };

@@ -7,22 +7,16 @@ use crate::status::Role;
 use crate::store::Store;
 
 impl Store {
-    /// Transfers leadership to `target`, or to the voter with the longest log. Returns when this
-    /// node is no longer the leader, or immediately if it is the target.
+    /// Transfers leadership to `target`, or to the healthy voter with the longest log. Returns when
+    /// this node is no longer the leader, or immediately if it is the target.
     ///
     /// # Errors
     /// [`MembershipError`]. Rejected if there is no other voter.
     pub async fn transfer_leadership(&self, target: Option<NodeId>) -> Result<(), MembershipError> {
         let status = self.status();
         let votes = |id: &NodeId| status.voters.iter().any(|voter| voter.id == *id);
-        let best = status
-            .matched
-            .iter()
-            .filter(|(id, _)| votes(id))
-            // Prefer responsive voters: a dead one may have a complete log.
-            .max_by_key(|(id, at)| (status.responsive.contains(id), *at));
         let to = target
-            .or_else(|| best.map(|(id, _)| *id))
+            .or_else(|| status.successor())
             .filter(|id| votes(id) && *id != status.id);
         if status.role != Role::Leader {
             return Err(MembershipError::NotLeader {

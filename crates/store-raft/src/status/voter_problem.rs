@@ -11,7 +11,7 @@ pub enum VoterProblem {
     Unconfirmed,
     /// It does not acknowledge the leader's calls.
     Silent,
-    /// It lacks entries that were committed more than a request timeout ago.
+    /// It lacks entries that were committed more than a request timeout ago, or it has stalled.
     Lagging,
     /// Its state differs from the majority's.
     Corrupt,

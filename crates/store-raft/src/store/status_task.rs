@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use model::NodeId;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::health::evidence::PeerEvidence;
 use crate::health::judge::{Inputs, Judge};
+use crate::health::progress::Progress;
 use crate::log::LogStore;
 use crate::recovery::Recovery;
 use crate::status::counters::AtomicCounters;
@@ -47,6 +49,7 @@ pub(crate) struct StatusTask {
     pub(crate) integrity: watch::Receiver<Integrity>,
     pub(crate) evidence: watch::Receiver<BTreeMap<NodeId, PeerEvidence>>,
     pub(crate) judge: Judge,
+    pub(crate) progress: Progress,
     /// The most recent known leader.
     pub(crate) last_leader: Option<NodeId>,
     /// The membership in the last published status.
@@ -122,12 +125,29 @@ impl StatusTask {
         if !same {
             (next.voters, next.learners) = members(&metrics.membership_config);
         }
+        self.judge_progress(&mut next);
         self.judge_voters(&metrics, &mut next);
         self.status.send_if_modified(|status| {
             let notify = !next.differs_only_in_progress(status);
             *status = next;
             notify
         });
+    }
+
+    fn judge_progress(&mut self, status: &mut RaftStatus) {
+        let (limit, now) = (self.links.timings.request, std::time::Instant::now());
+        status.stall = self
+            .progress
+            .stall(status, self.log.busy_since(), limit, now);
+        let is_stalled = &self.links.evidence.is_stalled;
+        match (
+            is_stalled.swap(status.stall.is_some(), Ordering::Relaxed),
+            status.stall,
+        ) {
+            (false, Some(stall)) => tracing::warn!("{stall}"),
+            (true, None) => tracing::info!("the store is making progress again"),
+            _ => {}
+        }
     }
 
     fn judge_voters(&mut self, metrics: &RaftMetrics<Types>, status: &mut RaftStatus) {

@@ -15,9 +15,10 @@ use crate::corruption_check::repair::Repair;
 use crate::corruption_check::rounds::CheckRounds;
 use crate::corruption_check::{IntegrityMonitor, digest};
 use crate::election::failover::Failover;
-use crate::election::follower_lease;
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::election::{follower_lease, stalled_leader};
 use crate::health::judge::Judge;
+use crate::health::progress::Progress;
 use crate::log::LogStore;
 use crate::proposal::Proposer;
 use crate::read_index::{self, Reads};
@@ -142,9 +143,15 @@ impl Components {
             integrity: self.monitor.watch(),
             evidence: self.links.evidence.peers.subscribe(),
             judge: Judge::default(),
+            progress: Progress::default(),
             last_leader: None,
             last_membership: None,
         };
+        let probes = self
+            .log
+            .clone()
+            .probe_while_idle(self.links.timings.request);
+        tasks.spawn("disk probes", probes);
         tasks.spawn("raft status", status_task.run());
         status_watch
     }
@@ -162,6 +169,8 @@ impl Components {
             "peer probes",
             probes::run(self.links.clone(), status.clone()),
         );
+        let handover = stalled_leader::hand_over(self.raft.clone(), status.clone());
+        tasks.spawn("leader handover", handover);
         let failover = Failover {
             me: self.identity.node(),
             raft: self.raft.clone(),

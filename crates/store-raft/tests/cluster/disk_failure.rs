@@ -7,19 +7,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use store_disk::{Disk, RealDisk};
-use store_raft::{ProposeError, Role};
+use store_raft::{ProposeError, Role, Stall, VoterProblem};
 use testkit::until;
 
-use crate::harness::{Mesh, Options, TIMEOUT};
+use crate::harness::{MESH, Mesh, Node, Options, TIMEOUT};
 
 /// A disk that can be broken.
 #[derive(Debug, Default)]
 struct BreakableDisk {
     broken: AtomicBool,
+    hung: AtomicBool,
 }
 
 impl BreakableDisk {
     fn check(&self) -> io::Result<()> {
+        while self.hung.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
         let broken = self.broken.load(Ordering::Relaxed);
         if broken {
             Err(io::Error::other("the disk is gone"))
@@ -91,4 +95,41 @@ async fn a_graceful_shutdown_is_not_reported_as_a_failure() {
     let reason = tokio::time::timeout(Duration::from_millis(100), shared.task_failed()).await;
     assert!(reason.is_err(), "{reason:?}");
     shared.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_leader_whose_disk_hangs_hands_over_and_counts_again_afterwards() {
+    let disk = Arc::new(BreakableDisk::default());
+    let options = Options {
+        disk: Some(disk.clone()),
+        request: Some(Duration::from_secs(2)),
+        ..Options::default()
+    };
+    let mut mesh = Mesh::unformed(1, options).await;
+    mesh.options = Options::default();
+    mesh.add().await;
+    mesh.add().await;
+    let (first, members) = (&mesh.node(0).store, mesh.running().map(Node::member));
+    first.initialize(members.collect(), MESH).await.unwrap();
+    let is_healthy = async || {
+        let status = first.status();
+        (status.is_progressing() && status.unhealthy.is_empty()).then_some(())
+    };
+    until("all voters to be healthy", is_healthy).await;
+
+    disk.hung.store(true, Ordering::Relaxed);
+    let successor = until("another leader to discount the first", async || {
+        mesh.running().skip(1).find(|node| {
+            let status = node.store.status();
+            status.role == Role::Leader
+                && status.unhealthy.get(&first.id()) == Some(&VoterProblem::Lagging)
+        })
+    })
+    .await;
+    successor.put("a", "1").await.unwrap();
+    assert_eq!(first.status().stall, Some(Stall::Disk));
+
+    disk.hung.store(false, Ordering::Relaxed);
+    mesh.node(0).has("a", "1").await;
+    until("all voters to be healthy again", is_healthy).await;
 }

@@ -240,6 +240,10 @@ impl Pages {
                 Err("not supported for learner".to_owned())
             }
             Check::LinearizableRead => {
+                // A read needs no disk.
+                if let Some(stall) = self.store.status().stall {
+                    return Err(stall.to_string());
+                }
                 let read = self
                     .reader
                     .linearizable(LeaderDeadline::internal(&self.limits))

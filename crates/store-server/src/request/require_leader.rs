@@ -1,7 +1,8 @@
 //! etcd's `hasleader: true` metadata, with which a client requires that its node has a leader.
 //!
 //! Such calls are rejected immediately while no leader is known. Such watch streams are closed
-//! after a grace period without a leader, so that the client moves to another node.
+//! after a grace period without a leader, so that the client moves to another node. A node that
+//! has stalled or lags far behind counts as having no leader.
 
 use std::time::Duration;
 
@@ -46,7 +47,7 @@ impl RequireLeader {
 
 impl RequireLeader {
     pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Status> {
-        if is_required(headers) && !has_leader(&self.status.borrow()) {
+        if is_required(headers) && !self.status.borrow().is_progressing() {
             return Err(Proposed::No.mark(errors::no_leader()));
         }
         Ok(())
@@ -62,14 +63,15 @@ pub(crate) async fn monitor(
     leaderless: &watch::Sender<bool>,
 ) {
     loop {
-        if status.wait_for(|now| !has_leader(now)).await.is_err() {
+        if status.wait_for(|now| !now.is_progressing()).await.is_err() {
             return std::future::pending().await;
         }
-        if let Ok(Ok(_)) = timeout(grace_period, status.wait_for(has_leader)).await {
+        if let Ok(Ok(_)) = timeout(grace_period, status.wait_for(RaftStatus::is_progressing)).await
+        {
             continue;
         }
         leaderless.send_replace(true);
-        if status.wait_for(has_leader).await.is_err() {
+        if status.wait_for(RaftStatus::is_progressing).await.is_err() {
             return std::future::pending().await;
         }
         leaderless.send_replace(false);

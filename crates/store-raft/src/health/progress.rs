@@ -1,0 +1,64 @@
+//! Decides whether this member makes entries durable and applies them.
+
+use std::time::{Duration, Instant};
+
+use crate::status::RaftStatus;
+use crate::status::stall::Stall;
+
+/// Remembers how long committed entries have been waiting.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The applied index while it is behind the commit index, and since when.
+    waiting: Option<(u64, Instant)>,
+}
+
+impl Progress {
+    /// What has not advanced for `limit`. `writing_since` is the start of the log's current write.
+    pub(crate) fn stall(
+        &mut self,
+        status: &RaftStatus,
+        writing_since: Option<Instant>,
+        limit: Duration,
+        now: Instant,
+    ) -> Option<Stall> {
+        let same = self.waiting.filter(|(index, _)| *index == status.applied);
+        self.waiting =
+            (status.applied < status.committed).then_some(same.unwrap_or((status.applied, now)));
+        if writing_since.is_some_and(|since| now - since >= limit) {
+            return Some(Stall::Disk);
+        }
+        let (_, since) = self.waiting?;
+        (now - since >= limit).then_some(Stall::Apply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn only_work_that_does_not_advance_is_a_stall() {
+        let (start, mut progress) = (Instant::now(), Progress::default());
+        let at = |second| start + Duration::from_secs(second);
+        for (second, applied, committed, writing_since, expected) in [
+            (0, 1, 1, None, None),
+            (60, 1, 9, None, None),
+            (64, 2, 9, None, None),
+            (68, 2, 10, Some(64), None),
+            (69, 2, 11, None, Some(Stall::Apply)),
+            (70, 11, 11, Some(65), Some(Stall::Disk)),
+            (90, 11, 11, None, None),
+        ] {
+            let status = RaftStatus {
+                applied,
+                committed,
+                ..RaftStatus::not_open(NodeId(1), None)
+            };
+            let limit = Duration::from_secs(5);
+            let stall = progress.stall(&status, writing_since.map(at), limit, at(second));
+            assert_eq!(stall, expected, "at {second}");
+        }
+    }
+}

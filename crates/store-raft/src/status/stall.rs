@@ -1,0 +1,12 @@
+//! Why a running member makes no progress.
+
+/// Work that a member has not completed for a request timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Stall {
+    /// A write to the log.
+    #[error("a write to the log has stalled; check this node's disk")]
+    Disk,
+    /// Applying committed entries.
+    #[error("applying the log has stalled; check this node's CPU, memory and disk")]
+    Apply,
+}
