@@ -73,6 +73,8 @@ pub struct RaftStatus {
     pub last_log: u64,
     /// The last entry known to be committed; 0 for none.
     pub committed: u64,
+    /// What a member must have to be current: the commit index of a moment ago, and the membership.
+    pub due: u64,
     /// The last entry applied to the image; 0 for none.
     pub applied: u64,
     /// The last entry in the newest snapshot; 0 for none.
@@ -113,6 +115,7 @@ impl RaftStatus {
             term: 0,
             last_log: 0,
             committed: 0,
+            due: 0,
             applied: 0,
             snapshot: 0,
             purged: 0,
@@ -192,6 +195,7 @@ impl RaftStatus {
             term,
             last_log,
             committed: _,
+            due: _,
             applied: _,
             snapshot: _,
             purged: _,

@@ -30,6 +30,7 @@ pub(crate) fn leading_status() -> RaftStatus {
         term: 3,
         last_log: 1000,
         committed: 1000,
+        due: 990,
         applied: 1000,
         snapshot: 0,
         purged: 0,

@@ -56,6 +56,14 @@ impl Judge {
         (problems, own)
     }
 
+    /// The commit index of between one and two probe intervals ago.
+    pub(crate) fn recently_committed(&self) -> u64 {
+        let sample = self.commits.iter().nth_back(1);
+        sample
+            .or_else(|| self.commits.back())
+            .map_or(0, |(index, _)| *index)
+    }
+
     fn advance(&mut self, inputs: &Inputs<'_>) {
         let (status, now) = (inputs.status, inputs.now);
         let same = self.term.filter(|(term, _)| *term == status.term);

@@ -166,6 +166,8 @@ impl StatusTask {
             now: std::time::Instant::now(),
         });
         status.unhealthy = problems;
+        let membership = metrics.membership_config.log_id().map_or(0, |id| id.index);
+        status.due = self.judge.recently_committed().max(membership);
         (self.links.evidence.own)
             .send_if_modified(|own| std::mem::replace(own, observation) != *own);
     }

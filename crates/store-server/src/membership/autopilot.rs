@@ -19,8 +19,6 @@ use self::dead_members::DeadMembers;
 
 /// How often the leader checks the membership.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// A learner has caught up when it lags by at most this many entries.
-const LAG_MAX: u64 = 64;
 /// The maximum number of voters. Further nodes stay learners, which serve and forward requests just
 /// the same. More voters would make every write wait for more disks.
 pub const VOTERS_MAX: usize = 7;
@@ -201,7 +199,7 @@ pub(crate) fn is_responsive(status: &RaftStatus, id: NodeId) -> bool {
 /// that does not respond can cost the quorum, which is needed to undo the promotion.
 pub(crate) fn caught_up(status: &RaftStatus, id: NodeId) -> bool {
     let matched = status.matched.iter().find(|(member, _)| *member == id);
-    let near = matched.is_some_and(|(_, index)| *index > 0 && index + LAG_MAX >= status.last_log);
+    let near = matched.is_some_and(|(_, index)| *index > 0 && *index >= status.due);
     near && status.responsive.contains(&id)
 }
 

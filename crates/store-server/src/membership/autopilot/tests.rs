@@ -59,7 +59,7 @@ fn promotes_a_learner_once_it_has_caught_up() {
     let mut status = mesh(THREE, &[(4, "d")]);
     assert_eq!(decide(&status, dead(&[])), Some(Change::Promote(NodeId(4))));
     status.matched.retain(|(id, _)| id.0 != 4);
-    status.matched.push((NodeId(4), 1000 - LAG_MAX - 1));
+    status.matched.push((NodeId(4), status.due - 1));
     assert_eq!(decide(&status, dead(&[])), None, "it lags");
     status.matched.retain(|(id, _)| id.0 != 4);
     assert_eq!(
@@ -71,9 +71,10 @@ fn promotes_a_learner_once_it_has_caught_up() {
 
 #[test]
 fn does_not_promote_a_learner_that_was_never_reached() {
-    // The log is so short that even an empty learner is within the allowed lag.
+    // The log is so new that no entry is due yet.
     let short = RaftStatus {
         last_log: 5,
+        due: 0,
         matched: vec![(NodeId(2), 5)],
         ..mesh(&[(1, "a")], &[(2, "b")])
     };
