@@ -1,7 +1,7 @@
 //! Probes of the links to other members.
 //!
 //! A probe keeps the control connection open, measures its round trip, and exchanges observations
-//! for [`crate::health`]. It never affects an election: only Raft's own messages do.
+//! for [`crate::health`]. Its response never counts in an election.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use store_api::skeinpb as pb;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Response;
+use tonic::metadata::MetadataValue;
 
 use super::{CallResult, Links};
 use crate::health::evidence::PROBE_INTERVAL;
@@ -20,6 +21,9 @@ use crate::transport::identity::PeerMetadata;
 
 /// The shortest pause between two probes of one member.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// Makes a probe larger than a packet. On a path that drops large packets the control connection
+/// then fails, instead of carrying heartbeats and votes for a leader that can send no entries.
+const PADDING_BYTES: usize = 2_000;
 
 /// The members to probe, and how.
 #[derive(PartialEq)]
@@ -110,6 +114,12 @@ async fn probe(links: &Links, metadata: &PeerMetadata, member: &Member) -> CallR
     // Every version responds to an empty verdict at once, without touching Raft or the disk.
     let mut request = metadata.request(pb::JudgeStateRequest { verdict: None });
     evidence.attach(request.metadata_mut());
+    let mut padding = MetadataValue::from_bytes(&[0xff; PADDING_BYTES]);
+    // Otherwise HPACK would replace it with an index.
+    padding.set_sensitive(true);
+    request
+        .metadata_mut()
+        .insert_bin("skein-padding-bin", padding);
     let call = async {
         Ok(Response::new(
             client.judge_state(request).await?.into_parts().0,
