@@ -47,7 +47,7 @@ pub(crate) async fn run(
     if result.is_ok() && *node.phase.borrow() != Phase::Running {
         result = Ok(Exit::Stopped);
     }
-    let is_final = !matches!(result, Ok(Exit::Rejoin(_) | Exit::DiskSpaceRecovered));
+    let is_final = !matches!(result, Ok(Exit::Rejoin(_) | Exit::DiskRecovered));
     if is_final {
         tokio::spawn(shutdown::exit_on_next_signal());
         node.phase.send_replace(Phase::Stopping);

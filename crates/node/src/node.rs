@@ -104,7 +104,7 @@ pub(crate) enum Exit {
     /// The node is ready to rejoin as a new member.
     Rejoin(RejoinCause),
     /// The disk was full and has space again, so the store can be reopened.
-    DiskSpaceRecovered,
+    DiskRecovered,
 }
 
 impl Node {

@@ -1,6 +1,6 @@
 //! Restarts the control plane within the process, while the data plane keeps serving.
 //!
-//! It restarts after a full disk and to rejoin with a new log. A failed start is retried.
+//! It restarts after a disk failure and to rejoin with a new log. A failed start is retried.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(crate) async fn run(options: NodeOptions, audit: &AuditLog) -> Result<(), Ru
                 let rejoin = match exit {
                     Exit::Stopped => return Ok(()),
                     Exit::Rejoin(cause) => Some(cause),
-                    Exit::DiskSpaceRecovered => None,
+                    Exit::DiskRecovered => None,
                 };
                 handover = Some(node.handover());
                 drop(node);

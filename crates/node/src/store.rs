@@ -21,10 +21,10 @@ use crate::identity::NodeIdentity;
 use crate::node::{Exit, Node};
 use crate::tasks;
 
-/// A disk that is full again this soon after a restart has no usable space, whatever it reports.
-const FULL_AGAIN_WINDOW: Duration = Duration::from_secs(60);
+/// A disk that fails again this soon after a restart is not usable, whatever it reports.
+const RELAPSE_WINDOW: Duration = Duration::from_secs(60);
 /// The extra delay before the next restart in that case.
-const FULL_AGAIN_DELAY: Duration = Duration::from_secs(10);
+const RELAPSE_DELAY: Duration = Duration::from_secs(10);
 /// How long clients are held back after a restart, until the store is as current as it was before.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,10 +37,7 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
     let started = Instant::now();
     match Store::start(config.clone()).await {
         Ok(store) => {
-            serve_until_disk_full(node, ports, &store, shutdown).await;
-            if node.previously_applied.is_some() && started.elapsed() < FULL_AGAIN_WINDOW {
-                tokio::time::sleep(FULL_AGAIN_DELAY).await;
-            }
+            serve_until_disk_fails(node, ports, &store, shutdown).await;
         }
         Err(error) => {
             let enrolled = node.identity.as_ref().map(NodeIdentity::enrolled);
@@ -58,18 +55,22 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
                 rejoin::prepare(&node.info, &node.gossip, enrolled, tls, &node.store, &text).await;
                 return Ok(Exit::Rejoin(RejoinCause::CorruptLog));
             }
-            if !error.is_full_disk() && config.has_disk_space().await {
+            if !error.is_disk_failure() && config.is_disk_usable().await {
                 // No other error goes away by itself.
                 return std::future::pending().await;
             }
         }
     }
     tracing::error!(
-        "the disk is full; the store waits for free space, and the proxy keeps serving"
+        "the disk is full or failing; the store waits for free space and working writes, and the \
+         proxy keeps serving"
     );
-    config.wait_for_disk_space().await;
-    tracing::info!("the disk has free space again");
-    Ok(Exit::DiskSpaceRecovered)
+    if node.previously_applied.is_some() && started.elapsed() < RELAPSE_WINDOW {
+        tokio::time::sleep(RELAPSE_DELAY).await;
+    }
+    config.wait_for_disk().await;
+    tracing::info!("the disk is usable again");
+    Ok(Exit::DiskRecovered)
 }
 
 fn store_config(node: &Node) -> StoreConfig {
@@ -84,7 +85,7 @@ fn store_config(node: &Node) -> StoreConfig {
     config
 }
 
-async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdown: &Shutdown) {
+async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutdown: &Shutdown) {
     let options = &node.info.options;
     envelope::add_to_snapshots(store, node.data_plane.data_keys.clone());
     node.store.send_replace(StoreState::Open(store.clone()));
@@ -148,7 +149,7 @@ async fn serve_until_disk_full(node: &Node, ports: &Ports, store: &Store, shutdo
         std::future::pending().await
     };
     tokio::select! {
-        () = store.stopped_by_full_disk() => {}
+        () = store.stopped_by_disk() => {}
         () = serve_clients => {}
     }
 }
@@ -170,7 +171,7 @@ async fn catch_up(store: &Store, previously_applied: u64) {
         .is_err()
     {
         tracing::warn!(
-            "clients may read an older state than before the disk was full: no quorum is reachable"
+            "clients may read an older state than before the disk failed: no quorum is reachable"
         );
     }
 }

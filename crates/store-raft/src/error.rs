@@ -4,6 +4,8 @@ use std::io;
 
 use store_disk::WalError;
 
+const EIO: i32 = 5;
+
 /// An error from starting a store. Every message includes a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -40,11 +42,16 @@ impl StartError {
         )
     }
 
-    /// Whether the start may succeed once disk space is freed.
-    pub fn is_full_disk(&self) -> bool {
+    /// Whether the start may succeed once the disk has space and works.
+    pub fn is_disk_failure(&self) -> bool {
         let (Self::Wal(WalError::Io { source, .. }) | Self::Io(source)) = self else {
-            return false;
+            return mentions_device_error(&self.to_string());
         };
-        store_disk::is_disk_full(source)
+        store_disk::is_disk_full(source) || source.raw_os_error() == Some(EIO)
     }
+}
+
+/// Whether a message reports `EIO`. openraft and sled keep only the text of an error.
+pub(crate) fn mentions_device_error(message: &str) -> bool {
+    message.contains(&io::Error::from_raw_os_error(EIO).to_string())
 }

@@ -2,7 +2,7 @@
 //!
 //! It serves no port itself: the caller mounts [`Store::peer_service`].
 
-mod disk_space;
+mod disk_failure;
 mod metrics;
 mod start;
 mod status_task;

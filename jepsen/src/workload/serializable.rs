@@ -22,7 +22,7 @@ use crate::verdict::WorkloadResult;
 
 const KEYS: u32 = 4;
 /// Logged when a node recovers from a full disk without reaching a quorum; see docs/store/guarantees.md.
-const MAY_BE_OLDER: &str = "clients may read an older state than before the disk was full";
+const MAY_BE_OLDER: &str = "clients may read an older state than before the disk";
 /// The mean time between a client's writes, and between reads of a node.
 const PAUSE_MS: u64 = 80;
 /// Maximum number of revisions fetched for comparison.

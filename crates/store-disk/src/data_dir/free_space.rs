@@ -9,7 +9,7 @@ use crate::file::space::{is_disk_full, reserve};
 
 impl DataDir {
     /// Whether `bytes` more fit on the disk. The space is also allocated briefly, because a quota
-    /// may allow less than the disk has free.
+    /// may allow less than the disk has free, and synced, which fails on a broken disk.
     ///
     /// # Errors
     /// Any I/O error other than a full disk.
@@ -21,7 +21,10 @@ impl DataDir {
         if stats.f_bavail.saturating_mul(stats.f_frsize) < bytes {
             return Ok(false);
         }
-        let reserved = File::create(&path).and_then(|file| reserve(&file, bytes));
+        let reserved = File::create(&path).and_then(|file| {
+            reserve(&file, bytes)?;
+            file.sync_all()
+        });
         durable::remove_file(&path)?;
         match reserved {
             Err(error) if is_disk_full(&error) => Ok(false),

@@ -68,7 +68,7 @@ impl Failure {
     pub(super) fn new(error: &io::Error) -> Self {
         let remedy = match is_disk_full(error) {
             true => "free some disk space, and this node resumes automatically",
-            false => "check the disk, then restart the node",
+            false => "check the disk; this node resumes automatically once it works",
         };
         let text =
             format!("the log accepts no more writes because a write failed ({error}); {remedy}");

@@ -35,6 +35,8 @@ pub(super) struct Recovery {
 /// Where a segment's complete batches end, and where the scan stopped.
 struct SegmentEnd {
     segment: Arc<Segment>,
+    /// The offset of the last complete batch.
+    last_batch: u64,
     complete: u64,
     stop: Stop,
     dirty_to: u64,
@@ -164,7 +166,7 @@ impl Replay {
         let fail = io_error("read", &segment.path);
         let mut scanner = Scanner::new(&segment, position).map_err(&fail)?;
         self.log_index.add_segment(Arc::clone(&segment));
-        let mut complete = position;
+        let (mut last_batch, mut complete) = (position, position);
         let mut batch: Vec<(Record, u64, u32)> = Vec::new();
         let stop = loop {
             let (header, offset, payload) = match scanner.step().map_err(&fail)? {
@@ -191,7 +193,7 @@ impl Replay {
             batch.push((record, offset, header.payload_bytes));
             if header.ends_batch {
                 self.apply(&segment, &mut batch)?;
-                complete = scanner.offset;
+                (last_batch, complete) = (complete, scanner.offset);
             }
         };
         drop(scanner);
@@ -203,6 +205,7 @@ impl Replay {
         drop(fail);
         Ok(SegmentEnd {
             segment,
+            last_batch,
             complete,
             stop,
             dirty_to: tail.dirty_to,
@@ -240,6 +243,7 @@ impl Replay {
 fn repair_tail(end: &SegmentEnd) -> Result<Option<TornTail>, WalError> {
     let SegmentEnd {
         segment,
+        last_batch,
         complete,
         stop,
         dirty_to,
@@ -262,11 +266,19 @@ fn repair_tail(end: &SegmentEnd) -> Result<Option<TornTail>, WalError> {
         );
         torn = Some(tail);
     }
+    rewrite(&segment.file, *last_batch, *complete).map_err(io_error("write", &segment.path))?;
     segment
         .file
         .sync_data()
         .map_err(io_error("sync", &segment.path))?;
     Ok(torn)
+}
+
+/// After a failed sync, the kernel may keep pages as clean that never reached the disk.
+fn rewrite(file: &File, from: u64, to: u64) -> io::Result<()> {
+    let mut bytes = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, from)?;
+    file.write_all_at(&bytes, from)
 }
 
 fn wipe(file: &File, from: u64, to: u64) -> io::Result<()> {
