@@ -1,16 +1,18 @@
-//! The leader's task that announces its address to the nodes that may be looking for the servers.
+//! Announces this server's address to the nodes that may be looking for the servers.
+//!
+//! The leader calls every such node. Without a quorum each server calls the other servers, since one
+//! that was away may know none of those that it needs for a majority.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use mesh_gossip::{Gossip, Liveness, Peers};
-use mesh_identity::{Announcement, IdentityRecord, record_key};
+use mesh_identity::{Announcement, IdentityRecord, Role, record_key};
 use model::HostPort;
-use node_base::leader::{Term, while_leader};
 use rand::seq::IteratorRandom as _;
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::identity::authority::Authority;
 use crate::records;
@@ -19,25 +21,26 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The nodes that are called in one interval, chosen at random.
 const NODES_MAX: usize = 128;
 
-/// Announces the client address `server` while this server leads. Never returns.
+/// Announces the client address `server`. Never returns.
 pub async fn run(authority: Authority, gossip: Arc<Gossip>, server: HostPort) {
-    let task = |term| announce(term, &authority, &gossip, &server);
-    while_leader(authority.server.store(), task).await;
-}
-
-async fn announce(term: Term, authority: &Authority, gossip: &Gossip, server: &HostPort) {
-    while term.sleep(INTERVAL).await {
+    let gossip = &gossip;
+    loop {
+        sleep(INTERVAL).await;
+        let status = authority.server.store().status();
+        let is_leader = status.role == store_raft::Role::Leader;
+        if status.quorum && !is_leader {
+            continue;
+        }
         let Ok(registry) = authority.registry() else {
             continue;
         };
         let Some(keys) = &registry.gossip_keys else {
             continue;
         };
-        let (peers, own) = (
-            gossip.peers().borrow().clone(),
-            authority.server.store().id(),
-        );
-        let others = registry.nodes().filter(|node| node.node_id != Some(own));
+        let peers = gossip.peers().borrow().clone();
+        let others = registry.nodes().filter(|node| {
+            node.node_id != Some(status.id) && (is_leader || node.role == Role::Server)
+        });
         let lost = others.filter_map(|node| address_if_lost(node, &peers));
         let lost = lost.sample(&mut rand::rng(), NODES_MAX);
         let restoration = records::get(&authority.records.local_image(), record_key::RESTORATION);

@@ -2,6 +2,7 @@
 //! the certificate, and saves the result.
 
 mod finder;
+mod gossip_keys;
 mod local_ca;
 mod renewal;
 mod servers;

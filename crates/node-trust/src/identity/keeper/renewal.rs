@@ -8,6 +8,7 @@ use mesh_identity::{Certificate, Credentials, RenewalSchedule, Trust, unix_now};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::identity::keeper::gossip_keys;
 use crate::identity::keeper::local_ca::LocalCa;
 use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, pause, shuffled_servers};
 use crate::identity::local::LocalIdentity;
@@ -73,6 +74,7 @@ async fn catch_up_while_leaderless(identity: &LocalIdentity, ca: &LocalCa) {
             next_attempt = Instant::now() + LEADERLESS_INTERVAL;
         } else if Instant::now() >= next_attempt {
             catch_up(identity).await;
+            gossip_keys::catch_up(identity).await;
             let factor = if identity.is_removed() { 20 } else { 1 };
             next_attempt = Instant::now() + factor * LEADERLESS_INTERVAL;
         }
