@@ -252,7 +252,7 @@ impl Client {
                 .authenticator
                 .token(endpoint, deadline, refresh)
                 .await?;
-            let channel = CallChannel::new(endpoint.channel.clone(), deadline, token);
+            let channel = CallChannel::new(endpoint.channel(), deadline, token);
             match call(channel).await {
                 Err(status) if !refresh && self.authenticator.should_refresh(&status) => {
                     refresh = true;

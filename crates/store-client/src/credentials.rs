@@ -106,7 +106,7 @@ impl Authenticator {
         let remaining = deadline.saturating_duration_since(Instant::now());
         // Time out before the call's own deadline, so that the call is known not to have been sent.
         let auth_deadline = deadline - remaining / 8;
-        let channel = CallChannel::new(endpoint.channel.clone(), auth_deadline, None);
+        let channel = CallChannel::new(endpoint.channel(), auth_deadline, None);
         let mut client = AuthClient::new(channel);
         let response = match timeout_at(auth_deadline, client.authenticate(request)).await {
             Ok(response) => response,

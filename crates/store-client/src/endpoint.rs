@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use store_api::errors;
 use tls::Dialer;
 use tokio::time::{Instant, timeout};
 use tonic::codegen::http::Uri;
@@ -29,12 +30,17 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// How long an endpoint is used without another probe.
 const VERIFIED_FOR: Duration = Duration::from_secs(1);
+/// The shortest time between two new connections in search of a node with a leader.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One endpoint and its channel. A clone shares the connection.
 #[derive(Debug, Clone)]
 pub(crate) struct Endpoint {
     pub(crate) address: String,
-    pub(crate) channel: Channel,
+    transport: Arc<Transport>,
+    connector: Connector,
+    /// With the time at which it was created.
+    channel: Arc<Mutex<(Channel, Instant)>>,
     /// When a probe or a write last confirmed that this endpoint is usable.
     verified_at: Arc<Mutex<Option<Instant>>>,
 }
@@ -73,21 +79,41 @@ impl Endpoint {
             return Err(invalid("use HOST:PORT with a port from 1 to 65535"));
         }
         let scheme = if dialer.is_some() { "https" } else { "http" };
-        let channel = Transport::from_shared(format!("{scheme}://{address}"))
+        let transport = Transport::from_shared(format!("{scheme}://{address}"))
             .map_err(|_| invalid("not a valid address; use HOST:PORT"))?
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-            .connect_with_connector_lazy(Connector {
-                dialer: dialer.cloned().unwrap_or_else(Dialer::plain),
-                timeout: connect_timeout,
-            });
+            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+        let connector = Connector {
+            dialer: dialer.cloned().unwrap_or_else(Dialer::plain),
+            timeout: connect_timeout,
+        };
+        let channel = transport.connect_with_connector_lazy(connector.clone());
         Ok(Self {
             address: address.to_owned(),
-            channel,
+            transport: Arc::new(transport),
+            connector,
+            channel: Arc::new(Mutex::new((channel, Instant::now()))),
             verified_at: Arc::default(),
         })
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        self.channel.lock().0.clone()
+    }
+
+    /// After a node without a leader has failed a call, later calls use a new connection: behind a
+    /// load balancer, that may reach another node. Calls in flight keep theirs.
+    pub(crate) fn redial_if_leaderless(&self, reason: &str) {
+        let mut channel = self.channel.lock();
+        if reason == errors::no_leader().message() && channel.1.elapsed() >= REDIAL_INTERVAL {
+            let connector = self.connector.clone();
+            *channel = (
+                self.transport.connect_with_connector_lazy(connector),
+                Instant::now(),
+            );
+        }
     }
 
     pub(crate) fn tried(&self, reason: String) -> Tried {
@@ -111,6 +137,7 @@ impl Endpoint {
 
 /// Dials with a timeout. tonic's own `connect_timeout` does not fail with a `ConnectError`, so it
 /// cannot be distinguished from the loss of a request that was sent.
+#[derive(Debug, Clone)]
 struct Connector {
     dialer: Dialer,
     timeout: Duration,

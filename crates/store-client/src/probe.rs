@@ -33,7 +33,7 @@ pub(crate) enum Health {
 /// Probes `endpoint`, connecting first if needed.
 pub(crate) async fn probe(endpoint: &Endpoint, deadline: Instant) -> Health {
     let wait = deadline.saturating_duration_since(Instant::now());
-    let channel = CallChannel::new(endpoint.channel.clone(), deadline, None);
+    let channel = CallChannel::new(endpoint.channel(), deadline, None);
     match timeout_at(deadline, check(channel)).await {
         Ok(Ok(health)) => health,
         Ok(Err(error)) => Health::Unreachable(reason(&Status::from_error(error.into()))),

@@ -129,6 +129,7 @@ impl<'a> Selection<'a> {
     /// Records that the call failed at the endpoint `index`.
     pub(crate) fn fail(&mut self, index: usize, reason: String) {
         self.endpoints.get(index).set_verified(false);
+        self.endpoints.get(index).redial_if_leaderless(&reason);
         if let Some(candidate) = self.candidates.iter_mut().find(|it| it.index == index) {
             candidate.state = State::Failed(reason);
         }

@@ -33,8 +33,8 @@ impl Client {
         let endpoint = self.endpoints().get(0);
         let chunk_timeout = self.options().deadline;
         // Not a `CallChannel`: it sends the deadline, at which the node would close the stream.
-        let mut client = MaintenanceClient::new(endpoint.channel.clone())
-            .max_decoding_message_size(CHUNK_BYTES_MAX);
+        let mut client =
+            MaintenanceClient::new(endpoint.channel()).max_decoding_message_size(CHUNK_BYTES_MAX);
         let opening = async {
             let mut refresh = false;
             loop {

@@ -7,12 +7,13 @@
 use std::time::Duration;
 
 use lifecycle::Backoff;
+use store_api::errors;
 use store_api::etcdserverpb::watch_client::WatchClient;
 use store_api::etcdserverpb::watch_request::RequestUnion;
 use store_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use store_api::mvccpb::Event;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status, Streaming};
@@ -25,6 +26,8 @@ use crate::kv::RESPONSE_BYTES_MAX;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// The capacity of the request queue, which only ever holds the create request.
 const REQUESTS_MAX: usize = 4;
+/// How long a stream on a node without a leader may be silent before the search starts again.
+const LEADERLESS_SILENCE: Duration = Duration::from_secs(2);
 
 /// The events of one or more complete revisions, in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -70,6 +73,8 @@ pub struct Watcher {
     next_offset: usize,
     /// Whether to reject endpoints without a leader, which receive no events.
     needs_leader: bool,
+    /// Whether to use such an endpoint while there is no other. It can still send its history.
+    accepts_leaderless: bool,
 }
 
 /// One stream on one endpoint.
@@ -80,8 +85,22 @@ struct OpenStream {
     _requests: mpsc::Sender<WatchRequest>,
     /// A response arrived after the watch was created.
     has_responded: bool,
+    /// When to leave, if its node had no leader. Such a node never ends the stream by itself.
+    expires_at: Option<Instant>,
     /// The events of an incomplete fragmented response.
     fragments: Vec<Event>,
+}
+
+impl OpenStream {
+    /// The next response; `None` if the stream has ended or expired.
+    async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
+        let Some(expires_at) = &mut self.expires_at else {
+            return self.responses.message().await;
+        };
+        let message = timeout_at(*expires_at, self.responses.message()).await;
+        *expires_at = Instant::now() + LEADERLESS_SILENCE;
+        message.unwrap_or(Ok(None))
+    }
 }
 
 /// Why an endpoint did not accept a watch.
@@ -107,11 +126,20 @@ impl Client {
             stream: None,
             next_offset: 0,
             needs_leader: true,
+            accepts_leaderless: true,
         }
     }
 }
 
 impl Watcher {
+    /// Makes [`Watcher::next`] fail with `Unavailable` while no endpoint has a leader, instead of
+    /// waiting silently until one has.
+    #[must_use]
+    pub fn require_leader(mut self) -> Self {
+        self.accepts_leaderless = false;
+        self
+    }
+
     /// The first revision that has not been delivered; 0 until a watch without a start revision is
     /// open.
     pub fn next_revision(&self) -> i64 {
@@ -131,7 +159,7 @@ impl Watcher {
             let Some(stream) = &mut self.stream else {
                 continue;
             };
-            let message = stream.responses.message().await;
+            let message = stream.message().await;
             // The same response would fail again. Fragments are not the default, because etcd needs
             // quadratic time to split many small events.
             self.request.fragment |= message.as_ref().is_err_and(is_too_large);
@@ -156,8 +184,7 @@ impl Watcher {
     async fn connect(&mut self) -> Result<(), WatchError> {
         let deadline = Instant::now() + self.client.options().deadline;
         let mut backoff = BACKOFF;
-        // With a single endpoint, watch there even if it has no leader.
-        self.needs_leader = self.client.endpoints().order().count() > 1;
+        self.needs_leader = true;
         loop {
             let order: Vec<usize> = self.client.endpoints().order().collect();
             let mut tried = Vec::with_capacity(order.len());
@@ -175,12 +202,16 @@ impl Watcher {
                     Err(OpenError::Final(reason)) => return Err(WatchError::Canceled { reason }),
                 }
             }
+            let no_leader = errors::no_leader();
+            let is_leaderless = tried.iter().any(|it| it.reason == no_leader.message());
+            if is_leaderless && self.needs_leader && self.accepts_leaderless {
+                self.needs_leader = false;
+                continue;
+            }
             let pause = backoff.next_delay();
             if Instant::now() + pause >= deadline {
                 return Err(WatchError::Unavailable(ClientError::Unavailable { tried }));
             }
-            // No endpoint has a leader, so accept the first that responds.
-            self.needs_leader = false;
             sleep(pause).await;
         }
     }
@@ -223,7 +254,7 @@ impl Watcher {
                 let value = MetadataValue::from_static("true");
                 request.metadata_mut().insert("hasleader", value);
             }
-            let mut responses = WatchClient::new(endpoint.channel.clone())
+            let mut responses = WatchClient::new(endpoint.channel())
                 .max_decoding_message_size(RESPONSE_BYTES_MAX)
                 .watch(request)
                 .await?
@@ -236,6 +267,7 @@ impl Watcher {
                 responses,
                 _requests: requests,
                 has_responded: false,
+                expires_at: (!self.needs_leader).then(|| Instant::now() + LEADERLESS_SILENCE),
                 fragments: Vec::new(),
             };
             Ok::<_, Status>((first, live))
@@ -246,6 +278,7 @@ impl Watcher {
                 Ok(first)
             }
             Ok(Err(status)) if is_retryable_read(&status) => {
+                endpoint.redial_if_leaderless(status.message());
                 Err(OpenError::TryNextEndpoint(endpoint.tried(reason(&status))))
             }
             Ok(Err(status)) => Err(OpenError::Final(reason(&status))),

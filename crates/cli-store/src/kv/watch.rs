@@ -74,6 +74,8 @@ impl MeshCommand for Watch {
                 ..Default::default()
             },
             known: self.initial.then(KnownKeys::default),
+            // A node without a leader can still replay its history.
+            reports_outages: waits_for_store && self.rev.is_none(),
             watcher: None,
         };
         let mut remaining = self.limit.unwrap_or(u64::MAX);
@@ -126,6 +128,8 @@ struct Feed<'a> {
     request: WatchCreateRequest,
     /// Present with `--initial`.
     known: Option<KnownKeys>,
+    /// Whether the lack of a leader is an error.
+    reports_outages: bool,
     /// `None` at the start, and after a compaction.
     watcher: Option<Watcher>,
 }
@@ -163,7 +167,11 @@ impl Feed<'_> {
             events = known.events_to(response.kvs, revision);
             self.request.start_revision = revision + 1;
         }
-        self.watcher = Some(self.store.watch(self.request.clone()));
+        let watcher = self.store.watch(self.request.clone());
+        self.watcher = Some(match self.reports_outages {
+            true => watcher.require_leader(),
+            false => watcher,
+        });
         Ok(events)
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use store_api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use store_client::{WatchBatch, WatchError, Watcher};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -210,4 +211,35 @@ async fn a_watch_without_an_available_endpoint_fails_and_keeps_its_position() {
         "{text}"
     );
     assert_eq!(watcher.next_revision(), 3);
+}
+
+#[tokio::test]
+async fn a_watch_behind_a_load_balancer_leaves_a_node_without_a_leader() {
+    let stranded = Fake::leaderless(script(|_| (vec![created(1)], After::Keep)));
+    let healthy = Fake::watch(script(|_| (vec![created(1), events(&[7])], After::Keep)));
+    let balancer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = client(&[balancer.local_addr().unwrap()], Duration::from_secs(10));
+    let targets = [stranded.address, healthy.address];
+    tokio::spawn(async move {
+        for target in targets {
+            let (mut from, _) = balancer.accept().await.unwrap();
+            let mut to = TcpStream::connect(target).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    assert_eq!(
+        revisions(&next(&mut client.watch(from(5))).await.unwrap()),
+        [7]
+    );
+}
+
+#[tokio::test]
+async fn a_watch_that_requires_a_leader_reports_that_there_is_none() {
+    let stranded = Fake::leaderless(script(|_| (vec![created(1)], After::Keep)));
+    let client = client(&[stranded.address], Duration::from_millis(500));
+    let result = next(&mut client.watch(from(5)).require_leader()).await;
+    assert!(
+        matches!(result, Err(WatchError::Unavailable(_))),
+        "{result:?}"
+    );
 }
