@@ -41,8 +41,8 @@ pub struct WatchBatch {
 /// The error of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// The next revision has been compacted. Read the keys again, then watch from that read's
-    /// revision.
+    /// The next revision has been compacted, or the store was restored or recovered. Read the keys
+    /// again, then watch from that read's revision.
     #[error(
         "required revision has been compacted: history begins at revision {compact_revision}; \
          read the keys again and watch from there"
@@ -68,6 +68,8 @@ pub enum WatchError {
 pub struct Watcher {
     client: Client,
     request: WatchCreateRequest,
+    /// The mesh whose revisions the position counts.
+    mesh_id: Option<u64>,
     stream: Option<OpenStream>,
     /// The next endpoint to try, as an offset from the preferred one.
     next_offset: usize,
@@ -123,6 +125,7 @@ impl Client {
         Watcher {
             client: self.clone(),
             request,
+            mesh_id: None,
             stream: None,
             next_offset: 0,
             needs_leader: true,
@@ -291,6 +294,15 @@ impl Watcher {
     /// Handles the response to the create request, which fixes the position of a watch from "now".
     fn on_created(&mut self, created: &WatchResponse) -> Result<(), WatchError> {
         self.end_if_canceled(created)?;
+        let mesh_id = created
+            .header
+            .as_ref()
+            .map_or(0, |header| header.cluster_id);
+        if *self.mesh_id.get_or_insert(mesh_id) != mesh_id {
+            self.stream = None;
+            let compact_revision = revision_of(created);
+            return Err(WatchError::Compacted { compact_revision });
+        }
         if self.request.start_revision == 0 {
             self.request.start_revision = revision_of(created) + 1;
         }

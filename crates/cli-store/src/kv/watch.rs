@@ -141,7 +141,7 @@ impl Feed<'_> {
             None => self.start().await?,
             Some(watcher) => match watcher.next().await {
                 Err(WatchError::Compacted { .. }) if self.known.is_some() => {
-                    output.note("warning: the history was compacted; reading the current values");
+                    output.note("warning: the history was compacted or restored; reading the current values");
                     self.watcher = None;
                     Vec::new()
                 }

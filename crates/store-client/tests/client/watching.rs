@@ -243,3 +243,25 @@ async fn a_watch_that_requires_a_leader_reports_that_there_is_none() {
         "{result:?}"
     );
 }
+
+#[tokio::test]
+async fn a_watch_ends_when_the_store_was_restored() {
+    let original = Fake::watch(script(|_| (vec![created(6), events(&[7])], After::Fail)));
+    let restored = Fake::watch(script(|_| {
+        let mut response = created(3);
+        response.header.as_mut().unwrap().cluster_id += 1;
+        (vec![response], After::Keep)
+    }));
+    let client = client(
+        &[original.address, restored.address],
+        Duration::from_secs(10),
+    );
+    let mut watcher = client.watch(from(5));
+    assert_eq!(revisions(&next(&mut watcher).await.unwrap()), [7]);
+    assert_eq!(
+        next(&mut watcher).await,
+        Err(WatchError::Compacted {
+            compact_revision: 3
+        })
+    );
+}
