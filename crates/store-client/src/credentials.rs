@@ -80,6 +80,11 @@ impl Authenticator {
         self.credentials.is_some() && (known.iter().any(is) || as_certificate)
     }
 
+    /// Whether [`Self::token`] would call the store.
+    pub(crate) fn must_log_in(&self, refresh: bool) -> bool {
+        self.credentials.is_some() && (refresh || matches!(*self.state.lock(), State::Unknown))
+    }
+
     /// The token for a call, or `None` if it needs none. `refresh` discards the cached token.
     ///
     /// # Errors

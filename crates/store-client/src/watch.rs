@@ -21,6 +21,7 @@ use tonic::{Code, Status, Streaming};
 use crate::client::Client;
 use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
 use crate::kv::RESPONSE_BYTES_MAX;
+use crate::probe::{Health, probe};
 
 /// The pause between two rounds over the endpoints.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
@@ -237,17 +238,24 @@ impl Watcher {
 
     async fn open_with(&mut self, index: usize, refresh: bool) -> Result<WatchResponse, OpenError> {
         let endpoint = self.client.endpoints().get(index).clone();
-        let wait = self.client.options().connect_timeout;
+        let mut wait = self.client.options().connect_timeout;
         let create = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
         };
+        let authenticator = self.client.authenticator();
+        if authenticator.must_log_in(refresh) {
+            // A login may queue behind others, so only connecting gets the shorter timeout.
+            if let Health::Unreachable(reason) = probe(&endpoint, Instant::now() + wait).await {
+                return Err(OpenError::TryNextEndpoint(endpoint.tried(reason)));
+            }
+            wait = wait.max(self.client.options().deadline);
+        }
         let opening = async {
             let (requests, outbound) = mpsc::channel(REQUESTS_MAX);
             requests
                 .send(create)
                 .await
                 .map_err(|_| Status::unavailable("the stream closed"))?;
-            let authenticator = self.client.authenticator();
             let messages = ReceiverStream::new(outbound);
             let deadline = Instant::now() + wait;
             let mut request = authenticator

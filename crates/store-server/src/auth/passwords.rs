@@ -4,9 +4,12 @@
 //! queue. A brute-force attack therefore slows only other logins. Passwords never reach the Raft
 //! log.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use bcrypt::BcryptError;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::PasswordHash;
@@ -19,7 +22,9 @@ const COST: u32 = 10;
 const PASSWORD_BYTES_MAX: usize = 72;
 const CONCURRENT_HASHES_MAX: usize = 2;
 /// Hashes that may be queued or running. Further requests get "too many requests".
-const PENDING_HASHES_MAX: usize = 64;
+const PENDING_HASHES_MAX: usize = 4_096;
+/// Correct passwords that are remembered. At the limit, all are forgotten.
+const VERIFIED_MAX: usize = 16_384;
 /// Verified for an unknown user, so that timing does not reveal which users exist. Its salt and
 /// hash are all zeros.
 const DUMMY_HASH: &str = "$2b$10$.....................................................";
@@ -65,6 +70,8 @@ fn salted_hash(password: &str) -> Result<PasswordHash, BcryptError> {
 pub(crate) struct Passwords {
     pending: Arc<Semaphore>,
     running: Arc<Semaphore>,
+    /// Digests of a hash and the password that matched it, so that a repeated login is quick.
+    verified: Arc<Mutex<HashSet<[u8; 32]>>>,
 }
 
 impl Default for Passwords {
@@ -72,6 +79,7 @@ impl Default for Passwords {
         Self {
             pending: Arc::new(Semaphore::new(PENDING_HASHES_MAX)),
             running: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)),
+            verified: Arc::default(),
         }
     }
 }
@@ -104,9 +112,25 @@ impl Passwords {
         }
         let known = hash.is_some();
         let hash = hash.unwrap_or_else(|| DUMMY_HASH.to_owned());
-        let matches = self
-            .run_blocking(move || bcrypt::verify(password, &hash))
-            .await?;
+        let digest: [u8; 32] = Sha256::digest([&hash, "\0", &password].concat()).into();
+        let verified = Arc::clone(&self.verified);
+        // The look-up waits in the queue too. Otherwise a caller could test a guess for free, by
+        // cancelling any call that gets no quick response.
+        let verify = move || {
+            if verified.lock().contains(&digest) {
+                return Ok(true);
+            }
+            let matches = bcrypt::verify(password, &hash)?;
+            if matches {
+                let mut verified = verified.lock();
+                if verified.len() >= VERIFIED_MAX {
+                    verified.clear();
+                }
+                verified.insert(digest);
+            }
+            Ok(matches)
+        };
+        let matches = self.run_blocking(verify).await?;
         // A malformed hash matches nothing.
         Ok(matches.unwrap_or(false) && known)
     }
@@ -185,5 +209,20 @@ mod tests {
         assert_eq!(refused.message(), errors::too_many_requests().message());
         drop(held);
         assert!(!passwords.verify("x".to_owned(), None).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_logins_succeeds_and_none_overtakes_the_queue() {
+        let passwords = Passwords::default();
+        let hash = passwords.hash("right".to_owned()).await.unwrap();
+        let login = || passwords.verify("right".to_owned(), Some(hash.0.clone()));
+        let results = futures_util::future::join_all((0..1_000).map(|_| login())).await;
+        assert!(results.into_iter().all(Result::unwrap));
+        assert_eq!(passwords.verified.lock().len(), 1);
+        let _busy = passwords
+            .running
+            .acquire_many(CONCURRENT_HASHES_MAX as u32)
+            .await;
+        assert!(futures_util::FutureExt::now_or_never(login()).is_none());
     }
 }

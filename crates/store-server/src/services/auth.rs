@@ -150,9 +150,12 @@ impl Auth for AuthService {
         let (request, call) = self.split_request(request);
         let pb::AuthenticateRequest { name, password } = request;
         let (image, header) = self.read(&call).await?;
-        let auth = image.auth();
+        let auth = image.auth().clone();
         let key = auth.token_key().ok_or_else(errors::auth_not_enabled)?;
         let hash = auth.user(&name).and_then(|user| user.password_hash.clone());
+        // The queue is long, so a waiting login keeps neither an image nor a name of any size.
+        drop(image);
+        let name = Some(name).filter(|_| hash.is_some()).unwrap_or_default();
         if !self.passwords.verify(password, hash).await? {
             return Err(errors::auth_failed());
         }
