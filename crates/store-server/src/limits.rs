@@ -47,6 +47,9 @@ pub(crate) const FORWARD_BATCH_BYTES: usize = 1 << 20;
 pub(crate) const FORWARD_BATCH_PROPOSALS: usize = 1_024;
 /// Config changes that can wait for admission. Further ones get "too many requests".
 pub(crate) const ADMISSION_QUEUE_MAX: usize = 256;
+/// The same for endpoint registrations.
+pub(crate) const REGISTRATION_QUEUE_MAX: usize = 8_192;
+
 /// How often a config change is admitted while the config keeps changing concurrently. After that
 /// it gets "too many requests".
 pub(crate) const ADMISSION_ATTEMPTS_MAX: usize = 8;

@@ -12,7 +12,8 @@ use crate::request::context::ChangeContext;
 pub trait Admission: Send + Sync + 'static {
     /// Validates the state that `command` would produce from `image`, for every branch of a
     /// transaction, and returns the command to propose, with its secrets sealed. It must be pure
-    /// and may take milliseconds: it is called on a blocking thread, one call at a time.
+    /// and may take milliseconds: it is called on a blocking thread, for one config change and one
+    /// registration at a time.
     ///
     /// # Errors
     /// The reason why the command must not be proposed.

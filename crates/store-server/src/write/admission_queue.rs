@@ -3,12 +3,15 @@
 //! A command is admitted against the newest image and proposed with that image's config revision as
 //! a guard. If the config changed in between, it is admitted again. The validation itself is behind
 //! [`Admission`].
+//!
+//! Endpoint registrations do not depend on the config or on each other. They have their own queue,
+//! which they leave before they are proposed, so a burst shares log entries and delays no config.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use model::{ConfigRevision, MODULE_PREFIX};
+use model::{ConfigRevision, ENDPOINT_PREFIX, MODULE_PREFIX};
 use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, CommandError, Outcome, Proposal, touches_config};
@@ -16,7 +19,7 @@ use store_raft::Store;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::{Extensions, Status};
 
-use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX};
+use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX, REGISTRATION_QUEUE_MAX};
 use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
 use crate::write::admission::{Admission, Admitted};
@@ -28,16 +31,30 @@ const FIRST_VERSION_WAIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct AdmissionQueue {
     admission: Arc<dyn Admission>,
+    config: Queue,
+    registrations: Queue,
+}
+
+struct Queue {
     slots: Semaphore,
     serial: Arc<Mutex<()>>,
+}
+
+impl Queue {
+    fn new(capacity: usize) -> Self {
+        Self {
+            slots: Semaphore::new(capacity),
+            serial: Arc::default(),
+        }
+    }
 }
 
 impl AdmissionQueue {
     pub(crate) fn new(admission: Arc<dyn Admission>) -> Self {
         Self {
             admission,
-            slots: Semaphore::new(ADMISSION_QUEUE_MAX),
-            serial: Arc::default(),
+            config: Queue::new(ADMISSION_QUEUE_MAX),
+            registrations: Queue::new(REGISTRATION_QUEUE_MAX),
         }
     }
 
@@ -69,14 +86,20 @@ impl AdmissionQueue {
         context: Option<ChangeContext>,
     ) -> Result<Outcome, WriteError> {
         let busy = || WriteError::Final(Proposed::No.mark(errors::too_many_requests()));
-        let _slot = self.slots.try_acquire().map_err(|_| busy())?;
-        let mut guard = self.serial.clone().lock_owned().await;
+        // Whether a module may change depends on the config too.
+        let is_guarded = context.is_some()
+            || touches_config(&command)
+            || command.writes_below(MODULE_PREFIX.as_bytes());
+        let is_registration = !is_guarded && command.writes_below(ENDPOINT_PREFIX.as_bytes());
+        let queue = if is_registration {
+            &self.registrations
+        } else {
+            &self.config
+        };
+        let _slot = queue.slots.try_acquire().map_err(|_| busy())?;
+        let mut guard = queue.serial.clone().lock_owned().await;
         for _ in 0..ADMISSION_ATTEMPTS_MAX {
             let image = store.image();
-            // Whether a module may change depends on the config too.
-            let is_guarded = context.is_some()
-                || touches_config(&command)
-                || command.writes_below(MODULE_PREFIX.as_bytes());
             let config_guard = is_guarded.then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
             let (admission, candidate) = (self.admission.clone(), command.clone());
@@ -89,12 +112,7 @@ impl AdmissionQueue {
                     guard,
                 )
             });
-            let result = result.await.map_err(|error| {
-                // A panic during validation must not count as approval.
-                let text = format!("skein: the admission check failed: {error}; see the log");
-                WriteError::Final(Proposed::No.mark(Status::internal(text)))
-            });
-            let (result, returned_guard) = result?;
+            let (result, returned_guard) = result.await.map_err(|error| panicked(&error))?;
             guard = returned_guard;
             // A new cluster counts as 0.1 until it agrees on a version, and would reject every
             // newer field and leave its first change out of the history.
@@ -115,6 +133,10 @@ impl AdmissionQueue {
                 config_guard,
                 history: history.map(Box::new),
             };
+            if is_registration {
+                drop(guard);
+                return Ok(store.propose(&proposal).await?);
+            }
             let outcome = store.propose(&proposal).await?;
             if !matches!(
                 outcome.result,
@@ -126,6 +148,12 @@ impl AdmissionQueue {
         }
         Err(busy())
     }
+}
+
+/// A panic during validation must not count as approval.
+fn panicked(error: &tokio::task::JoinError) -> WriteError {
+    let text = format!("skein: the admission check failed: {error}; see the log");
+    WriteError::Final(Proposed::No.mark(Status::internal(text)))
 }
 
 async fn wait_for_cluster_version(store: &Store) -> bool {

@@ -250,3 +250,33 @@ async fn a_panic_in_admission_rejects_the_change_and_the_queue_continues() {
     assert_eq!(node.value(WEB), None);
     node.kv().put(put(WEB, "2")).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_registrations_waits_and_delays_no_config_change() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    let (release, held) = std::sync::mpsc::channel::<()>();
+    let held = parking_lot::Mutex::new(held);
+    node.admission.on_check(move |_, check| {
+        if check == 1 {
+            held.lock().recv().unwrap_or(());
+        }
+    });
+    let mut burst = JoinSet::new();
+    for n in 0..1_000 {
+        let (writer, key) = (
+            node.server.writer().clone(),
+            format!("/skein/endpoints/default/web/{n}"),
+        );
+        let command = Command::Put(PutOp::new(key, "10.0.0.1:80"));
+        let deadline = LeaderDeadline::internal(&Limits::default());
+        burst.spawn(async move { writer.submit(&Caller::Anonymous, command, deadline).await });
+    }
+    let has_started = async || (node.admission.checks() == 1).then_some(());
+    until("the first check to start", has_started).await;
+    node.kv().put(put(WEB, "1")).await.unwrap();
+    drop(release);
+    for written in burst.join_all().await {
+        written.unwrap();
+    }
+}
