@@ -124,6 +124,14 @@ impl ScheduledSnapshots {
     async fn find_last(&self, store: &Store) -> Option<Saved> {
         let (directory, store) = (self.directory(), store.clone());
         blocking::run(move || {
+            if let files @ 1.. = directory.count_foreign(store.mesh_id()) {
+                tracing::warn!(
+                    files,
+                    dir = %directory.dir.display(),
+                    "the snapshot directory has backups of another mesh, which are never pruned; \
+                     if this machine lost its disk, use `skein snapshot restore`"
+                );
+            }
             let file = directory
                 .newest()
                 .filter(|file| file.info.mesh_id == store.mesh_id())?;
@@ -149,7 +157,7 @@ impl ScheduledSnapshots {
         let (directory, keep, store) = (self.directory(), self.schedule.keep, store.clone());
         blocking::run(move || {
             let file = directory.write(&archive, SystemTime::now())?;
-            directory.prune(keep)?;
+            directory.prune(&file, keep)?;
             tracing::info!(path = %file.path.display(), bytes = file.info.bytes, "saved a snapshot");
             Ok(Saved::new(&file, &store, keys_version))
         })

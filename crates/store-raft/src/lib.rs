@@ -29,7 +29,9 @@ mod transport;
 mod types;
 mod wire;
 
-pub use backup::archive::{ArchiveInfo, ArchiveReadError, PendingArchive, read_archive};
+pub use backup::archive::{
+    ArchiveInfo, ArchivePosition, ArchiveReadError, PendingArchive, read_archive,
+};
 pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
 pub use backup::restore::{NewCluster, RestoreError, create_cluster, prepare_restore, restore};
 pub use config::timings::{Timings, TimingsError};

@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, io};
 
 use chrono::DateTime;
-use model::NodeName;
+use model::{MeshId, NodeName};
 use node_base::options::SnapshotSchedule;
 use store_disk::{Archive, PartialFile};
-use store_raft::{ArchiveInfo, PendingArchive};
+use store_raft::{ArchiveInfo, ArchivePosition, PendingArchive};
 
 /// A snapshot is skipped if it would leave less free space than this, which the store may need.
 pub const RESERVED_BYTES: u64 = 256 << 20;
@@ -116,11 +116,28 @@ impl BackupDir {
         Ok(())
     }
 
-    /// Removes all but the newest `keep`.
-    pub(super) fn prune(&self, keep: usize) -> io::Result<()> {
-        let files = self.files()?;
-        let surplus = files.len().saturating_sub(keep);
-        files[..surplus].iter().try_for_each(fs::remove_file)
+    /// Keeps `keep` snapshots of the mesh of `saved`: that one, and those with the most history.
+    /// A name or a time would not tell the last backup of a lost mesh from one of an empty mesh.
+    pub(super) fn prune(&self, saved: &VerifiedFile, keep: usize) -> io::Result<()> {
+        let mut others = self.positions()?;
+        others.retain(|(path, it)| it.mesh_id == saved.info.mesh_id && *path != saved.path);
+        others.sort_by_key(|(_, position)| position.index);
+        others.truncate((others.len() + 1).saturating_sub(keep));
+        others
+            .iter()
+            .try_for_each(|(path, _)| fs::remove_file(path))
+    }
+
+    /// The number of snapshots with this node's name that are from other meshes. Blocks.
+    pub(super) fn count_foreign(&self, own: Option<MeshId>) -> usize {
+        let all = self.positions().unwrap_or_default();
+        all.iter().filter(|(_, it)| it.mesh_id != own).count()
+    }
+
+    /// What each of this node's snapshots holds, if that can be read.
+    fn positions(&self) -> io::Result<Vec<(PathBuf, ArchivePosition)>> {
+        let read = |path: PathBuf| ArchivePosition::read(&path).ok().map(|it| (path, it));
+        Ok(self.files()?.into_iter().filter_map(read).collect())
     }
 
     /// This node's snapshots, oldest first.
@@ -243,9 +260,9 @@ mod tests {
         }
         let leftover = dir.join(".n1-19700101T000000Z.skein.77.part");
         fs::write(&leftover, "x").unwrap();
-        backups.write(&archive(), at(4 * 86_400)).unwrap();
+        let saved = backups.write(&archive(), at(4 * 86_400)).unwrap();
         assert!(!leftover.exists());
-        backups.prune(2).unwrap();
+        backups.prune(&saved, 2).unwrap();
         let remaining = backups.files().unwrap();
         let names: Vec<_> = remaining
             .iter()
@@ -335,5 +352,37 @@ mod tests {
             "{error}"
         );
         check_free_space(temp.path(), 0).unwrap();
+    }
+
+    #[test]
+    fn pruning_goes_by_mesh_and_history_instead_of_the_clock() {
+        let temp = tempfile::tempdir().unwrap();
+        let backups = backup_dir(temp.path());
+        // Mesh 1 is lost. Mesh 2 starts with a clock that is ahead.
+        for (mesh, index, time) in [
+            (1, 90, 1),
+            (1, 91, 2),
+            (2, 1, 800),
+            (2, 2, 900),
+            (2, 3, 3),
+            (2, 4, 4),
+        ] {
+            let archive = PendingArchive::new(
+                Image::default(),
+                index,
+                Some(MeshId(mesh)),
+                NodeId(1),
+                at(time),
+            );
+            backups
+                .prune(&backups.write(&archive, at(time)).unwrap(), 2)
+                .unwrap();
+        }
+        let kept = backups.positions().unwrap();
+        assert_eq!(
+            Vec::from_iter(kept.iter().map(|(_, it)| it.index)),
+            [90, 91, 3, 4]
+        );
+        assert_eq!(backups.count_foreign(Some(MeshId(2))), 2);
     }
 }

@@ -80,7 +80,7 @@ impl Archive {
             return Err(ArchiveError::NotAnArchive("not a regular file"));
         }
         let file = Arc::new(file);
-        check_kind(&file)?;
+        read_head(&file)?;
         let read = Snapshot::read(path, Arc::clone(&file), FORMAT);
         let (snapshot, end) = read.map_err(|error| strip_path(path, classify(error)))?;
         let expected_len = end.next_multiple_of(ALIGNMENT) + CHECKSUM_BYTES;
@@ -111,6 +111,15 @@ impl Archive {
         })
     }
 
+    /// Reads and verifies only the log index and the metadata of a file. Blocks.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub fn peek(path: &Path) -> Result<(u64, Vec<u8>), ArchiveError> {
+        let head = read_head(&File::open(path).map_err(ArchiveError::Io)?)?;
+        Ok((head.index, head.meta))
+    }
+
     /// The archive's metadata, data and log index.
     pub fn snapshot(&self) -> &Snapshot {
         &self.snapshot
@@ -128,7 +137,7 @@ impl Archive {
 }
 
 /// Checks that the file starts like an archive, and identifies common mistakes if it does not.
-fn check_kind(file: &File) -> Result<(), ArchiveError> {
+fn read_head(file: &File) -> Result<HeadRecord, ArchiveError> {
     let mut start = Vec::new();
     let limit = (HEADER_BYTES + FORMAT.magic.len()) as u64;
     Read::take(file, limit)
@@ -144,7 +153,7 @@ fn check_kind(file: &File) -> Result<(), ArchiveError> {
                 Err(error) => Err(ArchiveError::Corrupt(format!(
                     "the snapshot is corrupt in block 0, at offset 0: {error}"
                 ))),
-                Ok(_) => Ok(()),
+                Ok(head) => Ok(head),
             },
             Err(error) => Err(classify(error)),
         };

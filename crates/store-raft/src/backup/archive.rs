@@ -49,6 +49,28 @@ pub struct ArchiveInfo {
     pub envelope: Option<Bytes>,
 }
 
+/// The point in a mesh's history that an archive holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ArchivePosition {
+    /// The mesh that it was taken from.
+    pub mesh_id: Option<MeshId>,
+    /// The last log index that it includes.
+    pub index: u64,
+}
+
+impl ArchivePosition {
+    /// Reads only the start of the file. Blocks.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub fn read(path: &Path) -> Result<Self, ArchiveError> {
+        let (index, meta) = Archive::peek(path)?;
+        let meta = pb::ArchiveMeta::decode(&meta[..]).map_err(corrupt)?;
+        let mesh_id = (meta.mesh_id != 0).then_some(MeshId(meta.mesh_id));
+        Ok(Self { mesh_id, index })
+    }
+}
+
 /// Further fields of [`pb::ArchiveMeta`]. Readers that do not know one skip it.
 #[derive(Message)]
 struct Extensions {
