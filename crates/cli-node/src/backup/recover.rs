@@ -189,6 +189,22 @@ fn check_quorum_lost(report: &RecoverReport, leader: bool) -> Result<(), Command
         })
         .collect();
     let quorum = report.voters.len() / 2 + 1;
+    let unclear = report
+        .voters
+        .iter()
+        .filter(|it| it.reachability == Reachability::Unclear);
+    let unclear = Vec::from_iter(unclear.map(|it| format!("{} at {}", it.name, it.client)));
+    if !leader && live.len() >= quorum && live.len() - unclear.len() < quorum {
+        return Err(CommandError::new(
+            ErrorKind::Refused,
+            format!(
+                "the quorum is not lost if these unidentified servers are still voters: {}; a \
+                 `skein join` that waits on an empty disk looks the same, so stop those processes \
+                 and try again. Nothing was changed",
+                unclear.join(", ")
+            ),
+        ));
+    }
     let reason = if leader {
         "a reachable member knows a leader".to_owned()
     } else if live.len() >= quorum {
@@ -312,7 +328,11 @@ mod tests {
         );
         let two = refused(&[This, Member, None], false).unwrap();
         assert!(two.contains("2 of 3") && two.contains("n1"), "{two}");
-        assert!(refused(&[This, Unclear, None], false).is_some());
+        let unclear = refused(&[This, Unclear, None], false).unwrap();
+        assert!(
+            unclear.contains("n1 at ") && unclear.contains("stop those"),
+            "{unclear}"
+        );
         assert!(refused(&[None, Member, Member], false).is_some());
         assert!(
             refused(&[This], false).is_some(),
