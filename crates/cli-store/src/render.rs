@@ -26,7 +26,7 @@ use crate::hook::Hook;
 
 /// The pause after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
-/// The longest time between renders. No watch reports an edited file or a restored store.
+/// The longest time between renders. No watch reports an edited file.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Write a file from a template with keys and healthy endpoints
@@ -38,6 +38,7 @@ Examples:
 
 Templates use Jinja syntax, with key(NAME), key(NAME, DEFAULT), keys(PREFIX), endpoints(CLUSTER),
 service(NAME) and the filter fromjson. An error or a missing key leaves the old file.")]
+#[command(group(clap::ArgGroup::new("commands").multiple(true)))]
 pub struct Render {
     /// Template file
     template: PathBuf,
@@ -54,12 +55,16 @@ pub struct Render {
     #[arg(long, value_name = "DURATION", default_value = "100ms", value_parser = duration)]
     #[arg(requires = "watch")]
     delay: Duration,
-    /// Time after which RELOAD is killed and counts as failed
+    /// Shell command that must accept the new content, in $SKEIN_RENDER_FILE, before FILE is replaced
+    #[arg(long, value_name = "COMMAND", requires = "to", group = "commands")]
+    check: Option<OsString>,
+
+    /// Time after which RELOAD or --check is killed and counts as failed
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
-    #[arg(requires = "reload")]
+    #[arg(requires = "commands")]
     reload_timeout: Duration,
     /// Command to run after the content of FILE has changed
-    #[arg(last = true, requires = "to")]
+    #[arg(last = true, requires = "to", group = "commands")]
     reload: Vec<OsString>,
 }
 
@@ -87,7 +92,7 @@ impl MeshCommand for Render {
         output.show(&RenderReport {
             file: file.name(),
             revision: inputs.revision(),
-            changed: file.update(&text, !self.reload.is_empty())?,
+            changed: self.update(&file, &text).await?,
             reloaded: self.reload_if_pending(&file).await?,
         })
     }
@@ -110,7 +115,7 @@ impl Render {
                 text = template.render(&mut inputs) => text,
                 _ = terminate.recv() => return Ok(()),
             };
-            let changed = text.and_then(|text| file.update(&text, !self.reload.is_empty()));
+            let changed = async { self.update(file, &text?).await }.await;
             // The reload of an earlier change does not depend on this render.
             let reloaded = self.reload_if_pending(file).await;
             if let (&Ok(changed), &Ok(reloaded)) = (&changed, &reloaded)
@@ -148,6 +153,28 @@ impl Render {
                 _ = terminate.recv() => return Ok(()),
             }
         }
+    }
+
+    /// Replaces the file if `text` is new and passes the check. Returns whether it did.
+    async fn update(&self, file: &Destination, text: &str) -> Result<bool, CommandError> {
+        let Some(staged) = file.stage(text)? else {
+            return Ok(false);
+        };
+        let shell = |line| Hook::new(&["sh".into(), "-c".into(), line]);
+        if let Some(check) = self.check.clone().and_then(shell) {
+            let check = check.env("SKEIN_RENDER_FILE", &staged);
+            check
+                .run_within(self.reload_timeout)
+                .await
+                .map_err(|error| {
+                    let name = file.name();
+                    CommandError::failed(format!(
+                        "{name} is unchanged, because --check did not pass: {error}"
+                    ))
+                })?;
+        }
+        file.publish(&staged, !self.reload.is_empty())?;
+        Ok(true)
     }
 
     /// Returns whether the command ran.

@@ -55,6 +55,7 @@ fn a_file_follows_keys_and_endpoints_and_survives_errors() {
     let mut it = Fixture { mesh, login };
     text_is_unchanged(&it);
     an_error_leaves_the_file(&it);
+    only_checked_content_replaces_the_file(&it);
     a_file_keeps_its_link_owner_and_mode(&it);
     a_later_run_repeats_a_failed_reload(&it);
     keys_are_read_at_one_revision(&it);
@@ -68,6 +69,22 @@ fn text_is_unchanged(it: &Fixture) {
     let template = "\u{feff}{{ (key('app/a') | fromjson).n[0] }} {{ key('no', 5) }}\r\n\
         {% if key('no', none) is none %}{{ keys('app/') | join }}{% endif %} {{ keys('app/').b }}\n";
     assert_eq!(it.render(template, &[]).ok().stdout, "4 5\r\nab <é&>\n");
+}
+
+fn only_checked_content_replaces_the_file(it: &Fixture) {
+    let check = r#"--check=grep -q good "$SKEIN_RENDER_FILE""#;
+    let arguments = [
+        "--to=checked",
+        check,
+        "--",
+        "sh",
+        "-c",
+        "cat checked >>loaded",
+    ];
+    it.render("good", &arguments).ok();
+    let refused = it.render("bad", &arguments).stderr;
+    assert!(refused.contains("--check did not pass"), "{refused}");
+    assert_eq!([it.read("checked"), it.read("loaded")], ["good", "good"]);
 }
 
 fn an_error_leaves_the_file(it: &Fixture) {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use cli_base::error::CommandError;
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
 use rustix::io::Errno;
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempPath};
 
 /// Linux's limit on a chain of symbolic links.
 const LINKS_MAX: usize = 40;
@@ -49,10 +49,23 @@ impl Destination {
         self.path.display().to_string()
     }
 
-    /// Replaces the file unless it has this content, and returns whether it did.
-    pub(super) fn update(&self, text: &str, needs_reload: bool) -> Result<bool, CommandError> {
-        self.replace(text.as_bytes(), needs_reload)
+    /// Writes `text` to a temporary file, unless the file has this content already.
+    pub(super) fn stage(&self, text: &str) -> Result<Option<TempPath>, CommandError> {
+        self.write_temporary(text.as_bytes())
             .map_err(|error| self.error(&error))
+    }
+
+    /// Replaces the file with `staged`.
+    pub(super) fn publish(&self, staged: &Path, needs_reload: bool) -> Result<(), CommandError> {
+        let adds_marker = needs_reload && !self.is_reload_pending();
+        if adds_marker {
+            File::create_new(self.marker()).map_err(|error| self.error(&error))?;
+        }
+        let published = atomic_file::publish(staged, &self.target());
+        if published.is_err() && adds_marker && staged.exists() {
+            let _ = self.mark_reloaded();
+        }
+        published.map_err(|error| self.error(&error))
     }
 
     pub(super) fn is_reload_pending(&self) -> bool {
@@ -66,11 +79,11 @@ impl Destination {
         }
     }
 
-    fn replace(&self, content: &[u8], needs_reload: bool) -> io::Result<bool> {
+    fn write_temporary(&self, content: &[u8]) -> io::Result<Option<TempPath>> {
         let (old, target) = (self.metadata()?, self.target());
         let has_same_size = old.as_ref().map(Metadata::len) == Some(content.len() as u64);
         if has_same_size && fs::read(&target)? == content {
-            return Ok(false);
+            return Ok(None);
         }
         // Only this user can open it until it has its final owner.
         let mut temp = NamedTempFile::with_prefix_in(".skein-", target.with_file_name("."))
@@ -86,15 +99,7 @@ impl Destination {
             None => file.set_permissions(Permissions::from_mode(self.new_mode))?,
         }
         file.sync_all()?;
-        let adds_marker = needs_reload && !self.is_reload_pending();
-        if adds_marker {
-            File::create_new(self.marker())?;
-        }
-        let published = atomic_file::publish(temp.path(), &target);
-        if published.is_err() && adds_marker && temp.path().exists() {
-            let _ = self.mark_reloaded();
-        }
-        published.map(|()| true)
+        Ok(Some(temp.into_temp_path()))
     }
 
     /// `None` if the file does not exist. The kernel follows the links here, so that its rules for
