@@ -33,6 +33,8 @@ use store_raft::Timings;
 use store_server::{HistoryLimits, Limits};
 use telemetry::LogFormat;
 
+use self::advertised::is_ipv6_only;
+
 pub use self::flags::Node;
 pub use self::init::Init;
 pub use self::join::Join;
@@ -206,7 +208,9 @@ impl Node {
         }
         // During an adoption the ports still admit old clients, so none is exposed by default.
         let addresses = match &choice.advertised {
-            Some(advertised) if !trust.adopting => advertised::complete(flags, &advertised.host),
+            Some(advertised) if !trust.adopting => {
+                advertised::complete(flags, &advertised.host, is_ipv6_only)
+            }
             _ => flags.complete(node_base::net::routes::default_route_ip),
         };
         let mut settings = self.settings(addresses, true)?;
@@ -217,7 +221,7 @@ impl Node {
 
     /// The settings of a node that `init` or `join` is about to set up.
     fn resolve_new(self, host: &Host) -> Result<Settings, CommandError> {
-        let addresses = advertised::complete(self.address_flags(), host);
+        let addresses = advertised::complete(self.address_flags(), host, is_ipv6_only);
         preflight::check_flags(&self)?;
         self.settings(addresses, true)
     }

@@ -2,7 +2,7 @@
 //!
 //! Every port of such a node is authenticated, so it listens on all interfaces.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr, ToSocketAddrs};
 
 use model::{Host, HostPort};
 use node_base::options::addresses::{AddressFlags, Addresses, PortAddresses, PortFlags};
@@ -23,11 +23,21 @@ pub(super) fn host_of_flags(flags: &AddressFlags) -> Option<Host> {
         .or_else(|| implied.min_by_key(Host::is_loopback))
 }
 
+/// Whether `name` resolves to IPv6 addresses and no others. Blocks.
+pub(super) fn is_ipv6_only(name: &Host) -> bool {
+    let found = name.with_port(0).to_string().to_socket_addrs();
+    found.is_ok_and(|mut found| found.all(|address| address.is_ipv6()))
+}
+
 /// Completes `flags`, advertising `host` for each port that has no address of its own.
-pub(super) fn complete(flags: AddressFlags, host: &Host) -> Addresses {
+pub(super) fn complete(
+    flags: AddressFlags,
+    host: &Host,
+    is_ipv6_only: fn(&Host) -> bool,
+) -> Addresses {
     let listen_host = match host {
         _ if host.is_loopback() => host.clone(),
-        Host::Ip(ip) if ip.is_ipv6() => Host::Ip(Ipv6Addr::UNSPECIFIED.into()),
+        _ if is_ipv6_only(host) => Host::Ip(Ipv6Addr::UNSPECIFIED.into()),
         _ => Host::Ip(Ipv4Addr::UNSPECIFIED.into()),
     };
     let fill = |mut port: PortFlags, default: &PortAddresses| {
@@ -61,6 +71,13 @@ mod tests {
         }
     }
 
+    fn resolve(host: &Host) -> bool {
+        match host {
+            Host::Ip(_) => is_ipv6_only(host),
+            name => name.to_string().starts_with("v6."),
+        }
+    }
+
     fn shown(port: &PortAddresses) -> String {
         format!("{} as {}", port.listen[0], port.advertise)
     }
@@ -70,10 +87,11 @@ mod tests {
         for (host, expected) in [
             ("10.0.0.1", "0.0.0.0:2380 as 10.0.0.1:2380"),
             ("m1.example.com", "0.0.0.0:2380 as m1.example.com:2380"),
+            ("v6.example.com", "[::]:2380 as v6.example.com:2380"),
             ("fd00::1", "[::]:2380 as [fd00::1]:2380"),
             ("127.0.0.2", "127.0.0.2:2380 as 127.0.0.2:2380"),
         ] {
-            let addresses = complete(AddressFlags::default(), &host.parse().unwrap());
+            let addresses = complete(AddressFlags::default(), &host.parse().unwrap(), resolve);
             assert_eq!(shown(&addresses.peer), expected);
         }
     }
@@ -86,7 +104,7 @@ mod tests {
             admin: listening("127.0.0.1:9901"),
             ..AddressFlags::default()
         };
-        let all = complete(flags, &"10.0.0.1".parse().unwrap());
+        let all = complete(flags, &"10.0.0.1".parse().unwrap(), resolve);
         assert_eq!(shown(&all.client), "192.168.0.1:12379 as 192.168.0.1:12379");
         assert_eq!(shown(&all.gossip), "0.0.0.0:17946 as 10.0.0.1:17946");
         assert_eq!(shown(&all.admin), "127.0.0.1:9901 as 127.0.0.1:9901");
