@@ -197,7 +197,10 @@ impl Contender<'_> {
                                 output.note(&format!("skein: waiting for the lock, behind {key}"));
                             }
                             ahead.send_replace(Some(key));
-                            entry.wait_behind(&other).await?;
+                            tokio::select! {
+                                result = entry.wait_behind(&other) => result?,
+                                () = report_outages(lease, output) => {}
+                            }
                             ahead.send_replace(None);
                         }
                     }
@@ -265,6 +268,19 @@ impl Contender<'_> {
         Err(CommandError::failed(format!(
             "lost lock `{name}` and stopped the command: {cause}"
         )))
+    }
+}
+
+/// Reports each outage once, since it would look like a lock that is still held. Never returns.
+async fn report_outages(lease: &Lease, output: &mut Output<'_>) {
+    loop {
+        if timeout(lease.deadline().ttl, lease.renewed())
+            .await
+            .is_err()
+        {
+            output.note("skein: the store is unavailable; check `skein status`; retrying");
+            lease.renewed().await;
+        }
     }
 }
 
