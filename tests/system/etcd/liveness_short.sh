@@ -1,0 +1,9 @@
+#!/usr/bin/env bash
+# tier: ci
+# area: store tls
+# summary: A healed majority works after sequences that once broke it
+# needs: cc ip unshare nsenter setpriv
+# takes: 2m
+#
+# 79 promotes a server behind large values, and needs one that missed a replacement. 99 has a failing and a hung disk.
+exec "$(dirname "$0")/with_jepsen.sh" liveness --seed 79,99 --jobs 2
