@@ -6,4 +6,7 @@
 # takes: 2m
 #
 # 79 promotes a server behind large values, and needs one that missed a replacement. 99 has a failing and a hung disk.
-exec "$(dirname "$0")/with_jepsen.sh" liveness --seed 79,99 --jobs 2
+set -euo pipefail
+jepsen=$(dirname "$0")/with_jepsen.sh
+"$jepsen" liveness --seed 79,99 --jobs 2
+"$jepsen" liveness small-packets:others

@@ -3,6 +3,7 @@
 use tokio::sync::watch;
 
 use crate::state_machine::Raft;
+use crate::status::stall::Stall;
 use crate::status::{RaftStatus, Role};
 
 /// Runs until its task is aborted. If the transfer fails, the heartbeats stop and an election follows.
@@ -22,13 +23,16 @@ pub(crate) async fn hand_over(raft: Raft, mut statuses: watch::Receiver<RaftStat
     }
 }
 
-/// Without a healthy majority, as when shared storage stalls, an election would gain nothing.
 fn is_due(status: &RaftStatus) -> bool {
     let healthy = status
         .voters
         .iter()
         .filter(|it| !status.unhealthy.contains_key(&it.id));
-    status.role == Role::Leader
-        && status.stall.is_some()
-        && healthy.count() > status.voters.len() / 2
+    match status.stall.filter(|_| status.role == Role::Leader) {
+        None => false,
+        // It cannot learn the health of the others.
+        Some(Stall::Network) => true,
+        // Without a healthy majority, as when shared storage stalls, an election would gain nothing.
+        Some(Stall::Disk | Stall::Apply) => healthy.count() > status.voters.len() / 2,
+    }
 }

@@ -2,17 +2,26 @@
 
 use std::time::{Duration, Instant};
 
-use crate::status::RaftStatus;
 use crate::status::stall::Stall;
+use crate::status::{RaftStatus, Role};
 
-/// Remembers how long committed entries have been waiting.
+/// Remembers how long work has been waiting.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// The applied index while it is behind the commit index, and since when.
     waiting: Option<(u64, Instant)>,
+    /// Since when this leader has a quorum that its probes do not reach.
+    cut_off_since: Option<Instant>,
 }
 
 impl Progress {
+    /// Records the number of voters whose probes fail.
+    pub(crate) fn probed(&mut self, status: &RaftStatus, unreachable: usize, now: Instant) {
+        let is_cut_off =
+            status.role == Role::Leader && status.quorum && unreachable * 2 >= status.voters.len();
+        self.cut_off_since = is_cut_off.then_some(self.cut_off_since.unwrap_or(now));
+    }
+
     /// What has not advanced for `limit`. `writing_since` is the start of the log's current write.
     pub(crate) fn stall(
         &mut self,
@@ -24,11 +33,14 @@ impl Progress {
         let same = self.waiting.filter(|(index, _)| *index == status.applied);
         self.waiting =
             (status.applied < status.committed).then_some(same.unwrap_or((status.applied, now)));
-        if writing_since.is_some_and(|since| now - since >= limit) {
-            return Some(Stall::Disk);
-        }
-        let (_, since) = self.waiting?;
-        (now - since >= limit).then_some(Stall::Apply)
+        let pending = [
+            (Stall::Disk, writing_since),
+            (Stall::Apply, self.waiting.map(|(_, since)| since)),
+            (Stall::Network, self.cut_off_since),
+        ];
+        pending
+            .into_iter()
+            .find_map(|(stall, since)| (now - since? >= limit).then_some(stall))
     }
 }
 

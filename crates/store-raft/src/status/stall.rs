@@ -9,4 +9,7 @@ pub enum Stall {
     /// Applying committed entries.
     #[error("applying the log has stalled; check this node's CPU, memory and disk")]
     Apply,
+    /// A leader's probes of a majority, although small entries still get through.
+    #[error("this leader's calls to most voters fail; check the MTU of this node's network")]
+    Network,
 }

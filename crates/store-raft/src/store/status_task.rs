@@ -166,6 +166,9 @@ impl StatusTask {
             now: std::time::Instant::now(),
         });
         status.unhealthy = problems;
+        let unreachable = observation.unreachable.len();
+        self.progress
+            .probed(status, unreachable, std::time::Instant::now());
         let membership = metrics.membership_config.log_id().map_or(0, |id| id.index);
         status.due = self.judge.recently_committed().max(membership);
         (self.links.evidence.own)
