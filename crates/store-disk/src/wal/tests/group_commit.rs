@@ -109,7 +109,7 @@ fn a_failed_call_fails_everything_after_it() {
         log.vote("kept");
         let error = wait(|done| log.wal.append(entries(0..1, "lost"), done)).unwrap_err();
         assert!(error.to_string().contains("the cable fell out"), "{error}");
-        assert!(error.to_string().contains("restart"), "{error}");
+        assert!(error.to_string().contains("resumes"), "{error}");
         for _ in 0..3 {
             // The disk works again, but the log still fails every operation.
             assert!(wait(|done| log.wal.append(entries(0..1, "x"), done)).is_err());
