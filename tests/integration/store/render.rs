@@ -79,12 +79,12 @@ fn only_checked_content_replaces_the_file(it: &Fixture) {
         "--",
         "sh",
         "-c",
-        "cat checked >>loaded",
+        "cat checked >>accepted",
     ];
     it.render("good", &arguments).ok();
     let refused = it.render("bad", &arguments).stderr;
     assert!(refused.contains("--check did not pass"), "{refused}");
-    assert_eq!([it.read("checked"), it.read("loaded")], ["good", "good"]);
+    assert_eq!([it.read("checked"), it.read("accepted")], ["good", "good"]);
 }
 
 fn an_error_leaves_the_file(it: &Fixture) {
