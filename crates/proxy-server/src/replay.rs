@@ -4,7 +4,7 @@
 //! to [`NodeState`].
 //! Each module imports only those before it in this list:
 //!
-//! - [`trace`]: what one config does with one shape.
+//! - `trace`: what one config does with one shape.
 //! - [`request`]: matching on a request of which some values are unknown.
 //! - [`filters`], [`routing`], [`listener`], [`call`]: the steps that fill in a trace.
 //! - [`upstream`], [`compare`]: the differences between two traces.

@@ -329,6 +329,7 @@ pub struct Node {
     pub(super) service_dns: Option<ServiceDns>,
 
     /// Unix socket for `skein run`: a path, or @NAME for an abstract socket [default: @skein]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "help text")]
     #[arg(long, value_name = "SOCKET", help_heading = SERVICES)]
     pub(super) service_socket: Option<SocketAddress>,
 

@@ -1,4 +1,4 @@
-//! Decodes the [records](super::records) below one prefix, and keeps them until they change.
+//! Decodes the [records] below one prefix, and keeps them until they change.
 
 use std::sync::Arc;
 

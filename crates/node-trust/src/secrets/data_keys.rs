@@ -168,7 +168,7 @@ impl DataKeys {
         source.open(|name, ciphertext| self.open(name, ciphertext).ok())
     }
 
-    /// Seals the private key of a Secret for storage. Blocks for up to [`SEAL_WAIT`] if there is no
+    /// Seals the private key of a Secret for storage. Blocks for up to `SEAL_WAIT` if there is no
     /// sealing key yet, as on a new leader.
     pub fn seal(&self, secret: &ResourceName, pem: &str) -> Option<PrivateKey> {
         let key = self.wait_for_key(|state| state.sealing.clone())?;

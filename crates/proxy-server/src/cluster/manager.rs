@@ -1,5 +1,5 @@
 //! The cluster manager: merges discovered endpoints, ejects outliers, and builds each cluster's
-//! [`EndpointSet`], including the tables of hashing load balancers.
+//! `EndpointSet`, including the tables of hashing load balancers.
 //!
 //! It runs on a dedicated thread, because a large table takes a while to build. In the meantime the
 //! workers use the previous endpoint set. Each input replaces the previous one instead of queueing,

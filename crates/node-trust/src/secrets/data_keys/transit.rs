@@ -47,7 +47,7 @@ impl DataKeys {
         [FORWARDED_PREFIX.as_bytes(), &envelope].concat()
     }
 
-    /// Reverses [`seal_forwarded`](Self::seal_forwarded). Returns `None` if the value is not
+    /// Reverses `seal_forwarded`. Returns `None` if the value is not
     /// sealed.
     ///
     /// # Errors
