@@ -76,7 +76,7 @@ pub struct Watcher {
     next_offset: usize,
     /// Whether to reject endpoints without a leader, which receive no events.
     needs_leader: bool,
-    /// Whether to use such an endpoint while there is no other. It can still send its history.
+    /// Whether to fall back on an endpoint without a leader, which can still replay its history.
     accepts_leaderless: bool,
 }
 

@@ -17,7 +17,7 @@ const ROTATION_TIME: Duration = Duration::from_secs(12);
 const PATIENCE: Duration = Duration::from_secs(15);
 const LARGE_VALUES: usize = 20;
 
-/// Performs the step, and describes the outcome. A command that the mesh cannot serve is no error.
+/// Performs the step, and describes the outcome. A rejected command is not an error.
 pub(super) async fn perform(mesh: &mut Mesh, step: Step) -> anyhow::Result<String> {
     let machines = match step.target {
         Some(target) => mesh.resolve(target).await,
