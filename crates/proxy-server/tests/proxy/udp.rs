@@ -135,16 +135,20 @@ async fn a_clients_datagrams_form_one_session() {
 #[tokio::test]
 async fn an_idle_session_ends_and_the_next_datagram_starts_another() {
     let server = Server::named("").await;
-    let proxy = TestProxy::start(&config("idle_timeout: 100ms", "", &[server.address])).await;
+    let idle_after = |time| config(&format!("idle_timeout: {time}"), "", &[server.address]);
+    let mut proxy = TestProxy::start(&idle_after("1h")).await;
     let first = client(proxy.address("edge")).await;
     assert_eq!(exchange(&first, "first").await, "first");
     assert_eq!(exchange(&first, "second").await, "second");
+    // During an exchange, a short timeout would race with the server's response.
+    proxy.apply(&idle_after("100ms")).await;
     proxy
         .wait_for_metric("udp_downstream_sess_idle_timeout_total", "", 1.0)
         .await;
     proxy
         .wait_for_metric("cluster_upstream_cx_active", "", 0.0)
         .await;
+    proxy.apply(&idle_after("1h")).await;
     assert_eq!(exchange(&first, "third").await, "third");
     assert_eq!(server.clients(), 2);
     eventually("a line", || !proxy.log.lines().is_empty()).await;
