@@ -105,7 +105,7 @@ impl Store {
             if !(moved_on || is_in_progress(&error)) || Instant::now() + RETRY_INTERVAL > deadline {
                 return Err(membership_error(error));
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            self.wait_for_other_change(deadline).await;
         }
     }
 
@@ -169,6 +169,22 @@ impl Store {
         self.change(change).await
     }
 
+    /// Waits until the newest membership is committed, or it is time for a last attempt. openraft
+    /// logs an error for each attempt before that.
+    async fn wait_for_other_change(&self, deadline: Instant) {
+        let is_committed = || {
+            let metrics = self.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            *metrics.membership_config.log_id() <= metrics.local_committed
+        };
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            if is_committed() || Instant::now() + RETRY_INTERVAL > deadline {
+                return;
+            }
+        }
+    }
+
     /// Applies a membership change, first waiting for any other change to finish.
     async fn change(
         &self,
@@ -205,7 +221,7 @@ impl Store {
             if !is_in_progress(&error) || Instant::now() + RETRY_INTERVAL > deadline {
                 return Err(membership_error(error));
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            self.wait_for_other_change(deadline).await;
         }
     }
 }

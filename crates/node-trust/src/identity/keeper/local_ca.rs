@@ -78,8 +78,11 @@ impl LocalCa {
         })
     }
 
-    /// Whether the store is in contact with a leader, and so learns of every change.
+    /// Whether the store learns of every change. Heartbeats do not show that: their connection may
+    /// be from before a rotation, while the one for the log is refused.
     pub(super) fn is_current(&self) -> bool {
-        self.store.get().is_some_and(|store| store.status().quorum)
+        self.store
+            .get()
+            .is_some_and(|store| store.status().is_progressing())
     }
 }
