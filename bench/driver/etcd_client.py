@@ -21,7 +21,7 @@ LOADED = [("put", 16, 256), ("get", 16, 256)]
 ROUNDS = 6
 ROUND_SECONDS = 2
 # Both stores write their backends after a load has ended, which counts towards it.
-SETTLE_SECONDS = 1.5
+SETTLE_SECONDS = 12
 
 Mode = tuple[str, int, int]
 

@@ -9,30 +9,22 @@
 //! rebuilds it from the snapshot and the log. [`BackendError::Newer`] is not corruption: such a
 //! backend is wiped only if the snapshot and the log cover all of it.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::{fmt, fs, io};
 
 use bytes::Bytes;
 
 use crate::data_dir::DataDir;
 use crate::file::durable;
-use crate::histogram::SharedHistogram;
 
 mod db;
 mod error;
-mod queue;
+mod files;
 mod run;
 mod tree;
-mod writer;
 
 use db::{STALL_POLLS, Watchdog};
 use error::TreeError;
-use queue::{Batch, Shared};
 use tree::LsmTree;
 
 const DIR_NAME: &str = "rows";
@@ -53,16 +45,10 @@ const OPEN_ATTEMPTS_MAX: usize = 3;
 /// sled treats files with a corrupt header as new.
 const WRITTEN_FILE: &str = "rows.written";
 
-/// How long sled's threads may keep writing to a directory that is being removed.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The upper bound of the first commit latency bucket, as in etcd.
-const COMMIT_BUCKET: Duration = Duration::from_millis(1);
-
 /// An error from opening the backend.
 #[derive(Debug, thiserror::Error)]
 pub enum BackendError {
-    /// An earlier open did not complete, or an earlier write failed.
+    /// An earlier open did not complete.
     #[error(
         "the backend at {path} was left incomplete and must be rebuilt from the snapshot and the \
          log"
@@ -119,7 +105,7 @@ pub struct BackendContents {
 /// Changes that are written atomically. Puts in ascending order of key are the cheapest to write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackendBatch<P = Vec<(Bytes, Bytes)>> {
-    /// The key-values to set. They are consumed on the writer thread.
+    /// The key-values to set. They are produced as they are written, on another thread.
     pub puts: P,
     /// The keys to delete. Deletes are applied before puts.
     pub deletes: Vec<Bytes>,
@@ -127,12 +113,12 @@ pub struct BackendBatch<P = Vec<(Bytes, Bytes)>> {
     pub applied: Bytes,
 }
 
-/// A handle to the open backend. Dropping the last clone writes any pending changes.
-#[derive(Clone)]
+/// The open backend. Every method blocks, and so does dropping it.
 pub struct Backend {
-    shared: Arc<Shared>,
-    commit_times: SharedHistogram,
-    _thread: Arc<WriterThread>,
+    /// `None` after a failure.
+    tree: Option<LsmTree>,
+    watchdog: Watchdog,
+    data_dir: DataDir,
 }
 
 impl Backend {
@@ -159,10 +145,10 @@ impl Backend {
         if let Err(source) = atomic_file::replace(&marker, b"") {
             return fail("write", &marker, source);
         }
-        let written = data_dir.path().join(WRITTEN_FILE);
-        let watchdog = Watchdog::default();
-        let (tree, loaded) = match read(path.clone(), &watchdog) {
-            Ok((_, loaded)) if loaded.applied.is_none() && written.exists() => {
+        let (backend, loaded) = match Self::read(data_dir) {
+            Ok((_, loaded))
+                if loaded.applied.is_none() && data_dir.path().join(WRITTEN_FILE).exists() =>
+            {
                 let reason = "all of its contents are gone".to_owned();
                 return Err(BackendError::Corrupt { path, reason });
             }
@@ -177,47 +163,33 @@ impl Backend {
                 return Err(BackendError::Newer { path, found, known });
             }
         };
-        for file in [marker.clone(), data_dir.path().join(RETRIES_FILE)] {
+        for file in [marker, data_dir.path().join(RETRIES_FILE)] {
             if let Err(source) = durable::remove_file(&file) {
                 return fail("remove", &file, source);
             }
         }
-        let shared = Arc::new(Shared::default());
-        let commit_times = SharedHistogram::new(COMMIT_BUCKET);
-        let writer = writer::Writer {
-            commit_times: commit_times.clone(),
-            shared: Arc::clone(&shared),
-            tree,
-            marker,
-            written_marker: (!written.exists()).then_some(written),
-        };
-        let locked = data_dir.clone();
-        let handle = match thread::Builder::new()
-            .name("skein-rows".to_owned())
-            .spawn(move || {
-                lifecycle::lower_thread_priority();
-                writer.run(&watchdog);
-                // The directory stays locked until the last write is done.
-                drop(locked);
-            }) {
-            Ok(handle) => handle,
-            Err(source) => return fail("start the writer of", &path, source),
-        };
-        let _thread = Arc::new(WriterThread {
-            shared: Arc::clone(&shared),
-            handle: Some(handle),
-        });
-        let backend = Self {
-            shared,
-            commit_times,
-            _thread,
-        };
         Ok((backend, loaded))
     }
 
-    /// The commit latency histogram. It does not keep the backend open.
-    pub fn commit_times(&self) -> SharedHistogram {
-        self.commit_times.clone()
+    fn read(data_dir: &DataDir) -> Result<(Self, BackendContents), TreeError> {
+        let (path, watchdog) = (data_dir.path().join(DIR_NAME), Watchdog::default());
+        let tree_watchdog = watchdog.clone();
+        let work = move || {
+            // sled's threads inherit the scheduling priority of the thread that opens it.
+            let tree = lifecycle::run_low_priority(|| LsmTree::open(&path, tree_watchdog))?;
+            let loaded = tree.load()?;
+            Ok((Some(tree), loaded))
+        };
+        let (tree, loaded) = watchdog.watch(|| STALL_POLLS, work)?;
+        let data_dir = data_dir.clone();
+        Ok((
+            Self {
+                tree,
+                watchdog,
+                data_dir,
+            },
+            loaded,
+        ))
     }
 
     /// Lets the next open retry after one that did not complete, instead of treating the backend as
@@ -253,18 +225,24 @@ impl Backend {
     /// # Errors
     /// An I/O error.
     pub fn wipe(data_dir: &DataDir) -> io::Result<()> {
-        let dir = data_dir.path().join(DIR_NAME);
-        remove_with_retries(|| fs::remove_dir_all(&dir))?;
+        // The marker goes first, so that a crash in between is not reported as data loss.
+        let unmarked = durable::remove_file(&data_dir.path().join(WRITTEN_FILE));
+        files::remove(&data_dir.path().join(DIR_NAME)).and(unmarked)?;
         atomic_file::sync_dir(data_dir.path())?;
-        durable::remove_file(&data_dir.path().join(OPENING_FILE))?;
-        durable::remove_file(&data_dir.path().join(WRITTEN_FILE))
+        durable::remove_file(&data_dir.path().join(OPENING_FILE))
     }
 
-    /// Queues a batch. Blocks while the writer is several batches behind.
+    /// Whether `bytes` more can be written, without the files exceeding `budget`.
+    pub fn has_capacity(&self, bytes: u64, budget: u64) -> bool {
+        self.tree.as_ref().is_some_and(|tree| !tree.is_full())
+            && files::size(&self.data_dir.path().join(DIR_NAME)) + bytes <= budget
+    }
+
+    /// Writes a batch to sled's files. A crash leaves all of it or none.
     ///
-    /// After a failure, batches are dropped, and the next open reports
-    /// [`BackendError::Unfinished`].
-    pub fn write<P>(&self, batch: BackendBatch<P>)
+    /// # Errors
+    /// The backend has failed and is closed. Wipe it.
+    pub fn write<P>(&mut self, batch: BackendBatch<P>) -> io::Result<()>
     where
         P: IntoIterator<Item = (Bytes, Bytes), IntoIter: Send + 'static>,
     {
@@ -278,95 +256,38 @@ impl Backend {
             let delete = deletes.next_if(is_next).map(|key| (key, None));
             delete.or_else(|| puts.next().map(|(key, value)| (key, Some(value))))
         });
-        self.shared.push(Batch {
-            changes: Box::new(changes),
-            applied: batch.applied,
-            is_rebuild: false,
-        });
-    }
-
-    /// Replaces all contents, for example after a snapshot is installed, and drops pending changes.
-    ///
-    /// The iterator is consumed on the writer thread. If it panics, the next open reports
-    /// [`BackendError::Unfinished`]. A crash during the rebuild leaves the previous contents.
-    pub fn rebuild(
-        &self,
-        kvs: impl Iterator<Item = (Bytes, Bytes)> + Send + 'static,
-        applied: Bytes,
-    ) {
-        self.shared.push(Batch {
-            changes: Box::new(kvs.map(|(key, value)| (key, Some(value)))),
-            applied,
-            is_rebuild: true,
-        });
-    }
-
-    /// Blocks until everything queued so far has been written to sled's files.
-    ///
-    /// # Errors
-    /// The backend has failed.
-    pub fn flush(&self) -> io::Result<()> {
-        self.shared.flush()
-    }
-
-    /// The error that stopped the backend, if any. The node keeps running without it.
-    pub fn failure(&self) -> Option<String> {
-        self.shared.failure()
-    }
-}
-
-fn read(path: PathBuf, watchdog: &Watchdog) -> Result<(LsmTree, BackendContents), TreeError> {
-    let tree_watchdog = watchdog.clone();
-    let work = move || {
-        // sled's threads inherit the scheduling priority of the thread that opens it.
-        let tree = lifecycle::run_low_priority(|| LsmTree::open(&path, tree_watchdog))?;
-        let loaded = tree.load()?;
-        Ok((tree, loaded))
-    };
-    watchdog.watch(|| STALL_POLLS, work)
-}
-
-/// Removes a directory if it exists. sled's threads may still be writing to it just after it was
-/// closed, so the removal is retried for [`CLEANUP_TIMEOUT`].
-fn remove_with_retries(mut remove: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-    let started = Instant::now();
-    loop {
-        match remove() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(error)
-                if error.kind() == io::ErrorKind::DirectoryNotEmpty
-                    && started.elapsed() < CLEANUP_TIMEOUT =>
-            {
-                thread::sleep(Duration::from_millis(10));
-            }
-            result => return result,
+        let mut tree = self.tree.take().ok_or(io::ErrorKind::NotConnected)?;
+        let work = move || {
+            tree.apply(changes, &batch.applied)?;
+            tree.merge()?;
+            tree.flush()?;
+            Ok(tree)
+        };
+        let written = self.watchdog.watch(|| STALL_POLLS, work);
+        self.tree = Some(written.map_err(io::Error::other)?);
+        let marker = self.data_dir.path().join(WRITTEN_FILE);
+        if !marker.exists() {
+            atomic_file::replace(&marker, b"")?;
         }
+        Ok(())
     }
 }
 
 impl fmt::Debug for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Backend")
-            .field("failure", &self.failure())
-            .finish_non_exhaustive()
+        f.debug_struct("Backend").finish_non_exhaustive()
     }
 }
 
-/// Stops the writer and waits for its last write when the last handle is dropped.
-struct WriterThread {
-    shared: Arc<Shared>,
-    handle: Option<JoinHandle<()>>,
-}
-
-impl Drop for WriterThread {
+impl Drop for Backend {
     fn drop(&mut self) {
-        self.shared.close();
-        if self
-            .handle
-            .take()
-            .is_some_and(|handle| handle.join().is_err())
-        {
-            tracing::error!("the backend writer panicked");
+        let tree = self.tree.take();
+        let close = move || {
+            drop(tree);
+            Ok(())
+        };
+        if let Err(error) = self.watchdog.watch(|| STALL_POLLS, close) {
+            tracing::warn!(%error, "failed to close the backend");
         }
     }
 }

@@ -59,11 +59,13 @@ impl Histogram {
 pub struct SharedHistogram(Arc<Mutex<Histogram>>);
 
 impl SharedHistogram {
-    pub(crate) fn new(first_bound: Duration) -> Self {
+    /// See [`Histogram::new`].
+    pub fn new(first_bound: Duration) -> Self {
         Self(Arc::new(Mutex::new(Histogram::new(first_bound))))
     }
 
-    pub(crate) fn observe(&self, duration: Duration) {
+    /// Records one duration.
+    pub fn observe(&self, duration: Duration) {
         let mut histogram = self.0.lock();
         histogram.observe(duration);
     }

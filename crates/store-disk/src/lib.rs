@@ -15,7 +15,7 @@
 //! wal/            the log's segments
 //! snapshots/      the newest two snapshots
 //! rows/           the backend (sled), for fast restarts; never the only copy
-//! rows.opening    the backend is being opened, or has failed
+//! rows.opening    the backend is being opened
 //! rows.written    the backend was written, so an empty backend means data loss
 //! doubt           the corruption marker
 //! ```

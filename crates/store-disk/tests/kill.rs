@@ -181,12 +181,11 @@ fn rows_writer() {
     let Some(dir) = std::env::var_os(DIR) else {
         return;
     };
-    let (backend, loaded) = Backend::open(&DataDir::open(dir).unwrap()).unwrap();
+    let (mut backend, loaded) = Backend::open(&DataDir::open(dir).unwrap()).unwrap();
     let first = loaded.applied.map_or(0, |applied| number(&applied)) + 1;
     for at in first.. {
-        backend.write(batch(at));
+        backend.write(batch(at)).unwrap();
         if at % 50 == 0 {
-            backend.flush().unwrap();
             println!("report {at}");
         }
     }

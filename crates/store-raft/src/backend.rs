@@ -6,49 +6,23 @@
 
 pub(crate) mod auth;
 pub(crate) mod leases;
+mod policy;
+pub(crate) mod task;
 
+use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{Backend, BackendBatch, BackendContents};
 use store_mvcc::{ImageBuilder, KeyValue, KeyValueId, SharedKeyValue};
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinError;
-use tokio::time::Instant;
 
 use crate::backend::auth as auth_row;
 use crate::backend::leases::{LeasePages, PageReader};
-use crate::convert;
-use crate::log::DurableIndex;
 use crate::snapshot::{image_meta_from_pb, image_meta_to_pb};
 use crate::state_machine::State;
-use crate::types::LogId;
-use crate::wire;
-
-/// Changes are written once nothing has been applied for this long.
-const IDLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Changes are written once their batches reach this size.
-const BATCH_BYTES: u64 = 64 << 20;
-/// Changes are written after this long at most. Writing is deferred because startup quickly replays
-/// whatever the backend lacks, while sled writes each byte several times, on the disk that commits
-/// wait for.
-const BATCH_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// The interval between checks of whether the applied state is durable in the log.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// The task that keeps the backend close to the applied state.
-pub(crate) struct BackendTask {
-    backend: Backend,
-    states: watch::Receiver<State>,
-    durable: Arc<DurableIndex>,
-    /// The state in the backend, including queued writes, or `None` if it needs a rebuild.
-    written: Option<BackendState>,
-    /// Signals the task to write the latest state and exit.
-    stop: mpsc::Receiver<()>,
-}
+use crate::{convert, wire};
 
 /// The state that the backend holds.
 #[derive(Clone)]
@@ -57,135 +31,10 @@ pub(crate) struct BackendState {
     pages: LeasePages,
 }
 
-impl BackendTask {
-    pub(crate) fn new(
-        backend: Backend,
-        states: watch::Receiver<State>,
-        durable: Arc<DurableIndex>,
-        written: Option<BackendState>,
-        stop: mpsc::Receiver<()>,
-    ) -> Self {
-        Self {
-            backend,
-            states,
-            durable,
-            written,
-            stop,
-        }
-    }
-
-    /// Runs until the state machine is dropped, or until it is asked to stop. In that case it first
-    /// writes the latest state that is durable in the log.
-    pub(crate) async fn run(mut self) {
-        loop {
-            let state = self.states.borrow_and_update().clone();
-            tokio::select! {
-                () = wait_until_durable(&self.durable, &state) => {}
-                _ = self.stop.recv() => break,
-            }
-            let bytes = state.bytes;
-            self.catch_up(state).await;
-            tokio::select! {
-                more = wait_for_batch(&mut self.states, bytes) => if !more {
-                    return;
-                },
-                _ = self.stop.recv() => break,
-            }
-        }
-        let state = self.states.borrow_and_update().clone();
-        // The applied entries are about to become durable, unless the disk has failed.
-        let durable =
-            tokio::time::timeout(IDLE_INTERVAL, wait_until_durable(&self.durable, &state));
-        if durable.await.is_ok() {
-            self.catch_up(state).await;
-        }
-        let backend = self.backend.clone();
-        // The task is only cancelled if the runtime shuts down.
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || backend.flush()).await {
-            tracing::warn!(%error, "failed to flush the backend");
-        }
-    }
-
-    /// Queues `state`, which must be durable in the log, unless the backend already has it.
-    async fn catch_up(&mut self, state: State) {
-        if !self.is_behind(&state) || state.image.import().is_some() {
-            return;
-        }
-        let backend = self.backend.clone();
-        let from = self.written.take();
-        // Off the runtime, because it blocks while the backend's queue is full.
-        let write = move || lifecycle::run_low_priority(|| write(&backend, from, state));
-        let write = tokio::task::spawn_blocking(write);
-        match write.await.map_err(JoinError::try_into_panic) {
-            Ok(written) => self.written = Some(written),
-            // Propagate a panic, so that the store reports it. Otherwise the runtime is shutting
-            // down.
-            Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            Err(Err(_)) => {}
-        }
-    }
-
-    fn is_behind(&self, newest: &State) -> bool {
-        let written = self
-            .written
-            .as_ref()
-            .map(|BackendState { state, .. }| (state.applied, state.generation));
-        written != Some((newest.applied, newest.generation)) && newest.applied.is_some()
-    }
-}
-
-/// Waits until `state` is durable in the local log. If this disk is the slowest, an applied entry
-/// may so far be durable only on other members.
-async fn wait_until_durable(log: &DurableIndex, state: &State) {
-    while log.index() < state.applied_index() {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Waits for a change, then until the batch window closes. `written` is the byte count of the last
-/// written state. Returns `false` if the state machine is gone.
-async fn wait_for_batch(states: &mut watch::Receiver<State>, written: u64) -> bool {
-    if states.changed().await.is_err() {
-        return false;
-    }
-    let mut window = BatchWindow {
-        written,
-        last: states.borrow().applied,
-        deadline: Instant::now() + BATCH_INTERVAL_MAX,
-    };
-    loop {
-        tokio::time::sleep(IDLE_INTERVAL).await;
-        if window.is_over(&states.borrow(), Instant::now()) {
-            return true;
-        }
-    }
-}
-
-/// Decides when to stop collecting changes.
-struct BatchWindow {
-    /// The byte count of the last written state.
-    written: u64,
-    /// The applied position at the previous check, [`IDLE_INTERVAL`] ago.
-    last: Option<LogId>,
-    deadline: Instant,
-}
-
-impl BatchWindow {
-    fn is_over(&mut self, newest: &State, now: Instant) -> bool {
-        let is_idle = std::mem::replace(&mut self.last, newest.applied) == newest.applied;
-        let is_full = newest.bytes.saturating_sub(self.written) >= BATCH_BYTES;
-        is_idle || is_full || now >= self.deadline
-    }
-}
-
-/// Queues the delta between two states, or a full rebuild if `to` does not derive from `from`.
-fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendState {
+/// Writes the changes since `from`, or all of `to` to an empty backend. Blocks.
+fn write(backend: &mut Backend, from: Option<BackendState>, to: State) -> io::Result<BackendState> {
     let applied = applied_bytes(&to);
-    let is_ancestor = |BackendState { state, .. }: &BackendState| {
-        state.generation == to.generation
-            && state.image.finished_import() == to.image.finished_import()
-    };
-    let pages = match from.filter(is_ancestor) {
+    let pages = match from {
         Some(BackendState { state, mut pages }) => {
             let delta = to.image.delta_since(&state.image);
             let leases = pages.update(&state.image, &to.image);
@@ -198,20 +47,26 @@ fn write(backend: &Backend, from: Option<BackendState>, to: State) -> BackendSta
                 puts,
                 deletes,
                 applied,
-            });
+            })?;
             pages
         }
         None => {
             let mut pages = LeasePages::default();
             let leases = pages.rewrite(&to.image).puts;
-            let all: Vec<SharedKeyValue> = to.image.key_values().cloned().collect();
+            let mut all: Vec<SharedKeyValue> = to.image.key_values().cloned().collect();
+            // In any other order they would make many runs.
+            all.sort_by_cached_key(|kv| kv.id());
             let all = all.into_iter().map(|kv| encode(&kv));
             let auth = auth_row::encode(&to.image);
-            backend.rebuild(all.chain(auth).chain(leases), applied);
+            backend.write(BackendBatch {
+                puts: all.chain(auth).chain(leases),
+                deletes: Vec::new(),
+                applied,
+            })?;
             pages
         }
     };
-    BackendState { state: to, pages }
+    Ok(BackendState { state: to, pages })
 }
 
 fn applied_bytes(state: &State) -> Bytes {
@@ -273,39 +128,4 @@ pub(crate) fn decode_state(loaded: BackendContents) -> Result<Option<BackendStat
         generation: 0,
     };
     Ok(Some(BackendState { state, pages }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A state at `index` with `bytes` applied.
-    fn state(index: u64, bytes: u64) -> State {
-        let leader_id = openraft::vote::RaftLeaderId::new(1, model::NodeId(1));
-        State {
-            applied: Some(LogId { leader_id, index }),
-            bytes,
-            ..State::empty()
-        }
-    }
-
-    #[test]
-    fn the_batch_window_closes_when_idle_full_or_expired() {
-        let now = Instant::now();
-        let window = || BatchWindow {
-            written: 100,
-            last: state(1, 0).applied,
-            deadline: now + BATCH_INTERVAL_MAX,
-        };
-        let mut trickle = window();
-        assert!(!trickle.is_over(&state(2, 101), now));
-        assert!(!trickle.is_over(&state(3, 102), now));
-        assert!(trickle.is_over(&state(3, 102), now), "idle");
-        assert!(
-            window().is_over(&state(2, 101), now + BATCH_INTERVAL_MAX),
-            "startup would have to replay too much"
-        );
-        assert!(!window().is_over(&state(2, 99 + BATCH_BYTES), now));
-        assert!(window().is_over(&state(2, 100 + BATCH_BYTES), now));
-    }
 }

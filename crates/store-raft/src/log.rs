@@ -137,6 +137,11 @@ impl LogStore {
         self.wal.state().purged.map_or(0, |purged| purged.index)
     }
 
+    /// Whether the newest snapshot and the log hold the whole state.
+    pub(crate) fn continues_a_snapshot(&self) -> bool {
+        self.snapshots.newest().map_or(0, |it| it.index()) >= self.purged()
+    }
+
     /// The index of the last entry.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.wal.state().last

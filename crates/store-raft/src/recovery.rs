@@ -225,6 +225,9 @@ fn rebuild_reason(
         {
             Ok(Some(error.to_string()))
         }
+        BackendError::Io { ref source, .. } if is_redundant && store_disk::is_disk_full(source) => {
+            Ok(None)
+        }
         // A downgraded node can rebuild on its own. But if the backend is the only copy, keep it,
         // because the newer version can still read it.
         BackendError::Newer { found, known, .. } if is_redundant => {

@@ -74,15 +74,20 @@ impl Retention {
 
     /// Runs until Raft has stopped.
     pub(crate) async fn run(mut self) {
+        let mut was_downgrading = false;
         loop {
-            let (reached, state_bytes) = {
+            let (reached, state_bytes, version) = {
                 let state = self.states.borrow_and_update();
                 if self.generation != state.generation {
                     self.generation = state.generation;
                     self.sizes.snapshot_at(state.base_index);
                 }
                 let (index, bytes) = (state.applied_index(), state.bytes);
-                (LogPosition { index, bytes }, state.image.resident_bytes())
+                (
+                    LogPosition { index, bytes },
+                    state.image.resident_bytes(),
+                    state.image.meta().version,
+                )
             };
             let (snapshot, purged) = {
                 let metrics = self.metrics.borrow_watched();
@@ -91,6 +96,10 @@ impl Retention {
             };
             self.sizes.snapshot_at(snapshot);
             let due = self.sizes.grown_to(reached, state_bytes);
+            // The older version may be unable to read the backend, or the entries up to here.
+            let is_downgrading = version.is_some_and(|it| it.downgrade);
+            let due = due || (is_downgrading && !was_downgrading);
+            was_downgrading = is_downgrading;
             if due && self.raft.trigger().snapshot().await.is_err() {
                 return;
             }

@@ -36,6 +36,9 @@ use crate::status::{RaftStatus, Role};
 use crate::transport::Links;
 use crate::transport::identity::LocalIdentity;
 
+/// How long a shutdown during a downgrade waits for a snapshot.
+const DOWNGRADE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A handle to a running store. Its tasks stop when the last clone is dropped.
 #[derive(Clone)]
 pub struct Store {
@@ -287,9 +290,16 @@ impl Store {
     }
 
     /// Stops Raft, and fails all pending requests. Acknowledged writes are already durable. The
-    /// backend is brought up to date, so the next start has nothing to replay, whichever version it
-    /// runs.
+    /// backend is brought up to date if that is quick, so that the next start has nothing to replay.
     pub async fn shutdown(&self) {
+        if tokio::time::timeout(DOWNGRADE_TIMEOUT, self.prepare_downgrade())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "failed to write a snapshot; run this version again before the older one"
+            );
+        }
         self.inner.tasks.expect_exits();
         if self.inner.raft.shutdown().await.is_err() {
             tracing::warn!("raft panicked");
@@ -315,6 +325,20 @@ impl Store {
             );
         }
         self.inner.tasks.stop_and_wait().await;
+    }
+
+    /// During a downgrade, waits for a snapshot from which the older version can start.
+    async fn prepare_downgrade(&self) {
+        let state = self.state();
+        let is_missing = |status: RaftStatus| {
+            status.role != Role::Stopped && status.snapshot < state.applied_index()
+        };
+        while state.image.meta().version.is_some_and(|it| it.downgrade) && is_missing(self.status())
+        {
+            // openraft ignores this while it is writing another.
+            self.snapshot().await;
+            tokio::time::sleep(self.timings().heartbeat).await;
+        }
     }
 
     pub(crate) fn state(&self) -> State {

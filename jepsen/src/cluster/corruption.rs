@@ -77,6 +77,10 @@ impl Cluster {
         node.is_newer = self.builds.next.is_some();
         let mut hit = Vec::new();
         for &dir in target_dirs(seed) {
+            // The node may have removed its backend.
+            if !node.data.join(dir).exists() {
+                continue;
+            }
             let flipped = flip_bits(&node.data.join(dir), seed);
             let flipped = flipped.with_context(|| format!("cannot corrupt {dir}"))?;
             hit.extend((!flipped.is_empty()).then_some(dir));

@@ -21,9 +21,14 @@ fn mesh() -> (Mesh, Upstream) {
     (mesh, upstream)
 }
 
-/// Fills the node's disk.
+/// Fills the node's disk. The node then frees some space by removing its backend.
 fn fill(node: &Node) {
-    let mut ballast = File::create(node.small_disk().join("ballast")).unwrap();
+    let path = node.small_disk().join("ballast");
+    let mut ballast = File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .unwrap();
     for size in [65_536, 512] {
         let full = loop {
             if let Err(error) = ballast.write_all(&vec![1; size]) {
@@ -51,10 +56,10 @@ fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
     mesh.wait_formed();
     let traffic = Traffic::start(&mesh.addresses(8080), "any");
     traffic.wait_for(30);
-    fill(&mesh.nodes[full]);
     let value = "x".repeat(10_000);
     let name = mesh.nodes[full].name.clone();
     until("every node reports the error", || {
+        fill(&mesh.nodes[full]);
         // The other nodes keep accepting writes, whichever was the leader.
         mesh.skein(&["put", "much", &value]);
         mesh.nodes.iter().all(|node| {
@@ -123,7 +128,10 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
             _ => None,
         }
     };
+    until("the node serves traffic", || serves(damaged));
     until("the node notices the full disk", || {
+        fill(damaged);
+        first.skein(&["put", "much", &"x".repeat(10_000)]).ok();
         damaged.log().contains("the store waits for free space")
     });
     let shown = until_some("the paused store serves a local read", count);
@@ -152,6 +160,7 @@ fn a_node_started_on_a_full_disk_serves_and_recovers_when_space_is_freed() {
     until("the node serves traffic", || serves(damaged));
     let value = "x".repeat(10_000);
     until("the node notices the full disk", || {
+        fill(damaged);
         mesh.nodes[0].skein(&["put", "much", &value]).ok();
         damaged.log().contains("the store waits for free space")
     });
@@ -176,4 +185,30 @@ fn a_node_on_a_read_only_disk_serves_and_recovers_when_it_is_writable() {
     mesh.wait_synced();
     assert!(serves(damaged));
     assert!(mesh.nodes[2].stop().success(), "the node stops cleanly");
+}
+
+#[test]
+fn the_backend_gives_its_space_to_the_log_and_returns_later() {
+    let mut mesh = Mesh::prepare(1).with(&["--wal-segment-size", "256KiB"]);
+    std::fs::create_dir(&mesh.nodes[0].data).unwrap();
+    mesh.nodes[0].start_on_small_disk("true");
+    mesh.wait_formed();
+    let node = &mesh.nodes[0];
+    let put = || node.skein(&["put", "a", &"x".repeat(100_000)]).ok();
+    let written = node.small_disk().join("rows.written");
+    let backend_bytes = || {
+        node.small_disk()
+            .join("rows/db")
+            .metadata()
+            .map_or(0, |it| it.len())
+    };
+    (0..6).for_each(|_| drop(put()));
+    until("the backend has the values", || backend_bytes() > 600_000);
+    fill(node);
+    until("the backend is removed", || backend_bytes() == 0);
+    // These need another segment.
+    (0..3).for_each(|_| drop(put()));
+    assert!(!node.has_logged(&["the disk is full"]));
+    free_space(node);
+    until("the backend is rebuilt", || written.exists());
 }

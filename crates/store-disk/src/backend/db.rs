@@ -1,8 +1,8 @@
 //! sled, with a watchdog that detects stalled calls. The only module that uses sled's API.
 //!
 //! When sled 0.34 fails to write a large page, for example on a full disk, any read, flush or close
-//! that depends on that write blocks forever. If one of sled's own threads hit the error, no call
-//! ever reports it. The backend is therefore accessed on a thread that can be abandoned.
+//! that depends on that write blocks forever. [`super::run`] makes no such pages, but a backend of
+//! format 1 has them, and a disk can hang. So sled is called on a thread that can be abandoned.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
@@ -35,8 +35,6 @@ const LOCK_RETRY: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many polls one call may last. A call moves only a few pages.
 pub(super) const STALL_POLLS: u32 = 30;
-/// The same limit for closing a database that has already failed.
-pub(super) const STALL_POLLS_AFTER_FAILURE: u32 = 5;
 
 /// State shared between the thread that calls sled and the thread that watches it.
 #[derive(Clone, Default)]
@@ -83,10 +81,6 @@ impl Watchdog {
             (seen, unchanged) = (now, if is_stalled { unchanged + 1 } else { 0 });
         }
         self.is_abandoned.store(true, Ordering::Relaxed);
-        tracing::warn!(
-            "the backend has stalled and was abandoned; its memory and files stay in use until \
-             the process exits"
-        );
         Err(stall_error())
     }
 }
@@ -96,7 +90,7 @@ fn stall_error() -> TreeError {
 }
 
 /// Runs `work`, and converts a panic into an error.
-pub(super) fn catch_panic<T>(work: impl FnOnce() -> Result<T, TreeError>) -> Result<T, TreeError> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, TreeError>) -> Result<T, TreeError> {
     panic::catch_unwind(AssertUnwindSafe(work))
         .unwrap_or_else(|panic| Err(TreeError::Corrupt(describe(&*panic))))
 }
@@ -169,6 +163,11 @@ impl Db {
 
     pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> Result<(), TreeError> {
         self.access(key, |sled| sled.insert(key, value)).map(drop)
+    }
+
+    pub(super) fn insert_empty(&self, key: &[u8]) -> Result<(), TreeError> {
+        self.call(|sled| sled.insert(key, IVec::default()))
+            .map(drop)
     }
 
     pub(super) fn remove(&self, key: &[u8]) -> Result<(), TreeError> {

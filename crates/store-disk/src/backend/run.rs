@@ -5,6 +5,8 @@
 //! ```text
 //! chunk: 0x01 | run u64 | ordinal u32 -> codec record      integers big endian
 //! ```
+//!
+//! A large record continues under the next ordinals, up to a value shorter than [`PIECE_BYTES`].
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,9 +22,17 @@ use crate::codec::{self, Format};
 /// A put, or a delete if the value is `None`.
 pub(super) type Change = (Bytes, Option<Bytes>);
 
-/// The size of one sled value; a larger key-value gets its own chunk. sled rewrites up to 16
-/// neighboring values at once, and moves a page above 128 KiB to a separate file.
+/// A chunk is closed at this size.
 const CHUNK_BYTES: usize = 4 * 1024;
+
+/// The largest sled value. A page has up to 17, and sled moves one above 128 KiB to a separate file,
+/// which it is slow to delete, and hangs if it cannot write.
+const PIECE_BYTES: usize = 5_500;
+
+/// sled rewrites a page after 10 changes, and when it splits at 17 keys. A long run therefore creates
+/// its keys this far ahead, with empty values. Pages then split while they are small, and get only 8
+/// more changes, so that each byte is written once instead of three times.
+const KEYS_AHEAD: u32 = 18;
 
 const CHUNK_PREFIX: u8 = 1;
 const CHUNK_FORMAT: Format = Format {
@@ -36,6 +46,7 @@ pub(super) struct Run {
     pub(super) id: u64,
     /// How many times its contents have been merged.
     pub(super) level: u8,
+    /// The number of sled values.
     chunks: u32,
     /// Includes deletes.
     pub(super) kvs: u64,
@@ -43,9 +54,17 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Removes the run's chunks. Also works for an unfinished run.
+    /// The number of its keys in sled, with the empty ones.
+    fn keys(&self) -> u32 {
+        match self.bytes >= CHUNK_BYTES as u64 {
+            true => self.chunks + KEYS_AHEAD,
+            false => self.chunks,
+        }
+    }
+
+    /// Removes the run's chunks.
     pub(super) fn remove(&self, tree: &Db) -> Result<(), TreeError> {
-        for ordinal in 0..self.chunks {
+        for ordinal in 0..self.keys() {
             tree.remove(&chunk_key(self.id, ordinal))?;
         }
         Ok(())
@@ -75,6 +94,8 @@ pub(super) struct RunWriter<'a> {
     run: Run,
     buffered: Vec<Change>,
     buffered_bytes: usize,
+    /// The number of keys that it has created.
+    created: u32,
 }
 
 impl<'a> RunWriter<'a> {
@@ -91,19 +112,18 @@ impl<'a> RunWriter<'a> {
             run,
             buffered: Vec::new(),
             buffered_bytes: 0,
+            created: 0,
         }
     }
 
-    /// Appends a change whose key is greater than all earlier ones. Returns whether a chunk was
-    /// written.
-    pub(super) fn push(&mut self, key: Bytes, value: Option<Bytes>) -> Result<bool, TreeError> {
+    /// Appends a change whose key is greater than all earlier ones.
+    pub(super) fn push(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), TreeError> {
         self.buffered_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         self.buffered.push((key, value));
-        let full = self.buffered_bytes >= CHUNK_BYTES;
-        if full {
+        if self.buffered_bytes >= CHUNK_BYTES {
             self.write_chunk()?;
         }
-        Ok(full)
+        Ok(())
     }
 
     /// Writes the last chunk and returns the run, or `None` if it is empty.
@@ -112,11 +132,6 @@ impl<'a> RunWriter<'a> {
             self.write_chunk()?;
         }
         Ok(Some(self.run).filter(|run| run.kvs > 0))
-    }
-
-    /// Removes the chunks written so far.
-    pub(super) fn abandon(self) -> Result<(), TreeError> {
-        self.run.remove(self.tree)
     }
 
     fn write_chunk(&mut self) -> Result<(), TreeError> {
@@ -128,12 +143,22 @@ impl<'a> RunWriter<'a> {
             kvs: kvs.map(|(key, value)| (&**key, value.as_deref())).collect(),
         };
         let record = codec::encode(CHUNK_FORMAT, &record);
-        self.tree.insert(&chunk_key(id, chunks), record)?;
-        self.run.chunks += 1;
         self.run.kvs += self.buffered.len() as u64;
         self.run.bytes += self.buffered_bytes as u64;
         self.buffered.clear();
         self.buffered_bytes = 0;
+        let pieces = record.chunks_exact(PIECE_BYTES);
+        let last = (record.len() != PIECE_BYTES).then(|| pieces.remainder());
+        for piece in pieces.chain(last) {
+            while self.created < self.run.keys() {
+                self.tree.insert_empty(&chunk_key(id, self.created))?;
+                self.created += 1;
+            }
+            self.tree
+                .insert(&chunk_key(id, self.run.chunks), piece.to_vec())?;
+            self.run.chunks += 1;
+            self.created = self.created.max(self.run.chunks);
+        }
         Ok(())
     }
 }
@@ -153,14 +178,26 @@ impl RunReader<'_> {
         let (id, ordinal) = (self.run.id, self.next);
         let name = || format!("chunk {ordinal} of run {id}");
         let corrupt = |reason: &str| TreeError::Corrupt(format!("{} {reason}", name()));
-        let stored = self.tree.get(&chunk_key(id, ordinal))?;
-        let stored = stored.ok_or_else(|| corrupt("is missing"))?;
-        let chunk: Chunk = codec::decode(CHUNK_FORMAT, &stored)
-            .map_err(|error| TreeError::from_codec(&name(), error))?;
+        let mut next_piece = || {
+            let piece = self.tree.get(&chunk_key(id, self.next))?;
+            self.next += 1;
+            piece.ok_or_else(|| corrupt("is missing"))
+        };
+        let mut piece = next_piece()?;
+        // A whole record can have the size of a piece, and in format 1 any size.
+        let mut chunk = codec::decode::<Chunk>(CHUNK_FORMAT, &piece);
+        if chunk.is_err() {
+            let mut record = piece.to_vec();
+            while piece.len() == PIECE_BYTES {
+                piece = next_piece()?;
+                record.extend_from_slice(&piece);
+            }
+            chunk = codec::decode(CHUNK_FORMAT, &record);
+        }
+        let chunk = chunk.map_err(|error| TreeError::from_codec(&name(), error))?;
         if (chunk.run, chunk.ordinal) != (id, ordinal) {
             return Err(corrupt("is misplaced"));
         }
-        self.next += 1;
         self.seen += chunk.kvs.len() as u64;
         self.kvs = chunk.kvs.into_iter();
         Ok(())

@@ -1,6 +1,6 @@
 //! Tests of the backend's persistence and corruption detection.
 
-use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use super::run::chunk_key;
 use super::*;
@@ -47,9 +47,9 @@ impl Fixture {
 
     fn assert_rebuildable(&self) {
         Backend::wipe(&self.data_dir).unwrap();
-        let (backend, loaded) = self.open().unwrap();
+        let (mut backend, loaded) = self.open().unwrap();
         assert_eq!(loaded, BackendContents::default());
-        backend.rebuild([kv("a", "rebuilt")].into_iter(), bytes("9"));
+        backend.write(put("9", &[("a", "rebuilt")])).unwrap();
         drop(backend);
         assert_eq!(self.loaded(), contents("9", &[("a", "rebuilt")]));
     }
@@ -83,15 +83,18 @@ fn contents(applied: &str, kvs: &[(&str, &str)]) -> BackendContents {
 #[test]
 fn contents_and_position_survive_reopening() {
     let fixture = Fixture::new();
-    let (backend, loaded) = fixture.open().unwrap();
+    let (mut backend, loaded) = fixture.open().unwrap();
     assert_eq!(loaded, BackendContents::default());
-    backend.write(put("1", &[("a", "1"), ("b", "1"), ("c", "1")]));
-    backend.flush().unwrap();
-    backend.write(put("2", &[("b", "2")]));
-    backend.write(BackendBatch {
-        deletes: vec![bytes("a"), bytes("absent")],
-        ..put("3", &[("", "")])
-    });
+    backend
+        .write(put("1", &[("a", "1"), ("b", "1"), ("c", "1")]))
+        .unwrap();
+    backend.write(put("2", &[("b", "2")])).unwrap();
+    backend
+        .write(BackendBatch {
+            deletes: vec![bytes("a"), bytes("absent")],
+            ..put("3", &[("", "")])
+        })
+        .unwrap();
     drop(backend);
     assert_eq!(
         fixture.loaded(),
@@ -106,41 +109,33 @@ fn contents_and_position_survive_reopening() {
 #[test]
 fn a_put_wins_over_a_delete_in_the_same_batch() {
     let fixture = Fixture::new();
-    let backend = fixture.backend();
-    backend.write(BackendBatch {
-        deletes: vec![bytes("a")],
-        ..put("1", &[("a", "new")])
-    });
+    let mut backend = fixture.backend();
+    backend
+        .write(BackendBatch {
+            deletes: vec![bytes("a")],
+            ..put("1", &[("a", "new")])
+        })
+        .unwrap();
     drop(backend);
     assert_eq!(fixture.loaded(), contents("1", &[("a", "new")]));
 }
 
 #[test]
-fn changes_are_written_without_a_flush() {
-    let fixture = Fixture::new();
-    let backend = fixture.backend();
-    backend.write(put("1", &[("a", "1")]));
-    let deadline = Instant::now() + TIMEOUT;
-    while backend.shared.pending() > 0 {
-        assert!(Instant::now() < deadline, "still pending");
-        thread::yield_now();
-    }
-}
-
-#[test]
 fn large_and_numerous_key_values_survive_reopening() {
     let fixture = Fixture::new();
-    let backend = fixture.backend();
+    let mut backend = fixture.backend();
     let large = "x".repeat(1_500_000);
-    backend.write(put("1", &[("large", &large)]));
+    backend.write(put("1", &[("large", &large)])).unwrap();
     let many: Vec<_> = (0..5000)
         .map(|at| kv(&format!("k{at:05}"), &"v".repeat(200)))
         .collect();
-    backend.write(BackendBatch {
-        puts: many.clone(),
-        deletes: Vec::new(),
-        applied: bytes("2"),
-    });
+    backend
+        .write(BackendBatch {
+            puts: many.clone(),
+            deletes: Vec::new(),
+            applied: bytes("2"),
+        })
+        .unwrap();
     drop(backend);
     let loaded = fixture.loaded();
     assert_eq!(loaded.applied, Some(bytes("2")));
@@ -185,9 +180,11 @@ fn detects_missing_modified_and_misplaced_chunks() {
     ];
     for tamper in tamperings {
         let fixture = Fixture::new();
-        let backend = fixture.backend();
+        let mut backend = fixture.backend();
         let large = "x".repeat(20_000);
-        backend.write(put("1", &[("a", &large), ("b", &large)]));
+        backend
+            .write(put("1", &[("a", &large), ("b", &large)]))
+            .unwrap();
         drop(backend);
         fixture.tamper(tamper);
         let error = fixture.open().unwrap_err();
@@ -200,24 +197,17 @@ fn detects_missing_modified_and_misplaced_chunks() {
 fn a_newer_format_is_not_corruption_and_is_left_unchanged() {
     for key in [vec![0], chunk_key(0, 0).to_vec()] {
         let fixture = Fixture::new();
-        let backend = fixture.backend();
-        backend.write(put("1", &[("a", "1")]));
+        let mut backend = fixture.backend();
+        backend.write(put("1", &[("a", "1")])).unwrap();
         drop(backend);
         fixture.tamper(|db| {
             let magic = db.get(&key).unwrap().unwrap()[..4].try_into().unwrap();
-            let newer = codec::encode(Format { magic, version: 2 }, &"another form");
+            let newer = codec::encode(Format { magic, version: 3 }, &"another form");
             db.insert(&*key, newer).unwrap();
         });
         for _ in 0..2 {
             let error = fixture.open().unwrap_err();
-            let is_newer = matches!(
-                error,
-                BackendError::Newer {
-                    found: 2,
-                    known: 1,
-                    ..
-                }
-            );
+            let is_newer = matches!(error, BackendError::Newer { found: 3, .. });
             assert!(is_newer, "{error}");
         }
         fixture.assert_rebuildable();
@@ -228,8 +218,8 @@ fn a_newer_format_is_not_corruption_and_is_left_unchanged() {
 fn files_that_sled_cannot_read_are_corruption() {
     for length in [0, 100, 20_000] {
         let fixture = Fixture::new();
-        let backend = fixture.backend();
-        backend.write(put("1", &[("a", "1")]));
+        let mut backend = fixture.backend();
+        backend.write(put("1", &[("a", "1")])).unwrap();
         drop(backend);
         // Waits until sled has released its files.
         fixture.tamper(|_| ());
@@ -253,18 +243,15 @@ fn files_that_sled_cannot_read_are_corruption() {
 #[test]
 fn an_empty_backend_is_corruption_once_it_has_been_written() {
     let fixture = Fixture::new();
-    let backend = fixture.backend();
-    backend.flush().unwrap();
-    drop(backend);
+    drop(fixture.backend());
     assert_eq!(
         fixture.loaded(),
         BackendContents::default(),
         "nothing was written yet"
     );
     for leave_empty in [false, true] {
-        let backend = fixture.backend();
-        backend.write(put("1", &[("a", "1")]));
-        backend.flush().unwrap();
+        let mut backend = fixture.backend();
+        backend.write(put("1", &[("a", "1")])).unwrap();
         drop(backend);
         // sled's threads may still be writing to the directory.
         while fs::remove_dir_all(fixture.temp.path().join(DIR_NAME)).is_err() {}
@@ -281,7 +268,7 @@ fn an_empty_backend_is_corruption_once_it_has_been_written() {
 #[test]
 fn retries_removing_a_directory_that_is_still_being_written() {
     let mut attempts = 0;
-    let removed = remove_with_retries(|| {
+    let removed = files::with_retries(|| {
         attempts += 1;
         match attempts {
             1..4 => Err(io::ErrorKind::DirectoryNotEmpty.into()),
@@ -292,129 +279,77 @@ fn retries_removing_a_directory_that_is_still_being_written() {
         removed.is_ok() && attempts == 4,
         "{removed:?} after {attempts}"
     );
-    assert!(remove_with_retries(|| Err(io::ErrorKind::NotFound.into())).is_ok());
-    let refused = remove_with_retries(|| Err(io::ErrorKind::PermissionDenied.into()));
+    assert!(files::with_retries(|| Err(io::ErrorKind::NotFound.into())).is_ok());
+    let refused = files::with_retries(|| Err(io::ErrorKind::PermissionDenied.into()));
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
 }
 
 #[test]
-fn a_rebuild_replaces_everything_and_later_writes_follow_it() {
+fn a_failed_write_closes_the_backend_and_leaves_its_contents() {
     let fixture = Fixture::new();
-    let backend = fixture.backend();
-    backend.write(put("1", &[("a", "old"), ("b", "old")]));
-    backend.flush().unwrap();
-    backend.write(put("2", &[("pending", "dropped")]));
-    backend.rebuild([kv("b", "new"), kv("c", "new")].into_iter(), bytes("8"));
-    backend.write(put("9", &[("d", "later")]));
-    backend.flush().unwrap();
-    drop(backend);
-    assert_eq!(
-        fixture.loaded(),
-        contents("9", &[("b", "new"), ("c", "new"), ("d", "later")])
-    );
-}
-
-#[test]
-fn a_failed_rebuild_leaves_the_backend_unfinished() {
-    let fixture = Fixture::new();
-    let backend = fixture.backend();
-    backend.write(put("1", &[("a", "1")]));
-    backend.flush().unwrap();
-    let endless = (0..).map(|at| match at {
+    let mut backend = fixture.backend();
+    backend.write(put("1", &[("a", "1")])).unwrap();
+    let puts = (0..).map(|at| match at {
         50 => panic!("the image is gone"),
         at => kv(&format!("k{at}"), "v"),
     });
-    backend.rebuild(endless, bytes("2"));
-    let error = backend.flush().unwrap_err();
+    let batch = BackendBatch {
+        puts,
+        deletes: Vec::new(),
+        applied: bytes("2"),
+    };
+    let error = backend.write(batch).unwrap_err();
     assert!(error.to_string().contains("the image is gone"), "{error}");
-    // The node keeps running without the backend.
-    backend.write(put("3", &[("b", "3")]));
-    assert!(backend.failure().is_some());
-    drop(backend);
-    let error = fixture.open().unwrap_err();
-    assert!(matches!(error, BackendError::Unfinished { .. }), "{error}");
-    // Without the marker, as after a kill, the previous contents are intact.
-    durable::remove_file(&fixture.temp.path().join(OPENING_FILE)).unwrap();
+    backend.write(put("3", &[("b", "3")])).unwrap_err();
     assert_eq!(fixture.loaded(), contents("1", &[("a", "1")]));
     fixture.assert_rebuildable();
 }
 
 #[test]
-fn pending_changes_are_bounded() {
+fn values_of_any_size_take_little_more_than_their_size_and_no_separate_file() {
+    const TOTAL: usize = 16 << 20;
+    for size in [200, 5_000, 1 << 20] {
+        let fixture = Fixture::new();
+        let mut backend = fixture.backend();
+        // Writing a large page now fails.
+        fs::remove_dir(fixture.temp.path().join(DIR_NAME).join("blobs")).unwrap();
+        let puts = (0..TOTAL / size).map(move |at| kv(&format!("{at:08}"), &"x".repeat(size)));
+        backend
+            .write(BackendBatch {
+                puts,
+                deletes: Vec::new(),
+                applied: bytes("1"),
+            })
+            .unwrap();
+        let used = files::size(fixture.temp.path());
+        assert!(
+            backend.has_capacity(0, TOTAL as u64 * 13 / 10),
+            "{size}: {used}"
+        );
+        assert!(!backend.has_capacity(0, TOTAL as u64), "{size}: {used}");
+    }
+}
+
+#[test]
+fn a_record_may_end_anywhere_in_a_piece() {
     let fixture = Fixture::new();
-    let backend = fixture.backend();
-    let (go, gone) = mpsc::channel::<()>();
-    let (started, begins) = mpsc::channel();
-    let held = std::iter::once_with(move || {
-        started.send(()).unwrap();
-        gone.recv_timeout(TIMEOUT).unwrap();
-        kv("a", "1")
-    });
-    backend.rebuild(held, bytes("1"));
-    begins.recv_timeout(TIMEOUT).unwrap();
-    let (sender, receiver) = mpsc::channel();
-    let caller = {
-        let backend = backend.clone();
-        thread::spawn(move || {
-            for at in 0..6 {
-                let puts = vec![(bytes(&at.to_string()), bytes("1"))];
-                backend.write(BackendBatch {
-                    puts,
-                    deletes: Vec::new(),
-                    applied: bytes("2"),
-                });
-                sender.send(at).unwrap();
-            }
-        })
+    let sizes = (5_450..5_510).chain(10_950..11_010);
+    let puts = Vec::from_iter(sizes.map(|size| kv(&format!("{size:05}"), &"x".repeat(size))));
+    let batch = BackendBatch {
+        puts: puts.clone(),
+        ..put("1", &[])
     };
-    for at in 0..queue::PENDING_BATCHES_MAX {
-        assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(at));
-    }
-    assert!(
-        receiver.recv_timeout(Duration::from_millis(50)).is_err(),
-        "the write must block"
-    );
-    go.send(()).unwrap();
-    caller.join().unwrap();
-    backend.flush().unwrap();
-    drop(backend);
-    assert_eq!(fixture.loaded().kvs.len(), 7);
+    fixture.backend().write(batch).unwrap();
+    assert!(fixture.loaded().kvs == puts);
 }
 
 #[test]
-fn releases_the_directory_after_failing_to_write_a_large_page() {
+fn wiping_frees_the_space_of_a_file_that_is_still_open() {
     let fixture = Fixture::new();
-    let backend = fixture.backend();
-    // sled stores values that are too large for its log here, one file each.
-    fs::remove_dir_all(fixture.temp.path().join(DIR_NAME).join("blobs")).unwrap();
-    backend.write(put("1", &[("large", &"x".repeat(1 << 20))]));
-    let (closed, result) = mpsc::channel();
-    thread::spawn(move || {
-        let flushed = backend.flush();
-        drop(backend);
-        closed.send(flushed)
-    });
-    let flushed = result.recv_timeout(TIMEOUT).expect("the backend closes");
-    assert!(flushed.is_err());
-    assert!(matches!(
-        fixture.open(),
-        Err(BackendError::Unfinished { .. })
-    ));
-    fixture.assert_rebuildable();
-}
-
-#[test]
-fn records_the_latency_of_each_commit() {
-    let fixture = Fixture::new();
-    let backend = fixture.backend();
-    let times = backend.commit_times();
-    for commits in 0..3 {
-        assert_eq!(times.snapshot().count(), commits);
-        backend.write(BackendBatch {
-            applied: Bytes::from(commits.to_string()),
-            ..put("", &[])
-        });
-        backend.flush().unwrap();
-    }
-    assert!(times.snapshot().seconds() > 0.0);
+    let dir = fixture.temp.path().join(DIR_NAME);
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("db"), "pages").unwrap();
+    let open = fs::File::open(dir.join("db")).unwrap();
+    Backend::wipe(&fixture.data_dir).unwrap();
+    assert_eq!(open.metadata().unwrap().len(), 0);
 }

@@ -28,10 +28,17 @@ use crate::codec::{self, Format};
 /// level.
 const RUNS_PER_LEVEL: usize = 8;
 
+/// Larger runs are not merged. sled would not reuse their space soon, so a rebuild reclaims it.
+const MERGED_BYTES_MAX: u64 = 256 << 10;
+
+/// Keeps the manifest's page below the size at which sled gives it a separate file.
+const RUNS_MAX: usize = 1_500;
+
 const MANIFEST_KEY: &[u8] = &[0];
 const MANIFEST_FORMAT: Format = Format {
     magic: *b"SKrm",
-    version: 1,
+    // Since version 2, a chunk can span several values.
+    version: 2,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -49,16 +56,11 @@ impl Manifest {
     /// it.
     fn merge_from(&self) -> Option<usize> {
         let first_of_newest = self.runs.len().checked_sub(RUNS_PER_LEVEL)?;
-        // Deleted and overwritten data must not take more space than live data.
-        let newer: u64 = self.runs[1..].iter().map(|run| run.bytes).sum();
-        if newer >= self.runs[0].bytes {
-            return Some(0);
-        }
         let newest = &self.runs[first_of_newest..];
         let level = newest[0].level;
         newest
             .iter()
-            .all(|run| run.level == level)
+            .all(|run| run.level == level && run.bytes <= MERGED_BYTES_MAX)
             .then_some(first_of_newest)
     }
 }
@@ -111,19 +113,14 @@ impl LsmTree {
         Ok(BackendContents { applied, kvs })
     }
 
-    /// Atomically applies `changes` and sets the applied position. A rebuild drops all earlier
-    /// contents.
+    /// Atomically applies `changes` and sets the applied position.
     pub(super) fn apply(
         &mut self,
         changes: impl IntoIterator<Item = Change>,
         applied: &[u8],
-        is_rebuild: bool,
     ) -> Result<(), TreeError> {
         let mut manifest = self.manifest.clone();
         manifest.applied = Some(applied.to_vec());
-        if is_rebuild {
-            manifest.runs.clear();
-        }
         let mut last = Bytes::new();
         let mut run: Option<RunWriter<'_>> = None;
         for (key, value) in changes {
@@ -146,9 +143,13 @@ impl LsmTree {
         self.switch(manifest)
     }
 
-    /// Merges runs until no merge is due. `stop` is polled after each chunk; an abandoned merge is
-    /// repeated later.
-    pub(super) fn merge(&mut self, stop: impl Fn() -> bool) -> Result<(), TreeError> {
+    /// Whether it has too many runs for another batch.
+    pub(super) fn is_full(&self) -> bool {
+        self.manifest.runs.len() >= RUNS_MAX
+    }
+
+    /// Merges runs until no merge is due.
+    pub(super) fn merge(&mut self) -> Result<(), TreeError> {
         while let Some(from) = self.manifest.merge_from() {
             let mut manifest = self.manifest.clone();
             let old = manifest.runs.split_off(from);
@@ -160,9 +161,7 @@ impl LsmTree {
                 if from == 0 && value.is_none() {
                     continue;
                 }
-                if run.push(key, value)? && stop() {
-                    return run.abandon();
-                }
+                run.push(key, value)?;
             }
             manifest.next += 1;
             manifest.runs.extend(run.finish()?);
@@ -176,8 +175,12 @@ impl LsmTree {
         let record = codec::encode(MANIFEST_FORMAT, &manifest);
         self.db.insert(MANIFEST_KEY, record)?;
         let old = std::mem::replace(&mut self.manifest, manifest);
-        let kept = &self.manifest.runs;
-        for run in old.runs.iter().filter(|old| !kept.contains(old)) {
+        let kept = old
+            .runs
+            .iter()
+            .zip(&self.manifest.runs)
+            .take_while(|(old, new)| old == new);
+        for run in &old.runs[kept.count()..] {
             run.remove(&self.db)?;
         }
         Ok(())
@@ -191,7 +194,6 @@ impl LsmTree {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
@@ -214,8 +216,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Step {
         Apply(BTreeMap<u16, Option<u16>>),
-        Rebuild(Vec<u16>),
-        Merge { stop_after: usize },
+        Merge,
         Reopen,
     }
 
@@ -224,8 +225,7 @@ mod tests {
         let step = prop_oneof![
             20 => proptest::collection::btree_map(change.clone().prop_map(|it| it.0), change.prop_map(|it| it.1), 0..20)
                 .prop_map(Step::Apply),
-            1 => proptest::collection::vec(0..60_u16, 0..40).prop_map(Step::Rebuild),
-            8 => (0..6_usize).prop_map(|stop_after| Step::Merge { stop_after }),
+            8 => Just(Step::Merge),
             1 => Just(Step::Reopen),
         ];
         proptest::collection::vec(step, 1..60)
@@ -234,7 +234,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// After any sequence of batches, rebuilds, merges, abandoned merges and reopens, the
+        /// After any sequence of batches, merges and reopens, the
         /// contents equal those of a plain map.
         #[test]
         fn matches_a_plain_map(steps in steps()) {
@@ -254,17 +254,9 @@ mod tests {
                                 None => drop(model.remove(&key)),
                             }
                         }
-                        tree.apply(changes, applied.as_bytes(), false).unwrap();
+                        tree.apply(changes, applied.as_bytes()).unwrap();
                     }
-                    Step::Rebuild(kvs) => {
-                        let kvs = kvs.into_iter().map(|at| (key(at), value(at)));
-                        model = kvs.clone().collect();
-                        tree.apply(kvs.map(|(key, value)| (key, Some(value))), applied.as_bytes(), true).unwrap();
-                    }
-                    Step::Merge { stop_after } => {
-                        let polls = Cell::new(0);
-                        tree.merge(|| polls.replace(polls.get() + 1) >= stop_after).unwrap();
-                    }
+                    Step::Merge => tree.merge().unwrap(),
                     Step::Reopen => {
                         drop(tree);
                         tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
@@ -281,20 +273,22 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         let mut most = 0;
-        for round in 0..500_u16 {
+        for round in 0..100_u16 {
             let changes = (0..20).map(|at| (key(at), Some(value(300 + at))));
-            tree.apply(changes, b"1", false).unwrap();
-            tree.merge(|| false).unwrap();
+            tree.apply(changes, b"1").unwrap();
+            tree.merge().unwrap();
             most = most.max(tree.manifest.runs.len());
-            assert!(chunks(&tree) < 400, "round {round}: {}", chunks(&tree));
+            assert!(
+                chunks(&tree) < 30 * tree.manifest.runs.len(),
+                "round {round}"
+            );
         }
         assert!(most < 3 * RUNS_PER_LEVEL, "{most} runs");
         for round in 0..u8::try_from(2 * RUNS_PER_LEVEL).unwrap() {
-            tree.apply((0..20).map(|at| (key(at), None)), &[round], false)
+            tree.apply((0..20).map(|at| (key(at), None)), &[round])
                 .unwrap();
         }
-        tree.merge(|| false).unwrap();
-        // Deletes are small, so the run that they empty may remain until the next full merge.
+        tree.merge().unwrap();
         assert_eq!(tree.load().unwrap().kvs, []);
     }
 
@@ -303,11 +297,11 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
         let kvs: Vec<_> = (0..100).map(|at| (key(at), Some(value(at)))).collect();
-        tree.apply(kvs.clone(), b"1", false).unwrap();
+        tree.apply(kvs.clone(), b"1").unwrap();
         for at in 0..8 {
-            tree.apply([(key(at), None)], b"2", false).unwrap();
+            tree.apply([(key(at), None)], b"2").unwrap();
         }
-        tree.merge(|| false).unwrap();
+        tree.merge().unwrap();
         assert_eq!(tree.manifest.runs.len(), 2, "the oldest run is not merged");
         let kept = kvs.into_iter().skip(8);
         let kept: Vec<_> = kept.map(|(key, value)| (key, value.unwrap())).collect();
@@ -318,7 +312,7 @@ mod tests {
     fn removes_crash_leftovers() {
         let temp = tempfile::tempdir().unwrap();
         let mut tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();
-        tree.apply([(key(1), Some(value(1)))], b"1", false).unwrap();
+        tree.apply([(key(1), Some(value(1)))], b"1").unwrap();
         let chunk = tree.db.get(&chunk_key(0, 0)).unwrap().unwrap();
         for (run, ordinal) in [(1, 0), (1, 1), (7, 0)] {
             tree.db

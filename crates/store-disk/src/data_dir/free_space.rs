@@ -8,6 +8,15 @@ use crate::file::durable;
 use crate::file::space::{is_disk_full, reserve};
 
 impl DataDir {
+    /// The free space of the disk, regardless of any quota.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn free_bytes(&self) -> io::Result<u64> {
+        let stats = rustix::fs::statvfs(self.path())?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
     /// Whether `bytes` more fit on the disk. The space is also allocated briefly, because a quota
     /// may allow less than the disk has free, and synced, which fails on a broken disk.
     ///
@@ -17,8 +26,7 @@ impl DataDir {
         let path = atomic_file::temp_path(&self.path().join("room"));
         // A probe file left by a crash would occupy the space being checked for.
         durable::remove_file(&path)?;
-        let stats = rustix::fs::statvfs(self.path())?;
-        if stats.f_bavail.saturating_mul(stats.f_frsize) < bytes {
+        if self.free_bytes()? < bytes {
             return Ok(false);
         }
         let reserved = File::create(&path).and_then(|file| {

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::Store;
 use super::tasks::Components;
-use crate::backend::BackendTask;
+use crate::backend::task::BackendTask;
 use crate::config::StoreConfig;
 use crate::corruption_check::IntegrityMonitor;
 use crate::corruption_check::digest::Digests;
@@ -55,14 +55,13 @@ impl Store {
 
         let published = Published::new(&recovered.state);
         let (stop_backend, backend_stop) = mpsc::channel(1);
-        let commit_times = recovered.backend.commit_times();
         let backend = BackendTask::new(
             recovered.backend,
-            published.states.subscribe(),
-            log.durable(),
             recovered.backend_state,
-            backend_stop,
+            log.clone(),
+            &config,
         );
+        let commit_times = backend.commit_times.clone();
         let machine = StateMachine::new(
             config.version,
             recovered.state,
@@ -87,8 +86,8 @@ impl Store {
         let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
 
         let tasks = Tasks::default();
-        tasks.spawn("backend", backend.run());
         let states = published.states.subscribe();
+        tasks.spawn("backend", backend.run(states.clone(), backend_stop));
         let newest = snapshots.newest().map_or(0, |snapshot| snapshot.index());
         let retention = Retention::new(raft.clone(), states, config.snapshots, newest, signals);
         tasks.spawn("log retention", retention.run());

@@ -47,7 +47,7 @@ async fn corrupt(mesh: &mut Mesh, index: usize, key: &str, value: &'static str) 
 }
 
 fn change_stored_value(data: DataDir, key: &str, value: &'static str) -> bool {
-    let (backend, loaded) = Backend::open(&data).unwrap();
+    let (mut backend, loaded) = Backend::open(&data).unwrap();
     let found = loaded.kvs.iter().find_map(|(id, row)| {
         // Only MVCC keys: lease pages and the auth state have higher prefixes.
         let row = (id[0] < 0x80).then(|| pb::Row::decode(row.clone()).unwrap())?;
@@ -58,12 +58,13 @@ fn change_stored_value(data: DataDir, key: &str, value: &'static str) -> bool {
         return false;
     };
     row.kv.as_mut().unwrap().value = value.into();
-    backend.write(BackendBatch {
-        puts: vec![(id, row.encode_to_vec().into())],
-        deletes: vec![],
-        applied,
-    });
-    backend.flush().unwrap();
+    backend
+        .write(BackendBatch {
+            puts: vec![(id, row.encode_to_vec().into())],
+            deletes: vec![],
+            applied,
+        })
+        .unwrap();
     true
 }
 

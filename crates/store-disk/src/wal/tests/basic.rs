@@ -228,7 +228,6 @@ fn a_callback_may_drop_the_last_handle() {
 fn a_log_can_be_shared_among_threads() {
     fn shared<T: Send + Sync + Clone>() {}
     shared::<Wal>();
-    shared::<crate::Backend>();
     shared::<crate::SnapshotStore>();
     shared::<DataDir>();
 }
