@@ -6,6 +6,7 @@
 //! | `previous/NUMBER/RESOURCE` | The resource before that version; empty if it did not exist |
 //! | `span` | The config revisions that the versions account for |
 //! | `import` | The session that finished the latest import, which replaced the store's history |
+//! | `restore` | The last revision from before the latest restore |
 //!
 //! The config at an earlier revision is the current one with the later versions undone.
 //!
@@ -24,6 +25,7 @@ const PREFIX: &str = "/skein/internal/history/";
 const NOTES: &str = "/skein/internal/history/versions/";
 const PREVIOUS: &str = "/skein/internal/history/previous/";
 pub(crate) const SPAN_KEY: &str = "/skein/internal/history/span";
+pub(crate) const RESTORE_KEY: &str = "/skein/internal/history/restore";
 pub(crate) const IMPORT_KEY: &str = "/skein/internal/history/import";
 
 /// The first key after those below [`INTERNAL_PREFIX`].

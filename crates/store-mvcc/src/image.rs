@@ -13,6 +13,7 @@ pub(crate) mod compact;
 pub(crate) mod cost;
 pub(crate) mod delta;
 pub(crate) mod edit;
+mod gap;
 pub(crate) mod growth;
 pub(crate) mod historical;
 pub(crate) mod import;
@@ -58,7 +59,7 @@ pub struct Image {
     /// The milestone versions after the compact revision. They cost about one byte per version,
     /// which is not accounted.
     pub(crate) milestones: OrdMap<KeyAt, SharedKeyValue>,
-    /// One entry for each revision from [`ImageMeta::history_start`] to the newest.
+    /// One entry for each revision from [`ImageMeta::history_start`] to the newest, apart from gaps.
     pub(crate) history: Vector<Arc<Changes>>,
     pub(crate) leases: Leases,
     pub(crate) auth: Auth,
@@ -245,6 +246,7 @@ impl Image {
     ///
     /// # Errors
     /// `from_revision` is below the compact revision. After a compaction that includes 0 and below.
+    /// Or the caller has seen a revision that a restore has skipped.
     pub fn changes_since(
         &self,
         from_revision: i64,
@@ -254,15 +256,23 @@ impl Image {
                 compact_revision: self.meta.compact_revision,
             });
         }
-        let skipped = usize::try_from(from_revision.saturating_sub(self.meta.history_start()));
-        let from = skipped.unwrap_or(0).min(self.history.len());
-        Ok(self.history.focus().narrow(from..).into_iter())
+        if let Some(compact_revision) = self.end_of_gap(from_revision)
+            && self.end_of_gap(from_revision - 1).is_some()
+        {
+            return Err(Compacted { compact_revision });
+        }
+        Ok(self
+            .history
+            .focus()
+            .narrow(self.position(from_revision)..)
+            .into_iter())
     }
 
     /// The changes of one revision, if it is in the history.
     pub fn changes(&self, revision: i64) -> Option<&Arc<Changes>> {
-        let index = usize::try_from(revision.checked_sub(self.meta.history_start())?).ok()?;
-        self.history.get(index)
+        self.history
+            .get(self.position(revision))
+            .filter(|changes| changes.revision == revision)
     }
 
     /// Checks that `revision` is readable.
@@ -276,6 +286,8 @@ impl Image {
                 compact_revision: self.meta.compact_revision,
             }
             .into())
+        } else if let Some(compact_revision) = self.end_of_gap(revision) {
+            Err(Compacted { compact_revision }.into())
         } else {
             Ok(())
         }

@@ -33,7 +33,9 @@ pub use backup::archive::{
     ArchiveInfo, ArchivePosition, ArchiveReadError, PendingArchive, read_archive,
 };
 pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
-pub use backup::restore::{NewCluster, RestoreError, create_cluster, prepare_restore, restore};
+pub use backup::restore::{
+    NewCluster, RestoreError, create_cluster, prepare_restore, restore, skip_lost_revisions,
+};
 pub use config::timings::{Timings, TimingsError};
 pub use config::{CORRUPTION_CHECK_INTERVAL, SnapshotLimits, StoreConfig};
 pub use error::StartError;

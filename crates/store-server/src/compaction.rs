@@ -30,6 +30,8 @@ const TARGET_SIXTEENTHS: u64 = 15;
 pub(crate) struct HistoryStats {
     revision: i64,
     compact_revision: i64,
+    /// The revisions in between that a restore has skipped.
+    skipped: i64,
     history_bytes: u64,
     live_bytes: u64,
 }
@@ -49,6 +51,7 @@ impl HistoryStats {
         Self {
             revision: image.revision(),
             compact_revision: image.compact_revision(),
+            skipped: image.skipped_revisions(),
             history_bytes: image.history_bytes(),
             // Leases and users count towards the quota too.
             live_bytes: image.resident_bytes() - image.history_bytes(),
@@ -121,7 +124,7 @@ impl CompactionPolicy {
         let old = |first: &&Sample| now.saturating_sub(first.at) >= self.limits.retention;
         let aged = self.samples.front().filter(old);
         let kept = i64::try_from(self.limits.min_revisions).unwrap_or(i64::MAX);
-        let unneeded = stats.revision.saturating_sub(kept);
+        let unneeded = (stats.revision - stats.skipped).saturating_sub(kept);
         aged.map_or(i64::MIN, |aged| aged.revision.min(unneeded))
     }
 
@@ -141,7 +144,8 @@ fn with_headroom(bytes: u64) -> u64 {
 /// How many revisions to compact so that the rest fits `budget`, assuming equal sizes.
 fn excess_revisions(stats: HistoryStats, budget: u64) -> i64 {
     let excess = stats.history_bytes.saturating_sub(with_headroom(budget));
-    let revisions = u128::try_from(stats.revision.saturating_sub(stats.start())).unwrap_or(0);
+    let revisions =
+        u128::try_from((stats.revision - stats.skipped).saturating_sub(stats.start())).unwrap_or(0);
     let share = revisions * u128::from(excess) / u128::from(stats.history_bytes.max(1));
     i64::try_from(share + 1).unwrap_or(i64::MAX)
 }
@@ -226,7 +230,8 @@ where
             outcome => outcome?,
         };
         match &outcome.result {
-            Ok(_) if step < to => is_partly_done = true,
+            // A step into a gap continues to its end, which may be beyond `to`.
+            Ok(_) if step < to && read_stats().start() < to => is_partly_done = true,
             // A concurrent compaction passed this step, and the image already reflects it.
             Err(CommandError::Compacted(_)) if step < to => {}
             _ => return Ok(outcome),

@@ -92,11 +92,18 @@ fn restores_a_three_node_mesh_from_a_snapshot() {
         });
         assert_ne!(mesh_id(node), old);
     }
-    // Revisions continue, and history is available.
+    // The revisions that lost writes may have had are skipped, and the history is available.
     let put = mesh.skein(&["put", "after", "1", "-o", "json"]).ok().json();
-    assert_eq!(
-        put["revision"].as_i64(),
-        before["revision"].as_i64().map(|revision| revision + 1)
+    let [last, first] =
+        [&before["revision"], &restored["new_revision"]].map(|it| it.as_i64().unwrap());
+    assert_eq!(put["revision"], first + 1);
+    let lost = mesh.skein(&["get", "k/0", "--rev", &(last + 1_000_000).to_string()]);
+    assert!(lost.stderr.contains("compacted"), "{}", lost.stderr);
+    let downgrade = mesh.skein(&["downgrade", "validate", "0.3"]);
+    assert!(
+        downgrade.stderr.contains("from before a restore"),
+        "{}",
+        downgrade.stderr
     );
     let past = mesh.skein(&["get", "k/0", "--rev", "2"]).ok();
     assert_eq!(past.stdout, "0\n");

@@ -88,8 +88,12 @@ impl Recover {
         let resumed = state.resumed.as_ref().filter(|_| new_password.is_none());
         if let Some(backup) = resumed.filter(|it| it.starts_with(BACKUP_PREFIX)) {
             // The interrupted run was already confirmed.
-            let recovered =
-                Recovered::new(state.mesh_id, state.node_id, &self.data_dir.join(backup));
+            let recovered = Recovered::new(
+                state.mesh_id,
+                state.node_id,
+                state.image().revision(),
+                &self.data_dir.join(backup),
+            );
             return output.show(&RecoverReport {
                 recovered: Some(recovered),
                 ..RecoverReport::new(&self.data_dir, &state, Vec::new())
@@ -125,10 +129,12 @@ impl Recover {
         let backup = format!("{BACKUP_PREFIX}{now}");
         let root_password_reset = new_password.is_some();
         state.set_image(new_state(state.image(), new_password, prober.credentials));
+        let revision = state.image().revision();
         let renewed = state.force_new_cluster(&backup).map_err(command_error)?;
         let mut recovered = Recovered::new(
             renewed.mesh_id,
             renewed.node_id,
+            revision,
             &self.data_dir.join(backup),
         );
         recovered.root_password_reset = root_password_reset;
@@ -161,7 +167,7 @@ impl Recover {
 
 /// The state that the new mesh starts with.
 fn new_state(image: &Image, password: Option<NewRootPassword>, own: Option<Credentials>) -> Image {
-    let mut image = image.clone();
+    let mut image = store_raft::skip_lost_revisions(image.clone(), SystemTime::now());
     if let Some(password) = password {
         let auth = password.set_in(image.auth());
         image = image.with_auth(auth);

@@ -8,6 +8,7 @@ use crc32fast::Hasher;
 use crate::auth::Auth;
 use crate::error::RebuildError;
 use crate::image::edit::Edit;
+use crate::image::gap::ends_gap;
 use crate::image::tree_key::TreeKey;
 use crate::image::{Image, ImageMeta};
 use crate::key_value::SharedKeyValue;
@@ -136,6 +137,9 @@ impl ImageBuilder {
         }
         if kv.mod_revision > self.image.meta.revision + 1 {
             self.close_revision();
+            if ends_gap(&kv, self.image.meta.revision) {
+                self.image.meta.revision = kv.mod_revision - 1;
+            }
         }
         if kv.mod_revision > self.image.meta.revision + 1 {
             return Err(RebuildError::Missing {

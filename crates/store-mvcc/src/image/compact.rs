@@ -11,8 +11,8 @@ use crate::error::{CommandError, Compacted};
 use crate::image::{Image, KeyAt};
 
 impl Image {
-    /// Makes `to` the oldest readable revision. Compacting in steps gives the same image as
-    /// compacting at once.
+    /// Makes `to`, or the end of its gap, the oldest readable revision. Compacting in steps gives the
+    /// same image as compacting at once.
     ///
     /// # Errors
     /// `to` is not above the compact revision, or is in the future.
@@ -26,7 +26,7 @@ impl Image {
                 revision: self.meta.revision,
             });
         }
-        self.discard_history(to);
+        self.discard_history(self.end_of_gap(to).unwrap_or(to));
         Ok(())
     }
 

@@ -41,7 +41,7 @@ impl Image {
     /// more.
     pub fn is_unchanged_since(&self, range: &KeyRange, from: i64) -> bool {
         // Tombstones up to the compact revision are not indexed.
-        if from <= self.compact_revision() {
+        if from <= self.compact_revision() || self.end_of_gap(from).is_some() {
             return false;
         }
         let revisions = usize::try_from(self.revision() - from + 1).unwrap_or(0);

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::num::NonZeroU32;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use model::{MeshId, NodeId, Version};
 use openraft::LogId as RaftLogId;
@@ -21,6 +21,14 @@ use crate::types::{LeaderId, MemberInfo, Membership, SnapshotMeta, StoredMembers
 /// The key that records a restore with a revision bump. It is the write that creates the new
 /// revision.
 const RESTORED_KEY: &str = "/skein/restored";
+
+/// A new mesh starts at the revision that one would have reached with 100,000 writes a second since
+/// 2026. Unlike a fixed step, that also exceeds the revisions of an earlier restore of the same
+/// snapshot. For 30 years it has at most 14 digits, which even Lua prints exactly.
+const REVISION_EPOCH: Duration = Duration::from_secs(1_767_225_600);
+const REVISION_MICROS: u128 = 10;
+/// The revisions that are skipped if the clock is too far behind for that.
+const FALLBACK_GAP: i64 = 1_000_000_000;
 
 /// An error from creating a new mesh.
 #[derive(Debug, thiserror::Error)]
@@ -54,17 +62,16 @@ pub struct NewCluster {
 /// Restores an archive into `data_dir`, which must be absent or empty, as the only member of a new
 /// mesh. Blocks.
 ///
-/// With `bump`, the mesh starts that many revisions after the archive's, with its history
-/// compacted. A client that saw later writes then never sees a known revision with different
-/// contents, and older watches get a compaction error. `add` writes any other files; no node can
-/// start on the directory until it returns.
+/// The mesh [skips](skip_lost_revisions) revisions, or with `bump` it starts that many after the
+/// archive's, with its history compacted. `add` writes any other files; no node can start on the
+/// directory until it returns.
 ///
 /// # Errors
 /// [`RestoreError`].
 pub fn restore(
     archive: &Path,
     data_dir: &Path,
-    bump: Option<NonZeroU32>,
+    bump: Option<i64>,
     add: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<(NewCluster, ArchiveInfo, Image), RestoreError> {
     let (info, image) = read_archive(archive)?;
@@ -73,25 +80,37 @@ pub fn restore(
     Ok((created, info, image))
 }
 
-/// The first step of [`restore`] after reading the archive: checks the version and applies `bump`.
+/// The first step of [`restore`] after reading the archive: checks the version and raises the
+/// revision.
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn prepare_restore(image: Image, bump: Option<NonZeroU32>) -> Result<Image, RestoreError> {
+pub fn prepare_restore(image: Image, bump: Option<i64>) -> Result<Image, RestoreError> {
     let image = match bump {
         Some(bump) => bumped(&image, bump)?,
-        None => image,
+        None => skip_lost_revisions(image, SystemTime::now()),
     };
     check_version(Version::CURRENT, &image)
         .map_err(|error| RestoreError::Version(error.to_string()))?;
     Ok(image)
 }
 
+/// Continues after every revision that the lost mesh can have issued, so that fencing tokens keep
+/// rising. A client that has seen a lost write gets a compaction error.
+pub fn skip_lost_revisions(image: Image, now: SystemTime) -> Image {
+    let elapsed = now.duration_since(SystemTime::UNIX_EPOCH + REVISION_EPOCH);
+    let next = match i64::try_from(elapsed.unwrap_or_default().as_micros() / REVISION_MICROS) {
+        Ok(by_clock) if by_clock > image.revision() => by_clock,
+        _ => image.revision().saturating_add(FALLBACK_GAP),
+    };
+    image.skipped_to(next)
+}
+
 /// The live keys at a later revision, without history. Every revision needs a write, so this one
 /// writes [`RESTORED_KEY`].
-fn bumped(image: &Image, bump: NonZeroU32) -> Result<Image, RestoreError> {
+fn bumped(image: &Image, bump: i64) -> Result<Image, RestoreError> {
     let before = image.meta();
-    let revision = before.revision.saturating_add(i64::from(bump.get()));
+    let revision = before.revision.saturating_add(bump);
     let meta = ImageMeta {
         revision,
         compact_revision: revision,
@@ -134,7 +153,7 @@ pub fn create_cluster(
     data.save_mesh(mesh_id)?;
     let snapshots = SnapshotStore::open(data)?;
     let meta = first_meta(node_id, mesh_id, index);
-    snapshot::write(&snapshots, &meta, image)?;
+    snapshot::write(&snapshots, &meta, &image.clone().with_required_version())?;
     drop(snapshots);
     let (wal, _) = Wal::open(data, WalOptions::default()).map_err(io::Error::other)?;
     if let Some(last) = &meta.last_log_id {
@@ -165,5 +184,22 @@ fn first_meta(node: NodeId, mesh_id: MeshId, index: u64) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: Some(at),
         last_membership: StoredMembership::new(Some(at), membership),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_restore_of_a_snapshot_starts_above_the_writes_of_the_last() {
+        let at = |seconds| SystemTime::UNIX_EPOCH + REVISION_EPOCH + Duration::from_secs(seconds);
+        let first = skip_lost_revisions(Image::default(), at(100));
+        let second = skip_lost_revisions(Image::default(), at(160));
+        assert_eq!(second.revision() - first.revision(), 60 * 100_000);
+        for wrong in [at(99), SystemTime::UNIX_EPOCH] {
+            let next = skip_lost_revisions(first.clone(), wrong);
+            assert_eq!(next.revision() - first.revision(), FALLBACK_GAP);
+        }
     }
 }

@@ -103,12 +103,15 @@ async fn a_restored_cluster_has_all_data_and_accepts_writes() {
     let node = Node::start(&dir, None, &options).await;
     leads(&node).await;
     let restored = node.store.image();
-    assert!(restored.key_values().eq(image.key_values()));
-    assert_eq!(restored.revision(), image.revision());
+    let earlier = restored
+        .key_values()
+        .filter(|kv| kv.mod_revision < restored.revision());
+    assert!(earlier.eq(image.key_values()));
+    assert!(restored.revision() >= image.revision() + 1_000_000_000);
     assert_eq!(restored.lease_count(), 1);
     assert_eq!(node.store.mesh_id(), Some(made.mesh_id));
     node.put("after", "1").await.unwrap();
-    assert_eq!(node.store.image().revision(), image.revision() + 1);
+    assert_eq!(node.store.image().revision(), restored.revision() + 1);
     drop(node);
     // It restarts like any other node.
     let node = Node::start(&dir, None, &options).await;
@@ -128,7 +131,7 @@ async fn a_revision_bump_keeps_the_keys_and_drops_the_history() {
     drop(node);
 
     let dir = temp.path().join("new");
-    restore(&file, &dir, std::num::NonZeroU32::new(1_000), |_| Ok(())).unwrap();
+    restore(&file, &dir, Some(1_000), |_| Ok(())).unwrap();
     let node = Node::start(&dir, None, &options).await;
     leads(&node).await;
     let restored = node.store.image();

@@ -25,6 +25,7 @@ impl Sim {
         HistoryStats {
             revision: self.revision,
             compact_revision: self.compact_revision,
+            skipped: 0,
             history_bytes: (self.revision - start) as u64 * self.bytes_each,
             live_bytes: self.live_bytes,
         }

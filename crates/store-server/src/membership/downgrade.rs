@@ -5,18 +5,18 @@
 //! cancelled.
 
 use model::Version;
-use store_api::errors;
-use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::downgrade_request::DowngradeAction;
-use store_mvcc::{Command, ImageMeta, SetVersionOp};
+use store_api::{errors, etcdserverpb as pb};
+use store_mvcc::{Command, Image, ImageMeta, SetVersionOp};
 use tonic::Status;
 
 /// Validates the request and returns the command for it; `None` for a request that only validates.
 pub(crate) fn plan(
-    meta: ImageMeta,
+    image: &Image,
     request: &pb::DowngradeRequest,
 ) -> Result<Option<Command>, Status> {
-    let agreed = meta
+    let agreed = image
+        .meta()
         .version
         .ok_or_else(errors::cluster_version_unavailable)?;
     let action = DowngradeAction::try_from(request.action)
@@ -32,6 +32,13 @@ pub(crate) fn plan(
             }
             if agreed.version.previous() != Some(target) {
                 return Err(errors::invalid_downgrade_target_version());
+            }
+            if target < Image::GAPS_SINCE && image.skipped_revisions() > 0 {
+                return Err(Status::failed_precondition(format!(
+                    "skein: version {target} cannot read the history from before a restore; first \
+                     discard it with `etcdctl compact {}`",
+                    image.revision()
+                )));
             }
             SetVersionOp {
                 version: target,

@@ -319,7 +319,7 @@ impl Maintenance for MaintenanceService {
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
         let image = self.reader.linearizable(leader_deadline).await?;
-        let planned = downgrade::plan(image.meta(), request.get_ref())?;
+        let planned = downgrade::plan(&image, request.get_ref())?;
         lockout::check_downgrade(image.auth(), request.get_ref())?;
         if let Some(command) = planned {
             self.writer

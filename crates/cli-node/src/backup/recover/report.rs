@@ -50,6 +50,8 @@ pub(super) struct UncertainLine {
 pub(super) struct Recovered {
     mesh_id: MeshId,
     node_id: NodeId,
+    /// Where the new mesh continues.
+    new_revision: i64,
     backup_dir: String,
     /// The 0.1 name of `backup_dir`.
     kept: String,
@@ -57,11 +59,17 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    pub(super) fn new(mesh_id: MeshId, node_id: NodeId, backup_dir: &Path) -> Self {
+    pub(super) fn new(
+        mesh_id: MeshId,
+        node_id: NodeId,
+        new_revision: i64,
+        backup_dir: &Path,
+    ) -> Self {
         let backup_dir = backup_dir.display().to_string();
         Self {
             mesh_id,
             node_id,
+            new_revision,
             kept: backup_dir.clone(),
             backup_dir,
             root_password_reset: false,
@@ -110,7 +118,7 @@ impl Report for RecoverReport {
             writeln!(
                 out,
                 "{} is now node {}, the only member of the new mesh {}, at revision {}",
-                self.data_dir, done.node_id, done.mesh_id, self.revision
+                self.data_dir, done.node_id, done.mesh_id, done.new_revision
             )?;
             writeln!(
                 out,

@@ -5,7 +5,6 @@
 mod report;
 
 use std::io;
-use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
 use cli_base::error::CommandError;
@@ -38,7 +37,7 @@ Examples:
   skein node --data-dir /var/lib/skein …    # then start it
   skein node --join 10.0.0.1:7946 …         # and the others, with empty data directories
 
-Restore on one machine only; the others replicate from it. Revisions, history, config and leases
+Restore on one machine only; the others replicate from it. Keys, history, config and leases
 with their remaining TTL are restored; the membership is not. An invalid file is refused with exit
 code 3 before the directory is touched, and a non-empty directory is never modified.")]
 pub struct Restore {
@@ -47,10 +46,9 @@ pub struct Restore {
     /// Data directory to create; must be absent or empty
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Advance the revision by N and compact all history, so that clients of the old mesh never see
-    /// a revision reused
-    #[arg(long, value_name = "N")]
-    bump_revision: Option<NonZeroU32>,
+    /// Advance the revision by exactly N, and compact all history
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..1 << 52))]
+    bump_revision: Option<i64>,
     /// The recovery key (`-` for standard input), which decrypts the CA and the Secrets
     #[arg(long, value_name = "FILE", conflicts_with_all = ["data_key_file", "passphrase_file"])]
     recovery_key_file: Option<PathBuf>,
@@ -160,6 +158,7 @@ impl Restore {
             let auth = password.set_in(image.auth());
             image = image.with_auth(auth);
         }
+        let revision = image.revision() + self.bump_revision.unwrap_or(0);
         image = prepare_restore(image, self.bump_revision).map_err(|error| self.error(error))?;
         let identity_error = |error| self.identity_error(&info, &error);
         let mut lost = None;
@@ -193,7 +192,8 @@ impl Restore {
             mesh_id: identity.mesh_id,
             node_id: identity.node_id,
             restored_mesh_id: info.mesh_id,
-            revision: image.revision(),
+            revision,
+            new_revision: image.revision(),
             config_revision: image.config_revision().0,
             keys: image.visible_len(),
             leases: image.lease_count(),

@@ -18,6 +18,8 @@ pub(super) struct RestoreReport {
     pub(super) node_id: NodeId,
     pub(super) restored_mesh_id: Option<MeshId>,
     pub(super) revision: i64,
+    /// Where the new mesh continues.
+    pub(super) new_revision: i64,
     pub(super) config_revision: u64,
     pub(super) keys: usize,
     pub(super) leases: usize,
@@ -46,8 +48,8 @@ impl Report for RestoreReport {
         )?;
         writeln!(
             out,
-            "{} is now node {}, the only member of the new mesh {}",
-            self.data_dir, self.node_id, self.mesh_id
+            "{} is now node {}, the only member of the new mesh {}, at revision {}",
+            self.data_dir, self.node_id, self.mesh_id, self.new_revision
         )?;
         if self.root_password_reset {
             writeln!(out, "{}", root_password::RESET_NOTICE)?;
