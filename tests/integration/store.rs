@@ -6,6 +6,7 @@ mod full_disk;
 mod kv;
 mod lock;
 mod render;
+mod reverted;
 mod transfer;
 mod unavailable;
 mod watch;

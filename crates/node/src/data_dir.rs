@@ -15,6 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RejoinCause {
     CorruptLog,
+    /// It has committed entries that the leader lacks.
+    Divergence,
     /// The autopilot removed it while it was away.
     LongAbsence,
 }
@@ -33,9 +35,18 @@ pub(crate) fn open(path: &Path) -> Result<DataDir, RunError> {
 /// Installs the identity that `rejoin::prepare` staged, and moves the old contents to a
 /// subdirectory.
 pub(crate) async fn replace(path: &Path, cause: RejoinCause) -> Result<(), RunError> {
-    let (prefix, contents) = match cause {
-        RejoinCause::CorruptLog => ("damaged", "the corrupt log"),
-        RejoinCause::LongAbsence => ("outdated", "the log of a membership that has ended"),
+    let (prefix, contents, keep_until) = match cause {
+        RejoinCause::CorruptLog => ("damaged", "the corrupt log", "the node is healthy"),
+        RejoinCause::Divergence => (
+            store_raft::DIVERGED_PREFIX,
+            "the writes that the mesh has lost",
+            "you have recovered them",
+        ),
+        RejoinCause::LongAbsence => (
+            "outdated",
+            "the log of a membership that has ended",
+            "the node is healthy",
+        ),
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let name = format!("{prefix}-{}", now.unwrap_or_default().as_secs());
@@ -46,7 +57,7 @@ pub(crate) async fn replace(path: &Path, cause: RejoinCause) -> Result<(), RunEr
     tracing::warn!(
         kept = %moved_to.display(),
         "moved {contents} aside and rejoining the mesh as a new member; delete that directory \
-         once the node is healthy"
+         once {keep_until}"
     );
     Ok(())
 }

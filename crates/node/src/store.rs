@@ -35,13 +35,32 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Result<Exit, RunError> {
     let config = store_config(node);
     let started = Instant::now();
+    let enrolled = node.identity.as_ref().map(NodeIdentity::enrolled);
+    let (enrolled, tls) = (enrolled.as_ref(), config.peer_tls.as_ref());
     match Store::start(config.clone()).await {
         Ok(store) => {
-            serve_until_disk_fails(node, ports, &store, shutdown).await;
+            let divergence = tokio::select! {
+                () = serve_until_disk_fails(node, ports, &store, shutdown) => None,
+                reason = store.diverged() => Some(reason),
+            };
+            if let Some(reason) = divergence {
+                tracing::error!(fault = reason, "the mesh has lost committed writes");
+                store.shutdown().await;
+                node.store
+                    .send_replace(StoreState::Failed(reason.as_str().into()));
+                rejoin::prepare(
+                    &node.info,
+                    &node.gossip,
+                    enrolled,
+                    tls,
+                    &node.store,
+                    &reason,
+                )
+                .await;
+                return Ok(Exit::Rejoin(RejoinCause::Divergence));
+            }
         }
         Err(error) => {
-            let enrolled = node.identity.as_ref().map(NodeIdentity::enrolled);
-            let enrolled = enrolled.as_ref();
             let can_rejoin = error.is_data_loss() && rejoin::has_peers(&node.info, enrolled);
             if !can_rejoin && !node.data_plane.has_config() {
                 return Err(error.into());
@@ -51,7 +70,6 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
             node.store
                 .send_replace(StoreState::Failed(text.as_str().into()));
             if can_rejoin {
-                let tls = config.peer_tls.as_ref();
                 rejoin::prepare(&node.info, &node.gossip, enrolled, tls, &node.store, &text).await;
                 return Ok(Exit::Rejoin(RejoinCause::CorruptLog));
             }

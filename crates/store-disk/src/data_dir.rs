@@ -20,6 +20,7 @@ pub(crate) mod corruption_marker;
 mod error;
 mod free_space;
 mod replace;
+pub(crate) mod sightings;
 mod staging;
 
 pub use staging::{StagedDataDir, StagingError};

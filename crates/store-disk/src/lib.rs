@@ -17,6 +17,7 @@
 //! rows/           the backend (sled), for fast restarts; never the only copy
 //! rows.opening    the backend is being opened
 //! rows.written    the backend was written, so an empty backend means data loss
+//! sightings       the latest starts and log positions of the members
 //! doubt           the corruption marker
 //! ```
 
@@ -33,6 +34,7 @@ mod wal;
 
 pub use backend::{Backend, BackendBatch, BackendContents, BackendError};
 pub use data_dir::corruption_marker::CorruptionMarker;
+pub use data_dir::sightings::{Sighting, Sightings};
 pub use data_dir::{
     BootstrapCommitment, DataDir, Identity, OpenError, SaveError, StagedDataDir, StagingError,
 };

@@ -21,6 +21,7 @@ mod proposal;
 mod read_index;
 mod recovery;
 mod retention;
+mod reversion;
 mod snapshot;
 mod state_machine;
 mod status;
@@ -46,6 +47,7 @@ pub use proposal::{
 };
 pub use read_index::{READERS_MAX, ReadError};
 pub use recovery::{Recovery, RecoverySource};
+pub use reversion::DIVERGED_PREFIX;
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
 pub use status::integrity::Integrity;

@@ -39,6 +39,7 @@ pub(crate) struct LogStore {
     durable: Arc<DurableIndex>,
     /// How long the last vote took to become durable.
     vote_time: Arc<Mutex<Duration>>,
+    last_id: Arc<Mutex<Option<LogId>>>,
 }
 
 impl LogStore {
@@ -50,6 +51,7 @@ impl LogStore {
             snapshots,
             durable: Arc::new(durable),
             vote_time: Arc::default(),
+            last_id: Arc::default(),
         }
     }
 
@@ -140,6 +142,11 @@ impl LogStore {
     /// Whether the newest snapshot and the log hold the whole state.
     pub(crate) fn continues_a_snapshot(&self) -> bool {
         self.snapshots.newest().map_or(0, |it| it.index()) >= self.purged()
+    }
+
+    /// The id of the last entry that was appended, or found at startup.
+    pub(crate) fn last_id(&self) -> Option<LogId> {
+        *self.last_id.lock()
     }
 
     /// The index of the last entry.
@@ -310,6 +317,7 @@ impl RaftLogStorage<Types> for LogStore {
                 .map(|entry| entry.log_id),
             None => purged,
         };
+        *self.last_id.lock() = last;
         Ok(LogState {
             last_purged_log_id: purged,
             last_log_id: last,
@@ -352,7 +360,10 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded = |entry: Entry| (entry.log_id.index, encode(&wire::entry_to_pb(entry)));
+        let encoded = |entry: Entry| {
+            *self.last_id.lock() = Some(entry.log_id);
+            (entry.log_id.index, encode(&wire::entry_to_pb(entry)))
+        };
         let entries: Vec<_> = entries.into_iter().map(encoded).collect();
         let last = entries.last().map(|(index, _)| *index);
         let (durable, epoch) = (self.durable.clone(), self.durable.epoch());
@@ -367,6 +378,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        *self.last_id.lock() = last;
         let last = last.map(|id| id.index);
         self.durable.truncated(last.unwrap_or(0));
         self.wal.truncate_after(last, log_on_error("truncate"));

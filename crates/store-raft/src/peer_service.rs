@@ -12,7 +12,7 @@ use lifecycle::Shutdown;
 use model::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{Fatal, RaftError};
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, VoteResponse};
 use rpc::MessageLimits;
 use store_api::skeinpb as pb;
 use store_api::skeinpb::raft_server::{Raft as RaftCalls, RaftServer};
@@ -93,17 +93,25 @@ impl PeerService {
         request: Request<pb::VoteRequest>,
         is_pre_vote: bool,
     ) -> Result<Response<pb::VoteReply>, Status> {
-        let message = self.checked(request)?;
+        self.links.identity.check(request.metadata())?;
+        let reversion = &self.links.reversion;
+        reversion.receive(request.metadata());
+        let message = request.into_inner();
         let request = wire::vote_request_from_pb(&message)?;
         let candidate = request.vote.leader_id.node_id;
         self.links.received(candidate, &message);
         let (raft, lease) = (self.running()?, self.links.timings.election_min);
         let response = match follower_lease::reject_vote(raft, &self.liveness, lease, &request) {
             Some(refusal) => refusal,
+            None if !reversion.may_support(request.last_log_id) => {
+                VoteResponse::new(raft.metrics().borrow_watched().vote, None, false)
+            }
             None if is_pre_vote => raft.pre_vote(request).await.map_err(raft_error_status)?,
             None => raft.vote(request).await.map_err(raft_error_status)?,
         };
-        Ok(self.respond(candidate, wire::vote_reply_to_pb(&response)))
+        let mut response = self.respond(candidate, wire::vote_reply_to_pb(&response));
+        reversion.attach(candidate, response.metadata_mut());
+        Ok(response)
     }
 
     /// Counts `message` as sent to a member, and makes it a response.
@@ -130,7 +138,7 @@ impl RaftCalls for PeerService {
         request: Request<pb::AppendEntriesRequest>,
     ) -> Result<Response<pb::AppendEntriesReply>, Status> {
         let quorum_lost = request.metadata().contains_key(NO_QUORUM_KEY);
-        let request = read_append(&self.links, self.checked(request)?)?;
+        let request = read_append(&self.raft, &self.links, self.checked(request)?)?;
         let leader = request.vote.leader_id;
         self.liveness.report_quorum(leader, quorum_lost);
         record_contact(&self.liveness, &request);
@@ -148,6 +156,7 @@ impl RaftCalls for PeerService {
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let requests = self.checked(request)?;
         let caller = Arc::new(AppendStream {
+            raft: self.raft.clone(),
             liveness: self.liveness.clone(),
             links: self.links.clone(),
             id: OnceLock::new(),
@@ -208,6 +217,13 @@ impl RaftCalls for PeerService {
             self.links.receive_failed(*sender);
         }
         let (vote, snapshot) = received?;
+        let ids = [
+            snapshot.meta.last_log_id,
+            *snapshot.meta.last_membership.log_id(),
+        ];
+        self.links
+            .reversion
+            .check_leader(raft, &vote, ids.into_iter().flatten())?;
         let response = raft
             .install_full_snapshot(vote, snapshot)
             .await
@@ -252,6 +268,7 @@ impl RaftCalls for PeerService {
         self.links.identity.check(request.metadata())?;
         let evidence = &self.links.evidence;
         evidence.receive(request.metadata(), Instant::now());
+        let caller = self.links.reversion.receive(request.metadata());
         match request.into_inner().verdict {
             Some(Verdict::Agreed(digest)) => {
                 if let Some(digest) = digest_from_pb(Some(digest)) {
@@ -263,6 +280,9 @@ impl RaftCalls for PeerService {
         }
         let mut response = Response::new(pb::JudgeStateReply {});
         evidence.attach(response.metadata_mut());
+        if let Some(caller) = caller {
+            self.links.reversion.attach(caller, response.metadata_mut());
+        }
         Ok(response)
     }
 
@@ -292,18 +312,27 @@ fn record_contact(liveness: &LeaderLiveness, request: &AppendEntriesRequest<Type
     }
 }
 
-/// Decodes an append request, and counts it as received from its leader.
+/// Decodes and checks an append request, and counts it as received from its leader.
 fn read_append(
+    raft: &Raft,
     links: &Links,
     message: pb::AppendEntriesRequest,
-) -> Result<AppendEntriesRequest<Types>, wire::WireError> {
+) -> Result<AppendEntriesRequest<Types>, Status> {
     let vote = wire::vote_from_pb(message.vote.as_ref())?;
     links.received(vote.leader_id.node_id, &message);
-    wire::append_from_pb(message)
+    let request = wire::append_from_pb(message)?;
+    let ids = request.entries.iter().map(|entry| entry.log_id);
+    links.reversion.check_leader(
+        raft,
+        &vote,
+        ids.chain(request.prev_log_id).chain(request.leader_commit),
+    )?;
+    Ok(request)
 }
 
 /// An incoming append stream.
 struct AppendStream {
+    raft: Raft,
     liveness: Arc<LeaderLiveness>,
     links: Arc<Links>,
     /// The leader's id, known after its first request.
@@ -330,10 +359,8 @@ fn incoming(
     stream::unfold((requests, caller), |(mut requests, caller)| async move {
         match requests.next().await.transpose() {
             Ok(Some(request)) => {
-                let request = read_append(&caller.links, request)
-                    .inspect_err(
-                        |error| tracing::error!(%error, "failed to decode an append request"),
-                    )
+                let request = read_append(&caller.raft, &caller.links, request)
+                    .inspect_err(|error| tracing::error!(%error, "rejected an append request"))
                     .ok()?;
                 caller.id.get_or_init(|| request.vote.leader_id.node_id);
                 record_contact(&caller.liveness, &request);

@@ -205,6 +205,22 @@ impl Store {
         self.inner.monitor.corruption()
     }
 
+    /// A report, with its remedy, if this member or the mesh has gone back to an earlier state.
+    pub fn reversion(&self) -> Option<String> {
+        self.inner.links.reversion.report()
+    }
+
+    /// Resolves with the reason once a leader lacks entries that this member has committed. The
+    /// member then accepts no more, and can only rejoin under a new id.
+    pub async fn diverged(&self) -> String {
+        let mut divergence = self.inner.links.reversion.divergence.subscribe();
+        let found = divergence.wait_for(Option::is_some).await;
+        found
+            .ok()
+            .and_then(|it| it.clone())
+            .expect("`self` holds the sender")
+    }
+
     /// Starts a corruption check now, regardless of the configured interval. Does nothing on a
     /// follower. Each member reports the result in [`Store::integrity`].
     pub fn check_corruption(&self) {
@@ -315,7 +331,8 @@ impl Store {
         }
         // An error means that the task was already signalled, or has exited.
         let _ = self.inner.stop_backend.try_send(());
-        let ended = self.inner.stop_backend.closed();
+        let saved = self.inner.links.reversion.clone().save();
+        let ended = futures_util::future::join(saved, self.inner.stop_backend.closed());
         if tokio::time::timeout(self.request_timeout(), ended)
             .await
             .is_err()

@@ -146,6 +146,32 @@ impl Peer {
         Ok(response)
     }
 
+    async fn request_vote(
+        &self,
+        candidate: &VoteRequest<Types>,
+        option: &RPCOption,
+        is_pre_vote: bool,
+    ) -> CallResult<VoteResponse<Types>> {
+        let (mut client, reversion) = (self.control()?, &self.links.reversion);
+        let mut request = self.request(wire::vote_request_to_pb(candidate));
+        reversion.attach(self.target, request.metadata_mut());
+        let call = async {
+            let response = match is_pre_vote {
+                true => client.pre_vote(request).await?,
+                false => client.vote(request).await?,
+            };
+            reversion.receive(response.metadata());
+            Ok(response)
+        };
+        let reply = self.call(option.hard_ttl(), call).await?;
+        if !reversion.may_support(candidate.last_log_id) {
+            return Err(unreachable(
+                "this node has lost entries, so it cannot vote for itself",
+            ));
+        }
+        wire::vote_reply_from_pb(&reply).map_err(malformed)
+    }
+
     /// Counts a failed stream.
     fn failed(&self, reason: &str) -> RPCError<Types> {
         self.links.send_failed(self.target);
@@ -218,10 +244,7 @@ impl RaftNetworkV2<Types> for Peer {
         option: RPCOption,
     ) -> CallResult<VoteResponse<Types>> {
         let _in_flight = self.links.vote_in_flight();
-        let mut client = self.control()?;
-        let request = self.request(wire::vote_request_to_pb(&request));
-        let reply = self.call(option.hard_ttl(), client.vote(request)).await?;
-        wire::vote_reply_from_pb(&reply).map_err(malformed)
+        self.request_vote(&request, &option, false).await
     }
 
     async fn pre_vote(
@@ -229,12 +252,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> CallResult<VoteResponse<Types>> {
-        let mut client = self.control()?;
-        let request = self.request(wire::vote_request_to_pb(&request));
-        let reply = self
-            .call(option.hard_ttl(), client.pre_vote(request))
-            .await?;
-        wire::vote_reply_from_pb(&reply).map_err(malformed)
+        self.request_vote(&request, &option, true).await
     }
 
     async fn transfer_leader(

@@ -191,6 +191,7 @@ impl StatusHandle {
                     "the task `{task}` exited: {error}; restart this node"
                 ))
             })
+            .or_else(|| store.store()?.reversion())
     }
 
     /// A pin or a quarantine, the resources that failed to compile, the clusters whose TLS files

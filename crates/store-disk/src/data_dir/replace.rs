@@ -3,11 +3,11 @@
 //! The new contents are staged in one subdirectory and the old ones are moved to another, never
 //! deleted. A marker file records the phase, so that an interrupted swap can be resumed.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
+use super::sightings::SIGHTINGS_FILE;
 use super::{
     DataDir, IDENTITY_FILE, OpenError, REPLACING_FILE, STATE_FILES, StagingError, UNFINISHED_FILE,
     acquire_lock,
@@ -18,7 +18,12 @@ use crate::file::durable;
 const REPLACEMENT_DIR: &str = "recovered";
 
 /// Swapped in addition to [`STATE_FILES`].
-const OTHER_SWAPPED_FILES: [&str; 3] = [IDENTITY_FILE, "rows.opening", "rows.written"];
+const OTHER_SWAPPED_FILES: [&str; 4] = [
+    IDENTITY_FILE,
+    SIGHTINGS_FILE,
+    "rows.opening",
+    "rows.written",
+];
 
 /// The progress of a swap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

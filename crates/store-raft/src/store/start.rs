@@ -17,6 +17,7 @@ use crate::error::StartError;
 use crate::log::LogStore;
 use crate::recovery::{self, Recovered, open_snapshots};
 use crate::retention::{Retention, RetentionSignals};
+use crate::reversion::ReversionMonitor;
 use crate::state_machine::{Published, Raft, StateMachine};
 use crate::transport::acks::LeaderAcks;
 use crate::transport::identity::LocalIdentity;
@@ -27,6 +28,7 @@ struct Opened {
     log: LogStore,
     snapshots: SnapshotStore,
     recovered: Recovered,
+    reversion: ReversionMonitor,
 }
 
 impl Store {
@@ -51,6 +53,7 @@ impl Store {
             log,
             snapshots,
             recovered,
+            reversion,
         } = open_off_runtime(config.clone()).await?;
 
         let published = Published::new(&recovered.state);
@@ -69,7 +72,12 @@ impl Store {
             snapshots.clone(),
             log.clone(),
         )?;
-        let links = Links::new(identity.clone(), config.peer_tls.clone(), config.timings);
+        let links = Links::new(
+            identity.clone(),
+            config.peer_tls.clone(),
+            config.timings,
+            reversion,
+        );
         let links = Arc::new(links);
         let marked_corrupt = recovered.marked_corrupt;
         let digests = Digests::new(published.states.subscribe());
@@ -129,6 +137,7 @@ fn open(config: &StoreConfig) -> Result<Opened, StartError> {
     let log = LogStore::new(wal, snapshots.clone());
     log.durable().raise(recovered.state.applied_index());
     Ok(Opened {
+        reversion: ReversionMonitor::open(&config.data, log.durable().index()),
         log,
         snapshots,
         recovered,

@@ -152,6 +152,7 @@ impl Components {
             .clone()
             .probe_while_idle(self.links.timings.request);
         tasks.spawn("disk probes", probes);
+        tasks.spawn("sightings", self.links.reversion.clone().keep_saving());
         tasks.spawn("raft status", status_task.run());
         status_watch
     }

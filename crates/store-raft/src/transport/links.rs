@@ -20,6 +20,7 @@ use tonic::{Response, Status};
 use super::{CallResult, connection, unreachable};
 use crate::config::timings::Timings;
 use crate::health::evidence::Evidence;
+use crate::reversion::ReversionMonitor;
 use crate::transport::addresses::Addresses;
 use crate::transport::identity::LocalIdentity;
 
@@ -79,6 +80,7 @@ pub(crate) struct Links {
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) timings: Timings,
     pub(crate) evidence: Evidence,
+    pub(crate) reversion: Arc<ReversionMonitor>,
     tls: Option<Dialer>,
     /// At most one entry for each member.
     links: Mutex<BTreeMap<NodeId, Link>>,
@@ -87,12 +89,18 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(crate) fn new(identity: Arc<LocalIdentity>, tls: Option<Dialer>, timings: Timings) -> Self {
+    pub(crate) fn new(
+        identity: Arc<LocalIdentity>,
+        tls: Option<Dialer>,
+        timings: Timings,
+        reversion: ReversionMonitor,
+    ) -> Self {
         Self {
             identity,
             addresses: Arc::default(),
             timings,
             evidence: Evidence::default(),
+            reversion: Arc::new(reversion),
             tls,
             links: Mutex::default(),
             votes: Arc::default(),
@@ -245,8 +253,10 @@ mod tests {
     #[tokio::test]
     async fn a_late_call_does_not_bring_back_the_counters_of_a_removed_member() {
         let dir = tempfile::tempdir().unwrap();
-        let identity = LocalIdentity::new(store_disk::DataDir::open(dir.path()).unwrap());
-        let links = Links::new(Arc::new(identity), None, Timings::default());
+        let data = store_disk::DataDir::open(dir.path()).unwrap();
+        let reversion = ReversionMonitor::open(&data, 0);
+        let identity = LocalIdentity::new(data);
+        let links = Links::new(Arc::new(identity), None, Timings::default(), reversion);
         let peer = NodeId(7);
         for members in [BTreeSet::from([peer]), BTreeSet::new()] {
             links.set_members(&members);

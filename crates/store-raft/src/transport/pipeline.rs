@@ -173,8 +173,15 @@ mod tests {
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let closed = socket.local_addr().unwrap().to_string();
         let dir = tempfile::tempdir().unwrap();
-        let identity = LocalIdentity::new(store_disk::DataDir::open(dir.path()).unwrap());
-        let links = Arc::new(Links::new(Arc::new(identity), None, Timings::default()));
+        let data = store_disk::DataDir::open(dir.path()).unwrap();
+        let reversion = crate::reversion::ReversionMonitor::open(&data, 0);
+        let identity = LocalIdentity::new(data);
+        let links = Arc::new(Links::new(
+            Arc::new(identity),
+            None,
+            Timings::default(),
+            reversion,
+        ));
         let mut peer = Peer {
             retention: Arc::default(),
             integrity: watch::channel(Integrity::default()).1,

@@ -114,6 +114,7 @@ async fn probe(links: &Links, metadata: &PeerMetadata, member: &Member) -> CallR
     // Every version responds to an empty verdict at once, without touching Raft or the disk.
     let mut request = metadata.request(pb::JudgeStateRequest { verdict: None });
     evidence.attach(request.metadata_mut());
+    links.reversion.attach(member.id, request.metadata_mut());
     let mut padding = MetadataValue::from_bytes(&[0xff; PADDING_BYTES]);
     // Otherwise HPACK would replace it with an index.
     padding.set_sensitive(true);
@@ -127,6 +128,7 @@ async fn probe(links: &Links, metadata: &PeerMetadata, member: &Member) -> CallR
     };
     let headers = links.call(member.id, links.timings.call(), call).await?;
     let now = Instant::now();
+    links.reversion.receive(&headers);
     let is_legacy = !evidence.receive(&headers, now);
     evidence.update(member.id, |peer| {
         (peer.reached_at, peer.is_failing, peer.is_legacy) = (Some(now), false, is_legacy);

@@ -1,0 +1,160 @@
+//! Notices when history has gone back, as after a virtual machine is reverted to a snapshot.
+//!
+//! A member cannot see that on its own disk, so the others remember how far it had come, and remind
+//! it with each probe and vote ([`memory`]). If none of them knew in time, a leader may be elected
+//! without committed entries. A member that has those keeps them ([`divergence`]).
+
+pub(crate) mod divergence;
+mod memory;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use model::NodeId;
+use parking_lot::Mutex;
+use prost::Message;
+use store_disk::{DataDir, Sightings};
+use tokio::sync::{Notify, watch};
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use self::memory::{Memory, Note};
+use crate::status::RaftStatus;
+use crate::types::LogId;
+
+/// Starts the name of the subdirectory in which a node keeps entries that the mesh has lost.
+pub const DIVERGED_PREFIX: &str = "diverged";
+
+/// Skein 0.3 ignores this metadata.
+const NOTE_KEY: &str = "skein-sighting-bin";
+/// How often log positions are saved. A start is saved at once.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+const REVERTED: &str = "this node's data directory is older than another member has seen it: it \
+    was reverted or cloned, or its disk has lost writes";
+
+/// Exchanges, judges and saves the sightings.
+pub(crate) struct ReversionMonitor {
+    data: DataDir,
+    memory: Mutex<Memory>,
+    /// Locked while the file is written.
+    saved: Mutex<Sightings>,
+    must_save: Notify,
+    /// Set once a leader's log contradicts this member's committed entries.
+    pub(crate) divergence: watch::Sender<Option<String>>,
+    /// A subdirectory from an earlier divergence.
+    kept: Option<PathBuf>,
+}
+
+impl ReversionMonitor {
+    /// Records a start with a log that ends at `index`. Blocks.
+    pub(crate) fn open(data: &DataDir, index: u64) -> Self {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = u64::try_from(now.as_micros()).unwrap_or_default();
+        let mut memory = Memory::start(data.identity().node_id, data.sightings(), index, now);
+        if let Err(error) = data.save_sightings(&memory.sightings) {
+            tracing::warn!(%error, "failed to record this start");
+            memory.withhold_start();
+        }
+        let mut entries = data.path().read_dir().into_iter().flatten().flatten();
+        let kept = entries.find(|it| {
+            it.file_name()
+                .to_string_lossy()
+                .starts_with(DIVERGED_PREFIX)
+        });
+        Self {
+            data: data.clone(),
+            saved: Mutex::new(memory.sightings.clone()),
+            memory: Mutex::new(memory),
+            must_save: Notify::new(),
+            divergence: watch::Sender::default(),
+            kept: kept.map(|entry| entry.path()),
+        }
+    }
+
+    /// Adds this member's note to a call or response for `peer`.
+    pub(crate) fn attach(&self, peer: NodeId, metadata: &mut MetadataMap) {
+        let note = self.memory.lock().note_for(peer).encode_to_vec();
+        metadata.insert_bin(NOTE_KEY, MetadataValue::from_bytes(&note));
+    }
+
+    /// Takes the note from a call or response, and returns its sender.
+    pub(crate) fn receive(&self, metadata: &MetadataMap) -> Option<NodeId> {
+        let note = Note::decode(metadata.get_bin(NOTE_KEY)?.to_bytes().ok()?).ok()?;
+        let (mut memory, peer) = (self.memory.lock(), NodeId(note.sender));
+        let was_reverted = memory.was_reverted;
+        if memory.receive(&note, Instant::now()) {
+            self.must_save.notify_one();
+        }
+        if memory.was_reverted && !was_reverted {
+            tracing::error!(%peer, "{REVERTED}; it takes no part in elections until it has caught up");
+        }
+        Some(peer)
+    }
+
+    /// Records this member's progress. `last` is the end of its log.
+    pub(crate) fn observe(
+        &self,
+        status: &RaftStatus,
+        last: Option<LogId>,
+        durable: u64,
+        has_caught_up: bool,
+    ) {
+        let mut memory = self.memory.lock();
+        memory.observe(status, last, durable);
+        if has_caught_up && std::mem::take(&mut memory.sightings.is_reverted) {
+            tracing::info!("this node has caught up, and takes part in elections again");
+            self.must_save.notify_one();
+        }
+    }
+
+    /// Whether this member's vote may count for a candidate, itself included, whose log ends at `last`.
+    pub(crate) fn may_support(&self, last: Option<LogId>) -> bool {
+        self.memory.lock().may_support(last, Instant::now())
+    }
+
+    /// What the operator must know, with the remedy.
+    pub(crate) fn report(&self) -> Option<String> {
+        let memory = self.memory.lock();
+        if memory.sightings.is_reverted {
+            Some(format!(
+                "{REVERTED}; it takes no part in elections until it has caught up, so start all other servers"
+            ))
+        } else if let Some(kept) = &self.kept {
+            Some(format!(
+                "the mesh has lost committed writes, which are kept in {}; read them with `skein \
+                 recover`, then move that directory away and restart this node",
+                kept.display()
+            ))
+        } else {
+            memory
+                .was_reverted
+                .then(|| format!("{REVERTED}; it has caught up, and a restart clears this report"))
+        }
+    }
+
+    /// Never returns.
+    pub(crate) async fn keep_saving(self: Arc<Self>) {
+        loop {
+            let _ = tokio::time::timeout(SAVE_INTERVAL, self.must_save.notified()).await;
+            self.clone().save().await;
+        }
+    }
+
+    /// Saves what has changed.
+    pub(crate) async fn save(self: Arc<Self>) {
+        let save = move || {
+            let mut saved = self.saved.lock();
+            let current = self.memory.lock().sightings.clone();
+            if *saved != current {
+                match self.data.save_sightings(&current) {
+                    Ok(()) => *saved = current,
+                    // The log reports a full or failing disk.
+                    Err(error) => tracing::debug!(%error, "failed to save the sightings"),
+                }
+            }
+        };
+        // Fails only when the runtime shuts down.
+        let _ = tokio::task::spawn_blocking(save).await;
+    }
+}
