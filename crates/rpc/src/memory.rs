@@ -2,3 +2,4 @@
 
 pub(crate) mod backlog;
 pub(crate) mod budget;
+pub(crate) mod held;

@@ -14,6 +14,9 @@ pub enum CommandError {
     /// A key is empty.
     #[error("key is not provided: a key needs at least one byte")]
     EmptyKey,
+    /// A transaction's ranges return far more than the store holds.
+    #[error("the transaction returns over 64 MiB more than the store holds: read each key once")]
+    TooMuchRead,
     /// `ignore_value` or `ignore_lease` on a key that does not exist.
     #[error("key not found: `ignore_value` and `ignore_lease` need a key that exists")]
     KeyNotFound,

@@ -8,7 +8,7 @@ mod authorize;
 pub(crate) mod cluster_version;
 pub(crate) mod leases;
 
-use model::CONFIG_PREFIX;
+use model::{CONFIG_PREFIX, Version};
 
 use crate::command::history::HistoryOp;
 use crate::command::response::{Outcome, Response, TxnResult};
@@ -20,6 +20,11 @@ use crate::error::CommandError;
 use crate::image::Image;
 use crate::image::edit::Edit;
 use crate::key_value::KeyValue;
+
+/// A transaction's ranges may return the whole store once, and this much more.
+const TXN_EXTRA_BYTES: u64 = 64 << 20;
+/// Older members have no such limit, and all must apply the same transactions.
+const TXN_LIMIT_SINCE: Version = Version { major: 0, minor: 4 };
 
 /// The state machine. It applies the log's proposals in order.
 #[derive(Debug, Clone, Default)]
@@ -155,8 +160,17 @@ impl Image {
         txn.validate(usize::MAX)?;
         let mut path = Vec::new();
         self.plan(txn, history.is_some(), &mut path)?;
+        let is_limited = count_ranges(txn) > 1
+            && (self.cluster_version() >= TXN_LIMIT_SINCE || txn.is_read_only());
+        let (before, mut budget) = match is_limited {
+            true => (Some(self.clone()), self.resident_bytes() + TXN_EXTRA_BYTES),
+            false => (None, u64::MAX),
+        };
         let mut edit = Edit::with_history(self, history);
-        let result = edit.txn(txn, &mut path.iter());
+        let Some(result) = edit.txn(txn, &mut path.iter(), &mut budget) else {
+            *self = before.expect("only a limited transaction stops");
+            return Err(CommandError::TooMuchRead);
+        };
         edit.record(result.succeeded);
         edit.commit();
         Ok(result)
@@ -226,6 +240,15 @@ impl Image {
         }
         kvs.all(|kv| compare.matches(kv))
     }
+}
+
+fn count_ranges(txn: &TxnOp) -> usize {
+    let count = |op: &Op| match op {
+        Op::Range(_) => 1,
+        Op::Put(_) | Op::Delete(_) => 0,
+        Op::Txn(inner) => count_ranges(inner),
+    };
+    txn.ops().map(count).sum()
 }
 
 impl Compare {

@@ -643,3 +643,32 @@ fn a_long_history_of_one_key_is_read_compacted_and_dropped_on_a_small_stack() {
         .join()
         .expect("the stack sufficed");
 }
+
+#[test]
+fn a_transaction_cannot_return_the_store_many_times() {
+    let txn = |reads: usize| {
+        let mut success = vec![Op::Put(PutOp::new("large", vec![0; 1 << 20]))];
+        success.resize(1 + reads, Op::Range(all()));
+        Command::Txn(TxnOp {
+            success,
+            ..TxnOp::default()
+        })
+    };
+    let mut machine = Machine::new();
+    assert!(
+        apply(&mut machine, txn(100)).result.is_ok(),
+        "as older members do"
+    );
+    let upgrade = store_mvcc::SetVersionOp {
+        version: model::Version::CURRENT,
+        downgrade: false,
+    };
+    apply(&mut machine, Command::SetClusterVersion(upgrade));
+    let before = machine.image();
+    assert_eq!(
+        apply(&mut machine, txn(100)).result.err(),
+        Some(CommandError::TooMuchRead)
+    );
+    assert!(machine.image() == before);
+    assert!(apply(&mut machine, txn(60)).result.is_ok());
+}

@@ -4,6 +4,7 @@ pub(crate) mod context;
 pub(crate) mod deadline;
 pub(crate) mod error;
 pub(crate) mod header;
+pub(crate) mod held;
 pub(crate) mod offload;
 pub(crate) mod rejected;
 pub(crate) mod require_leader;

@@ -9,7 +9,8 @@
 //! - Other clients are waiting for the port's capacity: stalled clients that hold some are evicted.
 //! - The port's backlog ([`super::backlog`]) is too large: clients are evicted, largest backlog
 //!   first.
-//! - The port has too many open calls: the client with the most is evicted.
+//! - The port has too many open calls, or [holds](super::held) too much for its clients: the client
+//!   with the most is evicted.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
+
+use super::held::{HeldMemory, PORT_HELD_BYTES_MAX};
 
 /// Unread response bytes per connection. At the limit, further responses wait for the client to
 /// read. A response larger than this is sent on its own.
@@ -74,6 +77,7 @@ struct ConnectionState {
     unread: AtomicUsize,
     /// Bytes that count towards the backlog.
     backlog: AtomicUsize,
+    held: AtomicUsize,
     /// Bytes that the client read, or sent of an incomplete request, since the last sweep.
     progress: AtomicU64,
     /// Consecutive sweeps without progress.
@@ -92,6 +96,7 @@ pub(crate) struct PortBudget {
     registry: Mutex<Registry>,
     calls: AtomicUsize,
     backlog: AtomicUsize,
+    held: AtomicUsize,
     /// Evicts one client at a time, because one may be enough.
     eviction_lock: Mutex<()>,
 }
@@ -146,6 +151,8 @@ impl Drop for Claim {
 struct ReservedBytes<T> {
     bytes: T,
     reservation: Reservation,
+    /// What exceeds the reservation: the extra size of JSON, and the rest of a huge response.
+    _excess: HeldMemory,
 }
 
 impl<T> Drop for ReservedBytes<T> {
@@ -172,6 +179,7 @@ impl Reservation {
             .0
             .add_pending(|state| &state.unread, claim.bytes);
         Bytes::from_owner(ReservedBytes {
+            _excess: HeldMemory::charge(bytes.as_ref().len().saturating_sub(claim.bytes)),
             bytes,
             reservation: self,
         })
@@ -185,6 +193,7 @@ impl Default for PortBudget {
             registry: Mutex::default(),
             calls: AtomicUsize::default(),
             backlog: AtomicUsize::default(),
+            held: AtomicUsize::default(),
             eviction_lock: Mutex::default(),
         }
     }
@@ -340,6 +349,7 @@ impl ConnectionBudget {
             freed: Notify::new(),
             unread: AtomicUsize::default(),
             backlog: AtomicUsize::default(),
+            held: AtomicUsize::default(),
             progress: AtomicU64::default(),
             stalled_sweeps: AtomicU32::default(),
             calls: AtomicUsize::default(),
@@ -384,6 +394,19 @@ impl ConnectionBudget {
     pub(crate) fn remove_backlog(&self, bytes: usize) {
         self.0.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.0.port.backlog.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn add_held(&self, bytes: usize) {
+        self.0.held.fetch_add(bytes, Ordering::Relaxed);
+        if self.0.port.held.fetch_add(bytes, Ordering::Relaxed) + bytes > PORT_HELD_BYTES_MAX {
+            let held = |state: &ConnectionState| state.held.load(Ordering::Relaxed);
+            self.0.port.evict_largest(PORT_HELD_BYTES_MAX, held, held);
+        }
+    }
+
+    pub(super) fn remove_held(&self, bytes: usize) {
+        self.0.held.fetch_sub(bytes, Ordering::Relaxed);
+        self.0.port.held.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     #[cfg(test)]

@@ -162,8 +162,14 @@ impl<'a> Edit<'a> {
     }
 
     /// Runs the branch of `txn` that `path` selects. `path` has one entry per transaction,
-    /// outermost first, in operation order.
-    pub(crate) fn txn(&mut self, txn: &TxnOp, path: &mut slice::Iter<'_, bool>) -> TxnResult {
+    /// outermost first, in operation order. Stops with `None` once its ranges have returned more than
+    /// `budget` bytes.
+    pub(crate) fn txn(
+        &mut self,
+        txn: &TxnOp,
+        path: &mut slice::Iter<'_, bool>,
+        budget: &mut u64,
+    ) -> Option<TxnResult> {
         let succeeded = *path
             .next()
             .expect("the path was planned from this transaction");
@@ -172,16 +178,24 @@ impl<'a> Edit<'a> {
         } else {
             &txn.failure
         };
-        let responses = ops.iter().map(|op| match op {
-            Op::Range(range) => Response::Range(self.range(range)),
-            Op::Put(put) => Response::Put(self.put(put)),
-            Op::Delete(delete) => Response::Delete(self.delete(delete)),
-            Op::Txn(inner) => Response::Txn(self.txn(inner, path)),
-        });
-        TxnResult {
-            succeeded,
-            responses: responses.collect(),
+        let mut responses = Vec::with_capacity(ops.len());
+        for op in ops {
+            responses.push(match op {
+                Op::Range(range) => {
+                    let result = self.range(range);
+                    *budget = budget
+                        .checked_sub(result.kvs.iter().map(|kv| kv.resident_bytes()).sum())?;
+                    Response::Range(result)
+                }
+                Op::Put(put) => Response::Put(self.put(put)),
+                Op::Delete(delete) => Response::Delete(self.delete(delete)),
+                Op::Txn(inner) => Response::Txn(self.txn(inner, path, budget)?),
+            });
         }
+        Some(TxnResult {
+            succeeded,
+            responses,
+        })
     }
 
     /// Makes `kv` the current version of its key. At or below the compact revision, which only

@@ -46,6 +46,8 @@ fn collect<'a>(op: &RangeOp, visible: impl Iterator<Item = &'a SharedKeyValue>) 
     let more = op.limit > 0 && kvs.len() > op.limit;
     if more {
         kvs.truncate(op.limit);
+        // A sorted range has collected every key.
+        kvs.shrink_to_fit();
     }
     if op.keys_only {
         kvs.iter_mut().for_each(strip_value);

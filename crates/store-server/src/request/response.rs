@@ -200,7 +200,9 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
         CommandError::LeaseNotFound => errors::lease_not_found(),
         CommandError::LeaseExists => errors::lease_exists(),
         CommandError::LeaseTtlTooLarge => errors::lease_ttl_too_large(),
-        CommandError::ConfigLease => Status::invalid_argument(format!("skein: {error}")),
+        CommandError::ConfigLease | CommandError::TooMuchRead => {
+            Status::invalid_argument(format!("skein: {error}"))
+        }
         CommandError::Auth(error) => auth_error(*error),
         CommandError::Compacted(_) => errors::compacted(),
         CommandError::FutureRevision { .. } => errors::future_revision(),

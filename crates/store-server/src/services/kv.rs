@@ -4,11 +4,10 @@
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
-use store_api::errors;
-use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_server::Kv;
 use store_api::etcdserverpb::request_op::Request as Op;
 use store_api::verdict::Proposed;
+use store_api::{errors, etcdserverpb as pb};
 use store_mvcc::{Caller, Command, Image, RangeResult, SharedKeyValue};
 use store_raft::{Store, convert};
 use tonic::{Extensions, Request, Response, Status};
@@ -19,10 +18,10 @@ use crate::limits::Limits;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::header::HeaderBuilder;
-use crate::request::offload;
 use crate::request::response::{
     self, CommandResponse, WriteOutcome, auth_error, command_error, unexpected_response,
 };
+use crate::request::{held, offload};
 use crate::write::{TxnLimit, Writer};
 
 /// The first chunk of a streamed range is small, so that the client gets data early.
@@ -183,10 +182,13 @@ impl Kv for KvService {
         let (request, caller, leader_deadline) = self.split_request(request);
         let (image, result) = self.read_range(request, &caller, leader_deadline).await?;
         let header = Some(self.headers.at(image.revision()));
-        Ok(Response::new(pb::RangeResponse {
-            header,
-            ..response::range(result)
-        }))
+        Ok(held::read(
+            result.kvs.len(),
+            pb::RangeResponse {
+                header,
+                ..response::range(result)
+            },
+        ))
     }
 
     async fn range_stream(
@@ -203,8 +205,12 @@ impl Kv for KvService {
         let (image, result) = self.read_range(request, &caller, leader_deadline).await?;
         let header = self.headers.at(image.revision());
         let store = self.store.clone();
+        let memory = rpc::HeldMemory::charge(size_of_val(&result.kvs[..]));
         let chunks = chunks(result, header);
-        let chunks = chunks.map(move |chunk| corruption::check(&store).and(chunk));
+        let chunks = chunks.map(move |chunk| {
+            let _held = &memory;
+            corruption::check(&store).and(chunk)
+        });
         Ok(Response::new(chunks.boxed()))
     }
 
@@ -218,10 +224,13 @@ impl Kv for KvService {
             .write(&call, Command::Put(convert::put_from_pb(request)))
             .await?
         {
-            (CommandResponse::Put(response), header) => Ok(Response::new(pb::PutResponse {
-                header: Some(header),
-                ..response
-            })),
+            (CommandResponse::Put(response), header) => Ok(held::written(
+                response.prev_kv.iter().len(),
+                pb::PutResponse {
+                    header: Some(header),
+                    ..response
+                },
+            )),
             _ => Err(unexpected_response()),
         }
     }
@@ -236,12 +245,13 @@ impl Kv for KvService {
             .write(&call, Command::Delete(convert::delete_from_pb(request)))
             .await?
         {
-            (CommandResponse::Delete(response), header) => {
-                Ok(Response::new(pb::DeleteRangeResponse {
+            (CommandResponse::Delete(response), header) => Ok(held::written(
+                response.prev_kvs.len(),
+                pb::DeleteRangeResponse {
                     header: Some(header),
                     ..response
-                }))
-            }
+                },
+            )),
             _ => Err(unexpected_response()),
         }
     }
@@ -271,13 +281,19 @@ impl Kv for KvService {
             let result = offload::read_txn(&image, &txn).map_err(|error| command_error(&error))?;
             let header = Some(self.headers.at(image.revision()));
             let response = response::txn(result, image.revision());
-            return Ok(Response::new(pb::TxnResponse { header, ..response }));
+            return Ok(held::read(
+                held::count_keys(&response),
+                pb::TxnResponse { header, ..response },
+            ));
         }
         match self.write(&call, Command::Txn(txn)).await? {
-            (CommandResponse::Txn(response), header) => Ok(Response::new(pb::TxnResponse {
-                header: Some(header),
-                ..response
-            })),
+            (CommandResponse::Txn(response), header) => Ok(held::written(
+                held::count_keys(&response),
+                pb::TxnResponse {
+                    header: Some(header),
+                    ..response
+                },
+            )),
             _ => Err(unexpected_response()),
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lifecycle::block_in_place;
 use planted::Bug;
+use rpc::HeldMemory;
 use store_api::errors;
 use store_api::etcdserverpb::WatchCreateRequest;
 use store_api::etcdserverpb::watch_create_request::FilterType;
@@ -19,6 +20,9 @@ use super::registry::Subscriber;
 /// revision is a step of its own.
 const STEP_CHANGES: usize = 4096;
 
+/// About what a watcher takes in its session and in the registry, without its keys.
+const WATCHER_BYTES: usize = 1024;
+
 #[derive(Debug)]
 pub(crate) struct Watcher {
     pub(crate) serial: Serial,
@@ -28,6 +32,7 @@ pub(crate) struct Watcher {
     pub(crate) progress: Progress,
     /// Counts this watcher in the hub.
     _counted: Arc<()>,
+    _memory: HeldMemory,
 }
 
 /// How a batch may be sent.
@@ -65,9 +70,10 @@ pub(crate) fn watched_range(request: &WatchCreateRequest) -> KeyRange {
     let key = if request.key.is_empty() {
         Bytes::from_static(b"\0")
     } else {
-        request.key.clone()
+        // A clone would keep the whole request buffer.
+        Bytes::copy_from_slice(&request.key)
     };
-    KeyRange::from_etcd(key, request.range_end.clone())
+    KeyRange::from_etcd(key, Bytes::copy_from_slice(&request.range_end))
 }
 
 impl Watcher {
@@ -95,6 +101,9 @@ impl Watcher {
         };
         Ok(Self {
             _counted: counted,
+            _memory: HeldMemory::charge(
+                WATCHER_BYTES + request.key.len() + request.range_end.len(),
+            ),
             serial,
             filter,
             next: if request.start_revision == 0 {

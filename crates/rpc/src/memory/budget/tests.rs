@@ -240,3 +240,20 @@ fn evicts_the_client_with_the_most_calls_above_the_limit() {
     drop((few, more));
     assert_eq!(port.calls.load(Ordering::Relaxed), 0);
 }
+
+#[test]
+fn evicts_the_client_for_which_the_most_is_held() {
+    let port = Arc::<PortBudget>::default();
+    let (greedy, modest) = (ConnectionBudget::new(&port), ConnectionBudget::new(&port));
+    let hold_all = || [(); 4].map(|()| greedy.polling(|| HeldMemory::charge(usize::MAX)));
+    drop(hold_all());
+    let _held = hold_all();
+    assert!(greedy.evicted().now_or_never().is_none());
+    // A response that is larger than its reservation, as JSON is.
+    let _json = modest.polling(|| {
+        let reservation = reserve(RESERVED_BYTES_MIN).now_or_never().unwrap().unwrap();
+        reservation.attach(vec![0; RESERVED_BYTES_MIN + 1])
+    });
+    assert!(greedy.evicted().now_or_never().is_some());
+    assert!(modest.evicted().now_or_never().is_none());
+}
