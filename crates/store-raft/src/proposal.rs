@@ -193,6 +193,9 @@ impl Proposer {
         // Also withdraws the proposal when the caller drops this future.
         let withdraw = Withdraw(claimed);
         match tokio::time::timeout(self.timeout, response).await {
+            Ok(Ok(Ok(_))) if self.integrity.borrow().corruption.is_some() => {
+                Err(unknown("this member's state was found to be corrupt"))
+            }
             Ok(Ok(result)) => result,
             Ok(Err(_)) if withdraw.now() => Err(ProposeError::Stopped),
             Ok(Err(_)) => Err(unknown("the store stopped")),

@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use lifecycle::{Shutdown, block_in_place};
@@ -51,6 +51,8 @@ pub struct WatchHub {
     ended: watch::Sender<bool>,
     /// Incremented by every [`WatchHub::reset`].
     epochs: watch::Sender<u64>,
+    /// The state is corrupt, so new streams must close too.
+    is_suspended: AtomicBool,
     /// Whether there has been no leader for the grace period.
     leaderless: watch::Sender<bool>,
     auth_versions: watch::Sender<AuthVersion>,
@@ -92,6 +94,7 @@ impl WatchHub {
             shutdown,
             ended: watch::Sender::new(false),
             epochs: watch::Sender::new(0),
+            is_suspended: AtomicBool::new(false),
             leaderless: watch::Sender::new(false),
             auth_versions,
         })
@@ -195,6 +198,17 @@ impl WatchHub {
         drop(self.uncompacted.take(i64::MAX));
         self.published.send_replace(self.images.borrow().revision());
         self.epochs.send_modify(|epoch| *epoch += 1);
+        self.is_suspended.store(false, Ordering::SeqCst);
+    }
+
+    /// Closes all streams, and any that open before the next [`WatchHub::reset`].
+    pub(crate) fn suspend(&self) {
+        self.is_suspended.store(true, Ordering::SeqCst);
+        self.epochs.send_modify(|epoch| *epoch += 1);
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended.load(Ordering::SeqCst)
     }
 
     /// The number of watchers, whether registered or still catching up.

@@ -6,7 +6,7 @@ use store_raft::Store;
 
 use super::hub::WatchHub;
 
-/// Closes all watch streams when corruption is detected, and again after the repair. Never returns.
+/// Closes all watch streams from the detection of corruption until the repair. Never returns.
 pub(crate) async fn reset_on_corruption(store: Store, hub: Arc<WatchHub>) {
     let mut integrity = store.integrity();
     loop {
@@ -14,7 +14,7 @@ pub(crate) async fn reset_on_corruption(store: Store, hub: Arc<WatchHub>) {
         if corrupted.await.is_err() {
             return std::future::pending().await;
         }
-        hub.reset().await;
+        hub.suspend();
         let repaired = integrity.wait_for(|state| state.corruption.is_none());
         if repaired.await.is_err() {
             return std::future::pending().await;

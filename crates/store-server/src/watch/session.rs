@@ -107,7 +107,7 @@ impl Session {
         loop {
             // Check before every response, so that nothing is sent after a permission is revoked.
             self.reauthorize();
-            if self.epochs.has_changed().unwrap_or(true) {
+            if self.context.hub.is_suspended() || self.epochs.has_changed().unwrap_or(true) {
                 return Err(errors::stopped());
             }
             if let Some(frame) = self.ready.pop_front() {

@@ -680,6 +680,9 @@ async fn a_hub_reset_closes_streams_and_restarts_from_the_new_image() {
     fixture.put("a", "wrong");
     fixture.put("a", "worse");
     fixture.published().await;
+    fixture.context.hub.suspend();
+    let mut late = fixture.client();
+    assert!(with_timeout(late.session.next_frame()).await.is_err());
     fixture.machine = Machine::from_image(healthy);
     fixture.images.send_replace(fixture.machine.image());
     fixture.context.hub.reset().await;
