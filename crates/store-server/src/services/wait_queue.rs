@@ -350,7 +350,9 @@ impl WaitQueues {
     ) -> Result<QueueEntry, Status> {
         use pb::response_op::Response as Part;
         let WaitRequest { name, lease, value } = request;
-        let key = Bytes::from([&name[..], b"/", format!("{lease:x}").as_bytes()].concat());
+        let sign = if lease < 0 { "-" } else { "" };
+        let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
+        let key = Bytes::from([&name[..], suffix.as_bytes()].concat());
         let put = PutOp {
             lease,
             ..PutOp::new(key.clone(), value.clone().unwrap_or_default())

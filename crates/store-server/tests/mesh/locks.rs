@@ -358,3 +358,11 @@ async fn proclaim_without_a_lease_keeps_the_key_on_its_lease() {
     let missing = leader(node).await.unwrap_err();
     assert_eq!(missing.message(), "election: no leader");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_negative_lease_id_is_spelled_as_in_etcd() {
+    let mesh = Mesh::form(1).await;
+    lease(mesh.node(0), -0xa1).await;
+    let key = finished(wait_for_lock(mesh.node(0), -0xa1)).await;
+    assert_eq!(key.unwrap(), "door/-a1");
+}
