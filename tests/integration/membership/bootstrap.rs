@@ -302,6 +302,10 @@ fn a_replaced_member_that_returns_reports_it_and_stays_out() {
     assert!(error.contains(&successor), "{error}");
     assert!(error.contains("empty its data directory"), "{error}");
     assert_eq!(returned.log().matches("no longer a member").count(), 1);
+    until("it no longer lists itself", || {
+        let members = returned.skein(&["member", "list"]).ok().stdout;
+        !members.contains(&format!("{}:2380", returned.ip))
+    });
     // It still serves local reads, the mesh accepts writes, and the membership is unchanged.
     let read = returned.skein(&["get", "kept", "--local"]).ok();
     assert_eq!(read.stdout, "yes\n");

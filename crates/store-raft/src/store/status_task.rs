@@ -125,6 +125,16 @@ impl StatusTask {
         if !same {
             (next.voters, next.learners) = members(&metrics.membership_config);
         }
+        if self.liveness.is_retired() && next.is_member() {
+            // The entry that removed this node never reaches it.
+            for members in [&mut next.voters, &mut next.learners] {
+                *members = members
+                    .iter()
+                    .filter(|it| it.id != metrics.id)
+                    .cloned()
+                    .collect();
+            }
+        }
         self.record_position(&metrics, &next);
         self.judge_progress(&mut next);
         self.judge_voters(&metrics, &mut next);
@@ -190,6 +200,7 @@ impl StatusTask {
     fn translate(&self, metrics: &RaftMetrics<Types>, last: &RaftStatus) -> RaftStatus {
         let role = match (&metrics.running_state, metrics.state) {
             (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
+            _ if self.liveness.is_retired() => Role::Learner,
             (_, ServerState::Leader) => Role::Leader,
             (_, ServerState::Candidate) => Role::Candidate,
             (_, ServerState::Follower) => Role::Follower,
