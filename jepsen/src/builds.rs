@@ -5,6 +5,7 @@
 use std::fmt::{Display, Formatter};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -56,7 +57,8 @@ pub(crate) struct Build {
     pub(crate) path: PathBuf,
     /// The first line of its `--version` output.
     version_line: String,
-    sha256: String,
+    /// Computed on first use, because it takes seconds for a debug build.
+    sha256: OnceLock<String>,
 }
 
 impl Builds {
@@ -121,9 +123,7 @@ impl Build {
         let version = version.with_context(|| {
             format!("{shown} is not a build of skein: --version printed {version_line:?}")
         })?;
-        let bytes = std::fs::read(path).with_context(|| format!("cannot read {shown}"))?;
-        let sha256 = Sha256::digest(bytes);
-        let sha256 = sha256.iter().map(|byte| format!("{byte:02x}")).collect();
+        let sha256 = OnceLock::new();
         let path = path.to_owned();
         Ok((
             Self {
@@ -135,9 +135,19 @@ impl Build {
         ))
     }
 
+    fn sha256(&self) -> &str {
+        self.sha256.get_or_init(|| match std::fs::read(&self.path) {
+            Ok(bytes) => Sha256::digest(bytes)
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
+            Err(error) => format!("unknown: {error}"),
+        })
+    }
+
     /// The entry for `result.json`.
     pub(crate) fn to_json(&self) -> Value {
-        json!({ "version": self.version_line, "sha256": self.sha256 })
+        json!({ "version": self.version_line, "sha256": self.sha256() })
     }
 }
 
@@ -146,7 +156,8 @@ impl Display for Build {
         write!(
             f,
             "{} (sha256 {:.HASH_DIGITS$}…)",
-            self.version_line, self.sha256
+            self.version_line,
+            self.sha256()
         )
     }
 }
@@ -191,7 +202,7 @@ mod tests {
         let build = |version_line: &str| Build {
             path: PathBuf::new(),
             version_line: version_line.to_owned(),
-            sha256: "0123456789abcdef".to_owned(),
+            sha256: "0123456789abcdef".to_owned().into(),
         };
         let builds = Builds {
             program: build("skein 0.1.0"),
