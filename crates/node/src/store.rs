@@ -1,5 +1,6 @@
 //! Opens and serves the store, and decides what happens if it fails.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,8 @@ use node_mesh::membership::rejoin;
 use node_services::registration::RegistrationService;
 use node_services::settings::RestartService;
 use node_trust::secrets::envelope;
-use store_raft::{Store, StoreConfig};
+use store_disk::PartialFile;
+use store_raft::{DIVERGED_PREFIX, Store, StoreConfig};
 use store_server::StoreServer;
 
 use crate::data_dir::RejoinCause;
@@ -29,6 +31,10 @@ const RELAPSE_DELAY: Duration = Duration::from_secs(10);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+const DIVERGED: &str = "the leader lacks entries that this node has committed, so a server's data \
+    directory was reverted; this node keeps them, and rejoins when the others have a quorum; if \
+    they cannot have one, use `skein recover`";
+
 /// Opens the store and serves it. Returns only if the control plane must restart or give up.
 ///
 /// If the store fails to open, a node that has a config keeps serving traffic without it.
@@ -39,22 +45,24 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
     let (enrolled, tls) = (enrolled.as_ref(), config.peer_tls.as_ref());
     match Store::start(config.clone()).await {
         Ok(store) => {
-            let divergence = tokio::select! {
-                () = serve_until_disk_fails(node, ports, &store, shutdown) => None,
-                reason = store.diverged() => Some(reason),
+            let has_diverged = tokio::select! {
+                () = serve_until_disk_fails(node, ports, &store, shutdown) => false,
+                () = store.diverged() => true,
             };
-            if let Some(reason) = divergence {
-                tracing::error!(fault = reason, "the mesh has lost committed writes");
+            if has_diverged {
+                tracing::error!(fault = DIVERGED, "the mesh has lost committed writes");
                 store.shutdown().await;
-                node.store
-                    .send_replace(StoreState::Failed(reason.as_str().into()));
+                if let Err(error) = save_lost_writes(node, &store).await {
+                    tracing::error!(%error, "failed to save a snapshot; the writes stay in the log");
+                }
+                node.store.send_replace(StoreState::Failed(DIVERGED.into()));
                 rejoin::prepare(
                     &node.info,
                     &node.gossip,
                     enrolled,
                     tls,
                     &node.store,
-                    &reason,
+                    DIVERGED,
                 )
                 .await;
                 return Ok(Exit::Rejoin(RejoinCause::Divergence));
@@ -89,6 +97,18 @@ pub(crate) async fn run(node: &Node, ports: &Ports, shutdown: &Shutdown) -> Resu
     config.wait_for_disk().await;
     tracing::info!("the disk is usable again");
     Ok(Exit::DiskRecovered)
+}
+
+/// Saves the state as a snapshot, which can be restored beside the running mesh.
+async fn save_lost_writes(node: &Node, store: &Store) -> io::Result<()> {
+    let name = format!("{DIVERGED_PREFIX}-{}.skein", store.id());
+    let (path, archive) = (node.info.data_dir.path().join(name), store.archive().await);
+    let save = move || {
+        let file = archive.write(PartialFile::create(&path)?)?;
+        file.sync()?;
+        file.finish(&path)
+    };
+    tokio::task::spawn_blocking(save).await?
 }
 
 fn store_config(node: &Node) -> StoreConfig {

@@ -60,6 +60,10 @@ impl LogStore {
         *self.vote_time.lock()
     }
 
+    pub(crate) fn snapshots(&self) -> SnapshotStore {
+        self.snapshots.clone()
+    }
+
     pub(crate) fn durable(&self) -> Arc<DurableIndex> {
         self.durable.clone()
     }

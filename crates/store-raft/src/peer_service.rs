@@ -25,6 +25,8 @@ use crate::corruption_check::rounds::PAST_CHECKPOINT;
 use crate::corruption_check::{IntegrityMonitor, repair};
 use crate::election::follower_lease;
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::log::LogStore;
+use crate::reversion::divergence::LeaderCheck;
 use crate::state_machine::Raft;
 use crate::transport::acks::NO_QUORUM_KEY;
 use crate::transport::{Links, RAFT_MESSAGE_MAX};
@@ -39,6 +41,7 @@ pub struct PeerService {
     links: Arc<Links>,
     liveness: Arc<LeaderLiveness>,
     snapshots: SnapshotStore,
+    leaders: LeaderCheck,
     monitor: Arc<IntegrityMonitor>,
     /// Requested when the append streams must end.
     close_streams: Shutdown,
@@ -51,15 +54,20 @@ impl PeerService {
         raft: Raft,
         links: Arc<Links>,
         liveness: Arc<LeaderLiveness>,
-        snapshots: SnapshotStore,
+        log: LogStore,
         monitor: Arc<IntegrityMonitor>,
         close_streams: Shutdown,
     ) -> Self {
         Self {
+            snapshots: log.snapshots(),
+            leaders: LeaderCheck {
+                raft: raft.clone(),
+                log,
+                monitor: links.reversion.clone(),
+            },
             raft,
             links,
             liveness,
-            snapshots,
             monitor,
             close_streams,
             receiving: Arc::new(Semaphore::new(1)),
@@ -138,7 +146,7 @@ impl RaftCalls for PeerService {
         request: Request<pb::AppendEntriesRequest>,
     ) -> Result<Response<pb::AppendEntriesReply>, Status> {
         let quorum_lost = request.metadata().contains_key(NO_QUORUM_KEY);
-        let request = read_append(&self.raft, &self.links, self.checked(request)?)?;
+        let request = read_append(&self.leaders, &self.links, self.checked(request)?)?;
         let leader = request.vote.leader_id;
         self.liveness.report_quorum(leader, quorum_lost);
         record_contact(&self.liveness, &request);
@@ -156,7 +164,7 @@ impl RaftCalls for PeerService {
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
         let requests = self.checked(request)?;
         let caller = Arc::new(AppendStream {
-            raft: self.raft.clone(),
+            leaders: self.leaders.clone(),
             liveness: self.liveness.clone(),
             links: self.links.clone(),
             id: OnceLock::new(),
@@ -217,13 +225,11 @@ impl RaftCalls for PeerService {
             self.links.receive_failed(*sender);
         }
         let (vote, snapshot) = received?;
-        let ids = [
+        self.leaders.check(
+            &vote,
             snapshot.meta.last_log_id,
             *snapshot.meta.last_membership.log_id(),
-        ];
-        self.links
-            .reversion
-            .check_leader(raft, &vote, ids.into_iter().flatten())?;
+        )?;
         let response = raft
             .install_full_snapshot(vote, snapshot)
             .await
@@ -314,7 +320,7 @@ fn record_contact(liveness: &LeaderLiveness, request: &AppendEntriesRequest<Type
 
 /// Decodes and checks an append request, and counts it as received from its leader.
 fn read_append(
-    raft: &Raft,
+    leaders: &LeaderCheck,
     links: &Links,
     message: pb::AppendEntriesRequest,
 ) -> Result<AppendEntriesRequest<Types>, Status> {
@@ -322,17 +328,13 @@ fn read_append(
     links.received(vote.leader_id.node_id, &message);
     let request = wire::append_from_pb(message)?;
     let ids = request.entries.iter().map(|entry| entry.log_id);
-    links.reversion.check_leader(
-        raft,
-        &vote,
-        ids.chain(request.prev_log_id).chain(request.leader_commit),
-    )?;
+    leaders.check(&vote, request.leader_commit, ids.chain(request.prev_log_id))?;
     Ok(request)
 }
 
 /// An incoming append stream.
 struct AppendStream {
-    raft: Raft,
+    leaders: LeaderCheck,
     liveness: Arc<LeaderLiveness>,
     links: Arc<Links>,
     /// The leader's id, known after its first request.
@@ -359,7 +361,7 @@ fn incoming(
     stream::unfold((requests, caller), |(mut requests, caller)| async move {
         match requests.next().await.transpose() {
             Ok(Some(request)) => {
-                let request = read_append(&caller.raft, &caller.links, request)
+                let request = read_append(&caller.leaders, &caller.links, request)
                     .inspect_err(|error| tracing::error!(%error, "rejected an append request"))
                     .ok()?;
                 caller.id.get_or_init(|| request.vote.leader_id.node_id);

@@ -7,7 +7,6 @@
 pub(crate) mod divergence;
 mod memory;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -22,7 +21,7 @@ use self::memory::{Memory, Note};
 use crate::status::RaftStatus;
 use crate::types::LogId;
 
-/// Starts the name of the subdirectory in which a node keeps entries that the mesh has lost.
+/// Starts the names of the files in which a node keeps entries that the mesh has lost.
 pub const DIVERGED_PREFIX: &str = "diverged";
 
 /// Skein 0.3 ignores this metadata.
@@ -41,9 +40,9 @@ pub(crate) struct ReversionMonitor {
     saved: Mutex<Sightings>,
     must_save: Notify,
     /// Set once a leader's log contradicts this member's committed entries.
-    pub(crate) divergence: watch::Sender<Option<String>>,
-    /// A subdirectory from an earlier divergence.
-    kept: Option<PathBuf>,
+    pub(crate) divergence: watch::Sender<bool>,
+    /// There are files from an earlier divergence.
+    has_kept_files: bool,
 }
 
 impl ReversionMonitor {
@@ -57,7 +56,7 @@ impl ReversionMonitor {
             memory.withhold_start();
         }
         let mut entries = data.path().read_dir().into_iter().flatten().flatten();
-        let kept = entries.find(|it| {
+        let has_kept_files = entries.any(|it| {
             it.file_name()
                 .to_string_lossy()
                 .starts_with(DIVERGED_PREFIX)
@@ -68,7 +67,7 @@ impl ReversionMonitor {
             memory: Mutex::new(memory),
             must_save: Notify::new(),
             divergence: watch::Sender::default(),
-            kept: kept.map(|entry| entry.path()),
+            has_kept_files,
         }
     }
 
@@ -93,16 +92,12 @@ impl ReversionMonitor {
     }
 
     /// Records this member's progress. `last` is the end of its log.
-    pub(crate) fn observe(
-        &self,
-        status: &RaftStatus,
-        last: Option<LogId>,
-        durable: u64,
-        has_caught_up: bool,
-    ) {
+    pub(crate) fn observe(&self, status: &RaftStatus, last: Option<LogId>, durable: u64) {
         let mut memory = self.memory.lock();
         memory.observe(status, last, durable);
-        if has_caught_up && std::mem::take(&mut memory.sightings.is_reverted) {
+        if memory.has_caught_up(status, Instant::now())
+            && std::mem::take(&mut memory.sightings.is_reverted)
+        {
             tracing::info!("this node has caught up, and takes part in elections again");
             self.must_save.notify_one();
         }
@@ -120,11 +115,11 @@ impl ReversionMonitor {
             Some(format!(
                 "{REVERTED}; it takes no part in elections until it has caught up, so start all other servers"
             ))
-        } else if let Some(kept) = &self.kept {
+        } else if self.has_kept_files {
             Some(format!(
-                "the mesh has lost committed writes, which are kept in {}; read them with `skein \
-                 recover`, then move that directory away and restart this node",
-                kept.display()
+                "the mesh has lost committed writes, which are kept in {}-*; read them with `skein \
+                 snapshot restore --copy`, then move those files away and restart this node",
+                self.data.path().join(DIVERGED_PREFIX).display()
             ))
         } else {
             memory

@@ -17,7 +17,7 @@ use lifecycle::{ShutdownTrigger, TaskFailure, Tasks};
 use model::{MeshId, NodeId, Version};
 use openraft::async_runtime::watch::WatchReceiver;
 use store_api::skeinpb::raft_server::RaftServer;
-use store_disk::{SharedHistogram, SnapshotStore};
+use store_disk::SharedHistogram;
 use store_mvcc::{Image, Outcome, Proposal};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
@@ -54,7 +54,6 @@ struct Inner {
     links: Arc<Links>,
     commit_times: SharedHistogram,
     liveness: Arc<LeaderLiveness>,
-    snapshots: SnapshotStore,
     published: Published,
     monitor: Arc<IntegrityMonitor>,
     check_trigger: Arc<Notify>,
@@ -210,15 +209,14 @@ impl Store {
         self.inner.links.reversion.report()
     }
 
-    /// Resolves with the reason once a leader lacks entries that this member has committed. The
+    /// Resolves once a leader lacks entries that this member has committed. The
     /// member then accepts no more, and can only rejoin under a new id.
-    pub async fn diverged(&self) -> String {
+    pub async fn diverged(&self) {
         let mut divergence = self.inner.links.reversion.divergence.subscribe();
-        let found = divergence.wait_for(Option::is_some).await;
-        found
-            .ok()
-            .and_then(|it| it.clone())
-            .expect("`self` holds the sender")
+        divergence
+            .wait_for(|it| *it)
+            .await
+            .expect("`self` holds the sender");
     }
 
     /// Starts a corruption check now, regardless of the configured interval. Does nothing on a
@@ -276,15 +274,15 @@ impl Store {
             raft,
             links,
             liveness,
-            snapshots,
+            log,
             monitor,
             close_streams,
             ..
         } = &*self.inner;
         let (raft, links) = (raft.clone(), links.clone());
-        let (liveness, snapshots) = (liveness.clone(), snapshots.clone());
+        let (liveness, log) = (liveness.clone(), log.clone());
         let (monitor, close_streams) = (monitor.clone(), close_streams.handle());
-        PeerService::new(raft, links, liveness, snapshots, monitor, close_streams).into_server()
+        PeerService::new(raft, links, liveness, log, monitor, close_streams).into_server()
     }
 
     /// Ends the leader's long-lived append streams, so that the peer port can shut down gracefully.

@@ -77,10 +77,25 @@ fn a_reverted_member_elects_no_leader_that_lacks_its_writes() {
 
 #[test]
 fn writes_that_an_unnoticed_revert_loses_are_kept_and_reported() {
+    lose_a_write(0);
+}
+
+#[test]
+fn a_member_with_lost_writes_and_a_higher_term_does_not_stop_the_others() {
+    lose_a_write(6);
+}
+
+fn lose_a_write(elections: usize) {
     let mut mesh = Mesh::start(3);
     wait_healthy(&mesh);
     mesh.nodes[2].stop();
     copy(&mut mesh.nodes[1]);
+    for name in ["n1", "n2"].into_iter().cycle().take(elections) {
+        until("an election", || {
+            mesh.nodes[0].skein(&["member", "move-leader", name]).code == 0
+        });
+        put(&mesh.nodes[0], name);
+    }
     revert_after_write(&mut mesh);
     put(&mesh.nodes[2], "other");
 
@@ -95,18 +110,11 @@ fn writes_that_an_unnoticed_revert_loses_are_kept_and_reported() {
         .unwrap()
         .map(|it| it.unwrap().path());
     let kept = paths
-        .find(|it| it.to_str().unwrap().contains("diverged-"))
+        .find(|it| it.to_str().unwrap().ends_with(".skein"))
         .unwrap();
     let mut reader = Mesh::prepare(1);
-    std::fs::rename(kept, &reader.nodes[0].data).unwrap();
-    drop(mesh);
-    skein(&[
-        "recover",
-        "--yes",
-        "--data-dir",
-        reader.nodes[0].data.to_str().unwrap(),
-    ])
-    .ok();
+    let [kept, data] = [&kept, &reader.nodes[0].data].map(|it| it.to_str().unwrap());
+    skein(&["snapshot", "restore", kept, "--copy", "--data-dir", data]).ok();
     reader.nodes[0].start();
     until("the key can be read", || has(&reader.nodes[0], "key"));
 }

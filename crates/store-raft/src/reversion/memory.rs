@@ -8,7 +8,7 @@ use model::NodeId;
 use store_api::skeinpb as pb;
 use store_disk::{Sighting, Sightings};
 
-use crate::status::{Member, RaftStatus};
+use crate::status::{Member, RaftStatus, Role};
 use crate::types::LogId;
 use crate::wire;
 
@@ -41,6 +41,9 @@ pub(super) struct Memory {
     pub(super) sightings: Sightings,
     /// Stays set after this member has caught up.
     pub(super) was_reverted: bool,
+    /// Since then, the first commit index of a current leader, or when this member was seen leading.
+    due: Option<u64>,
+    leading_since: Option<Instant>,
     /// What the disk held at this start.
     found: Sighting,
     own: Sighting,
@@ -64,6 +67,8 @@ impl Memory {
             id,
             was_reverted: saved.is_reverted,
             sightings: Sightings { start, ..saved },
+            due: None,
+            leading_since: None,
             found,
             own: Sighting { start, index: 0 },
             last: None,
@@ -78,12 +83,27 @@ impl Memory {
     }
 
     pub(super) fn observe(&mut self, status: &RaftStatus, last: Option<LogId>, durable: u64) {
-        (self.own.index, self.last) = (status.applied.min(durable), last);
+        (self.own.index, self.last) = (status.applied.min(durable).max(self.own.index), last);
         self.voters = status.voters.clone();
         self.ends.retain(|id, _| status.member(*id).is_some());
         self.sightings
             .peers
             .retain(|id, _| status.member(NodeId(*id)).is_some() || !status.quorum);
+    }
+
+    pub(super) fn hear_commit(&mut self, index: u64) {
+        if self.sightings.is_reverted {
+            self.due.get_or_insert(index);
+        }
+    }
+
+    /// A leader that was resumed with its memory takes a moment to see that it has no quorum.
+    pub(super) fn has_caught_up(&mut self, status: &RaftStatus, now: Instant) -> bool {
+        let leads = self.sightings.is_reverted && status.role == Role::Leader && status.quorum;
+        self.leading_since = leads.then_some(self.leading_since.unwrap_or(now));
+        self.leading_since
+            .is_some_and(|since| now - since >= REPORT_LIFETIME)
+            || self.due.is_some_and(|due| self.own.index >= due)
     }
 
     pub(super) fn note_for(&self, peer: NodeId) -> Note {
@@ -120,10 +140,14 @@ impl Memory {
         }
 
         let mut seen = note.seen_starts.iter().zip(&note.seen_indexes);
+        // A virtual machine that is reverted with its memory continues the same start.
+        let is_resumed = seen
+            .clone()
+            .any(|(start, index)| *start == self.own.start && *index > self.own.index);
         let earlier = seen.find(|(start, _)| **start != self.own.start);
         let is_ahead = earlier
             .is_some_and(|(start, index)| *start > self.found.start || *index > self.found.index);
-        let is_news = is_ahead && !self.was_reverted;
+        let is_news = (is_ahead || is_resumed) && !self.was_reverted;
         self.was_reverted |= is_news;
         self.sightings.is_reverted |= is_news;
         is_news || is_new_start
@@ -153,6 +177,26 @@ mod tests {
     fn exchange(caller: &mut Memory, callee: &mut Memory) {
         callee.receive(&caller.note_for(callee.id), Instant::now());
         caller.receive(&callee.note_for(caller.id), Instant::now());
+    }
+
+    #[test]
+    fn a_process_that_is_resumed_from_a_copy_must_reach_a_new_commit_index() {
+        let new = |id| Memory::start(NodeId(id), Some(Sightings::default()), 0, 1);
+        let (mut member, mut copy, mut peer) = (new(1), new(1), new(2));
+        copy.hear_commit(0);
+        member.own.index = 5;
+        exchange(&mut member, &mut peer);
+        exchange(&mut copy, &mut peer);
+        assert!(!copy.may_support(None, Instant::now()));
+        copy.hear_commit(7);
+        for applied in 0..9 {
+            let status = RaftStatus {
+                applied,
+                ..RaftStatus::not_open(copy.id, None)
+            };
+            copy.observe(&status, None, applied);
+            assert_eq!(copy.has_caught_up(&status, Instant::now()), applied >= 7);
+        }
     }
 
     proptest! {

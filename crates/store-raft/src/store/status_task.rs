@@ -135,7 +135,11 @@ impl StatusTask {
                     .collect();
             }
         }
-        self.record_position(&metrics, &next);
+        // A snapshot from the leader ends after the log.
+        let last = self.log.last_id().max(metrics.last_applied);
+        self.links
+            .reversion
+            .observe(&next, last, self.log.durable().index());
         self.judge_progress(&mut next);
         self.judge_voters(&metrics, &mut next);
         self.status.send_if_modified(|status| {
@@ -143,17 +147,6 @@ impl StatusTask {
             *status = next;
             notify
         });
-    }
-
-    fn record_position(&self, metrics: &RaftMetrics<Types>, status: &RaftStatus) {
-        let first_commit = *self.liveness.first_commit().borrow();
-        let has_caught_up = status.quorum
-            && (status.role == Role::Leader || first_commit.is_some_and(|it| status.applied >= it));
-        // A snapshot from the leader ends after the log.
-        let last = self.log.last_id().max(metrics.last_applied);
-        self.links
-            .reversion
-            .observe(status, last, self.log.durable().index(), has_caught_up);
     }
 
     fn judge_progress(&mut self, status: &mut RaftStatus) {
