@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# part-of: jepsen-short jepsen-long jepsen-planted liveness-short
+# part-of: jepsen-short jepsen-long jepsen-planted liveness-short liveness-long
 #
 # Runs the jepsen binary that lies beside the binary under test, and reports the faults that it skips.
 set -euo pipefail
