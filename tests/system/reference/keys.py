@@ -15,7 +15,13 @@ def start_rendering(deployment: Deployment) -> None:
     deployment.operate("put", KEY, "none", "--if-absent")
     reload = ("cp", "release.conf", "release.loaded")
     template = laptop.write("release.j2", TEMPLATE)
-    laptop.start("render", "skein", "render", template, "--to=release.conf", "--watch", "--", *reload)
+    test = '--check=grep -q instances "$SKEIN_RENDER_FILE"'
+    laptop.start("render", "skein", "render", template, "--to=release.conf", "--watch", test, "--", *reload)
+
+
+def fencing_token(deployment: Deployment) -> int:
+    command = ("lock", "/shop/lock", "--ttl=60s", "--", "printenv", "SKEIN_LOCK_TOKEN")
+    return int(deployment.laptop.skein(*command, env={"SKEIN_TIMEOUT": "60s"}))
 
 
 def publish_release(deployment: Deployment) -> None:

@@ -28,6 +28,7 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
     servers = [it for it in SERVERS if it not in spared]
     return {
         **{f"restart-{it}": partial(restart, place=it) for it in PLACES if it not in spared},
+        "revert": partial(revert, place=servers[-1]),
         "kill-leader": partial(kill_leader, candidates=servers),
         **{f"replace-{it}": partial(replace_server, place=it) for it in servers},
         "rotate-ca": rotate_ca,
@@ -72,6 +73,26 @@ def restart(deployment: Deployment, judge: Judge, place: str) -> None:
             connection.getresponse().read()
         check_equal(f"{node.name}'s exit code", node.stop(), 0)
     node.start().wait_until_ready()
+
+
+def revert(deployment: Deployment, judge: Judge, place: str) -> None:
+    """A server starts on an earlier copy of its data directory. It is reported, and catches up."""
+    judge.accept_error_rates()
+    node = deployment.nodes[place]
+    node.stop()
+    node.host.run("cp", "-a", node.data_dir, "copy")
+    node.start().wait_until_ready()
+    # It learns the tolerance from probes, which also tell the others of this start.
+    status = partial(deployment.laptop.json, "status", f"--endpoints={node.address('client')}")
+    until(f"{node.name} has been seen again", lambda: status()["failure_tolerance"] == 1)
+    node.stop()
+    shutil.rmtree(node.data_dir)
+    node.host.run("mv", "copy", node.data_dir)
+    node.start().wait_until_ready()
+    report = "it has caught up, and a restart clears this report"
+    eventually("doctor reports the revert", lambda: report in deployment.laptop.attempt("skein", "doctor").stdout)
+    node.restart()
+    judge.accept_error_rates()
 
 
 def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> None:
@@ -141,6 +162,7 @@ def restore(deployment: Deployment, judge: Judge) -> None:
     laptop, (first, *others) = deployment.laptop, SERVERS
     backup_started = time.monotonic()
     backup = _fetch_scheduled_snapshot(deployment)
+    lost_token = keys.fencing_token(deployment)
     agent = deployment.nodes[AGENT].process
     logged = len(agent.log())
     for place in SERVERS:
@@ -155,7 +177,7 @@ def restore(deployment: Deployment, judge: Judge) -> None:
         until(f"the agent logs `{line}`", lambda line=line: line in agent.log()[logged:])
         deployment.replace_machine(place)
     node, key = deployment.nodes[first], laptop.home / "recovery.key"
-    node.host.skein("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
+    report = node.host.json("snapshot", "restore", backup, f"--data-dir={node.data_dir}", f"--recovery-key-file={key}")
     judge.give_up_orders(since=backup_started)
     restored = time.time()
     deployment.boot(first, "init")
@@ -164,6 +186,7 @@ def restore(deployment: Deployment, judge: Judge) -> None:
         deployment.join(place)
         judge.end_outage(place)
     _wait_for_release(deployment)
+    check(lost_token < report["new_revision"] < keys.fencing_token(deployment), "a fencing token can be reused")
     # This needs the ACME account and the TSIG key from the snapshot.
     deployment.operate("cert", "renew", "*.example.com")
     _release(deployment, "--wait")
