@@ -187,7 +187,10 @@ impl Feed {
             return Ok(());
         }
         let mut status = feed.store.status_watch();
-        let reached = tokio::time::timeout(QUORUM_TIMEOUT, status.wait_for(|it| it.quorum));
+        let reached = tokio::time::timeout(
+            QUORUM_TIMEOUT,
+            status.wait_for(store_raft::RaftStatus::is_progressing),
+        );
         let has_quorum = matches!(reached.await, Ok(Ok(_)));
         if has_quorum && feed.store.corruption().is_none() {
             return Ok(());

@@ -84,7 +84,7 @@ impl Source for NodeSource {
         let Some(store) = self.store.get() else {
             return false;
         };
-        if !store.status().quorum || store.caught_up().now_or_never().is_none() {
+        if !store.status().is_progressing() || store.caught_up().now_or_never().is_none() {
             return false;
         }
         let image = store.image();

@@ -14,11 +14,11 @@ use crate::feed::pages::Pages;
 use crate::feed::views::ViewStream;
 use crate::wire::HEARTBEAT_INTERVAL;
 
-/// A server that lacks a quorum for this many heartbeats may be cut off, and sends its agents away.
+/// A server that makes no progress for this many heartbeats sends its agents away.
 /// An election takes less.
 const HEARTBEATS_WITHOUT_QUORUM_MAX: u32 = 3;
 pub(super) const NO_QUORUM: &str =
-    "skein: this server has no quorum or a corrupt state, and may miss changes";
+    "skein: this server has no quorum, has stalled or is corrupt, and may miss changes";
 
 pub(super) struct Subscription {
     pub(super) store: Store,
@@ -95,7 +95,7 @@ impl Subscription {
     }
 
     fn heartbeat(&mut self) -> Result<pb::SubscribeResponse, Status> {
-        if self.store.status().quorum && self.store.corruption().is_none() {
+        if self.store.status().is_progressing() && self.store.corruption().is_none() {
             self.heartbeats_without_quorum = 0;
         } else {
             self.heartbeats_without_quorum += 1;

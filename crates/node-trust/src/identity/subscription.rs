@@ -83,8 +83,8 @@ impl Subscription {
 }
 
 async fn leaderless(status: &mut watch::Receiver<RaftStatus>) {
-    while status.wait_for(|it| !it.quorum).await.is_ok() {
-        let recovered = status.wait_for(|it| it.quorum);
+    while status.wait_for(|it| !it.is_progressing()).await.is_ok() {
+        let recovered = status.wait_for(RaftStatus::is_progressing);
         let recovered = tokio::time::timeout(LEADERLESS_TIMEOUT, recovered).await;
         if !recovered.is_ok_and(|recovered| recovered.is_ok()) {
             return;
