@@ -133,7 +133,7 @@ impl Identity {
             } else {
                 self.timeout
             };
-            match client::renew_from(self.addresses(), &credentials, timeout).await {
+            match self.renew(&credentials, timeout).await {
                 Ok(renewal) => self.accept(&mut credentials, renewal)?,
                 Err(client::Error::Unreachable(_)) if is_valid => {}
                 Err(error) => return Err(self.explain(error)),
@@ -147,7 +147,7 @@ impl Identity {
     /// Gets current credentials from a server. Returns `false` if the identity was removed.
     pub async fn renew_unless_removed(&self) -> Result<bool, IdentityError> {
         let mut credentials = self.credentials();
-        match client::renew_from(self.addresses(), &credentials, self.timeout).await {
+        match self.renew(&credentials, self.timeout).await {
             Ok(renewal) => self.accept(&mut credentials, renewal)?,
             Err(client::Error::Refused(_)) => return Ok(false),
             Err(error) => return Err(self.explain(error)),
@@ -184,6 +184,25 @@ impl Identity {
             self.dir.save(credentials)?;
         }
         Ok(())
+    }
+
+    /// Asks the servers in turn. One whose clock is wrong counts only if no other responds.
+    async fn renew(
+        &self,
+        credentials: &Credentials,
+        limit: Duration,
+    ) -> Result<Renewal, client::Error> {
+        let (mut addresses, mut unusable) = (self.addresses(), None);
+        loop {
+            match client::renew_from(addresses.clone(), credentials, limit).await {
+                Ok(renewal) if !renewal.certificate.is_valid_at(unix_now()) => {
+                    addresses.retain(|address| *address != renewal.server);
+                    unusable = Some(renewal);
+                }
+                Err(error @ client::Error::Unreachable(_)) => return unusable.ok_or(error),
+                result => return result,
+            }
+        }
     }
 
     fn accept(&self, credentials: &mut Credentials, renewal: Renewal) -> Result<(), IdentityError> {
