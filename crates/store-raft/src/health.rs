@@ -8,6 +8,7 @@
 //! so that all members report the same. A member without those, as under a 0.2 leader, applies the
 //! same rules (`judge`) to the observations that it has.
 
+pub(crate) mod clocks;
 pub(crate) mod evidence;
 pub(crate) mod judge;
 pub(crate) mod progress;

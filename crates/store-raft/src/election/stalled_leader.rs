@@ -31,7 +31,7 @@ fn is_due(status: &RaftStatus) -> bool {
     match status.stall.filter(|_| status.role == Role::Leader) {
         None => false,
         // It cannot learn the health of the others.
-        Some(Stall::Network) => true,
+        Some(Stall::Network | Stall::Clock) => true,
         // Without a healthy majority, as when shared storage stalls, an election would gain nothing.
         Some(Stall::Disk | Stall::Apply) => healthy.count() > status.voters.len() / 2,
     }

@@ -16,6 +16,8 @@ pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const OBSERVATION_KEY: &str = "skein-observation-bin";
 /// Present while the sender has stalled. The observation is public API, so it cannot gain a field.
 const STALLED_KEY: &str = "skein-stalled";
+/// The sender's wall clock, in seconds since the Unix epoch.
+const CLOCK_KEY: &str = "skein-clock";
 
 /// The evidence about one member.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +32,8 @@ pub(crate) struct PeerEvidence {
     pub(crate) observed: Option<(Observation, Instant)>,
     /// Whether it had stalled at that time.
     pub(crate) is_stalled: bool,
+    /// Its wall clock at that time.
+    pub(crate) clock: Option<(u64, Instant)>,
     /// The last term in which it was known to follow a leader, and when.
     pub(crate) followed: Option<(u64, Instant)>,
 }
@@ -49,6 +53,7 @@ impl Evidence {
     pub(crate) fn attach(&self, metadata: &mut MetadataMap) {
         let encoded = self.own.borrow().encode_to_vec();
         metadata.insert_bin(OBSERVATION_KEY, MetadataValue::from_bytes(&encoded));
+        metadata.insert(CLOCK_KEY, super::clocks::read().into());
         if self.is_stalled.load(Ordering::Relaxed) {
             metadata.insert(STALLED_KEY, MetadataValue::from_static("1"));
         }
@@ -70,6 +75,9 @@ impl Evidence {
                 .is_none_or(|(last, _)| *last != observation);
             may_be_back = peer.is_failing && is_news;
             peer.is_stalled = metadata.contains_key(STALLED_KEY);
+            peer.clock = metadata
+                .get(CLOCK_KEY)
+                .and_then(|it| Some((it.to_str().ok()?.parse().ok()?, now)));
             if observation.follows {
                 peer.followed = Some((observation.term, now));
             }

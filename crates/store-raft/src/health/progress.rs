@@ -12,6 +12,8 @@ pub(crate) struct Progress {
     waiting: Option<(u64, Instant)>,
     /// Since when this leader has a quorum that its probes do not reach.
     cut_off_since: Option<Instant>,
+    /// Since when this leader's clock is wrong.
+    skewed_since: Option<Instant>,
 }
 
 impl Progress {
@@ -20,6 +22,10 @@ impl Progress {
         let is_cut_off =
             status.role == Role::Leader && status.quorum && unreachable * 2 >= status.voters.len();
         self.cut_off_since = is_cut_off.then_some(self.cut_off_since.unwrap_or(now));
+    }
+
+    pub(crate) fn compared_clocks(&mut self, is_wrong: bool, now: Instant) {
+        self.skewed_since = is_wrong.then_some(self.skewed_since.unwrap_or(now));
     }
 
     /// What has not advanced for `limit`. `writing_since` is the start of the log's current write.
@@ -36,6 +42,7 @@ impl Progress {
         let pending = [
             (Stall::Disk, writing_since),
             (Stall::Apply, self.waiting.map(|(_, since)| since)),
+            (Stall::Clock, self.skewed_since),
             (Stall::Network, self.cut_off_since),
         ];
         pending

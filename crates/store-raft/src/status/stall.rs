@@ -12,4 +12,7 @@ pub enum Stall {
     /// A leader's probes of a majority, although small entries still get through.
     #[error("this leader's calls to most voters fail; check the MTU of this node's network")]
     Network,
+    /// A leader's new connections, which certificates prevent.
+    #[error("this leader's clock differs from that of most voters; synchronize it")]
+    Clock,
 }

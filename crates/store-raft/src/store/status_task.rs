@@ -13,6 +13,7 @@ use openraft::{Instant, RaftMetrics, ServerState};
 use tokio::sync::watch;
 
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::health::clocks;
 use crate::health::evidence::PeerEvidence;
 use crate::health::judge::{Inputs, Judge};
 use crate::health::progress::Progress;
@@ -151,6 +152,10 @@ impl StatusTask {
 
     fn judge_progress(&mut self, status: &mut RaftStatus) {
         let (limit, now) = (self.links.timings.request, std::time::Instant::now());
+        let has_wrong_clock = status.role == Role::Leader
+            && self.links.tls.is_some()
+            && clocks::is_outvoted(status, &self.evidence.borrow(), clocks::read(), now);
+        self.progress.compared_clocks(has_wrong_clock, now);
         status.stall = self
             .progress
             .stall(status, self.log.busy_since(), limit, now);

@@ -81,7 +81,7 @@ pub(crate) struct Links {
     pub(crate) timings: Timings,
     pub(crate) evidence: Evidence,
     pub(crate) reversion: Arc<ReversionMonitor>,
-    tls: Option<Dialer>,
+    pub(crate) tls: Option<Dialer>,
     /// At most one entry for each member.
     links: Mutex<BTreeMap<NodeId, Link>>,
     /// Cloned by each vote request while it is in flight.
