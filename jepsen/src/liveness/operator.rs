@@ -1,12 +1,13 @@
 //! Performs a step: a fault, or a procedure of the manual. It never waits for a healthy mesh.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::Value;
 
 use super::clients;
-use super::mesh::{BOUND, Membership, Mesh};
+use super::mesh::{AGENT, BOUND, Membership, Mesh, eventually};
 use super::sequence::{Action, Step};
 
 /// The pause after a step: about an election.
@@ -112,7 +113,7 @@ async fn change_address(mesh: &mut Mesh, server: usize) -> anyhow::Result<()> {
 /// Kills every server that has ever run.
 async fn lose_servers(mesh: &mut Mesh) -> anyhow::Result<()> {
     mesh.writer.shutdown().await;
-    for machine in (0..mesh.faults.len()).filter(|it| *it != super::mesh::AGENT) {
+    for machine in (0..mesh.faults.len()).filter(|it| *it != AGENT) {
         mesh.cluster.kill(machine)?;
     }
     mesh.is_restored = true;
@@ -157,6 +158,35 @@ async fn recover(mesh: &mut Mesh, server: usize) -> anyhow::Result<anyhow::Resul
         .lock()
         .writes
         .retain(|write| write.revision <= declared);
+    let has_missed_rotation = roots(mesh, server)?.is_disjoint(&roots(mesh, AGENT)?);
     mesh.heal(server)?;
-    mesh.continue_from(server).await.map(Ok)
+    mesh.continue_from(server).await?;
+    if has_missed_rotation {
+        rejoin_agent(mesh).await?;
+    }
+    Ok(Ok(()))
+}
+
+/// The roots that a machine trusts.
+fn roots(mesh: &Mesh, machine: usize) -> anyhow::Result<BTreeSet<String>> {
+    let pem = std::fs::read_to_string(mesh.cluster.nodes[machine].data.join("credentials/ca.pem"))?;
+    Ok(pem
+        .split("-----BEGIN")
+        .skip(1)
+        .map(|it| it.trim().to_owned())
+        .collect())
+}
+
+/// An agent must not trust a root that it has dropped, so the manual has it enroll again.
+async fn rejoin_agent(mesh: &mut Mesh) -> anyhow::Result<()> {
+    let failed = mesh.record.lock().failed_requests.len();
+    mesh.cluster.replace_token_with("--role=agent").await?;
+    mesh.cluster.stop(AGENT).await?;
+    mesh.cluster.nodes[AGENT].flags = Some(vec!["--rejoin".into()]);
+    mesh.heal(AGENT)?;
+    eventually(async || clients::request(mesh.proxy()).await).await?;
+    // Nothing has held its listener open during the restart.
+    mesh.wait(STEP_TIME).await;
+    mesh.record.lock().failed_requests.truncate(failed);
+    Ok(())
 }

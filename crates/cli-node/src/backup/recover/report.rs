@@ -131,7 +131,8 @@ impl Report for RecoverReport {
             return out.write_all(
                 b"Next: start this node as before. Then start the others on empty data \
                   directories, with `skein join` or --join.\n\
-                  A node of the old mesh cannot join until its data directory is emptied.\n",
+                  A node of the old mesh cannot join until its data directory is emptied.\n\
+                  If this node has missed a rotation of the CA, agents need `skein join --rejoin`.\n",
             );
         }
         writeln!(
