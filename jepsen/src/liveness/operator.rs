@@ -107,6 +107,18 @@ async fn change_address(mesh: &mut Mesh, server: usize) -> anyhow::Result<()> {
     let [moved, unused] = mesh.cluster.nodes.get_disjoint_mut([server, unused])?;
     std::mem::swap(&mut moved.host, &mut unused.host);
     std::mem::swap(&mut moved.ip, &mut unused.ip);
+    // Two servers cannot meet if neither knows the other's address, so the manual has these named.
+    let known =
+        std::fs::read_to_string(moved.data.join("credentials/identity.json")).unwrap_or_default();
+    for &other in mesh.servers.keys().filter(|it| **it != server) {
+        let address = mesh.cluster.nodes[other].client();
+        if !known.contains(&address) {
+            mesh.cluster.nodes[server]
+                .flags
+                .get_or_insert_default()
+                .push(format!("--server={address}"));
+        }
+    }
     mesh.start(server)
 }
 
