@@ -9,4 +9,7 @@
 #
 # A failure prints its sequence. jepsen/README.md has the command for a longer search.
 set -euo pipefail
-"$(dirname "$0")/with_jepsen.sh" liveness --seed "${JEPSEN_SEED:-$(date +%s)}" --sequences 12
+jepsen=$(dirname "$0")/with_jepsen.sh
+# Wrong clocks during a rotation, on the leader and on a login's first server, and an agent's server with a hung disk.
+"$jepsen" liveness --seed 329,1095,1101,1128
+"$jepsen" liveness --seed "${JEPSEN_SEED:-$(date +%s)}" --sequences 8
