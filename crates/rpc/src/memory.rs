@@ -2,4 +2,3 @@
 
 pub(crate) mod backlog;
 pub(crate) mod budget;
-pub(crate) mod held;

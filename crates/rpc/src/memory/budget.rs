@@ -9,8 +9,10 @@
 //! - Other clients are waiting for the port's capacity: stalled clients that hold some are evicted.
 //! - The port's backlog ([`super::backlog`]) is too large: clients are evicted, largest backlog
 //!   first.
-//! - The port has too many open calls, or [holds](super::held) too much for its clients: the client
+//! - The port has too many open calls, or [holds](held) too much for its clients: the client
 //!   with the most is evicted.
+
+pub(crate) mod held;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-use super::held::{HeldMemory, PORT_HELD_BYTES_MAX};
+use self::held::{HeldMemory, PORT_HELD_BYTES_MAX};
 
 /// Unread response bytes per connection. At the limit, further responses wait for the client to
 /// read. A response larger than this is sent on its own.
@@ -396,7 +398,7 @@ impl ConnectionBudget {
         self.0.port.backlog.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn add_held(&self, bytes: usize) {
+    fn add_held(&self, bytes: usize) {
         self.0.held.fetch_add(bytes, Ordering::Relaxed);
         if self.0.port.held.fetch_add(bytes, Ordering::Relaxed) + bytes > PORT_HELD_BYTES_MAX {
             let held = |state: &ConnectionState| state.held.load(Ordering::Relaxed);
@@ -404,7 +406,7 @@ impl ConnectionBudget {
         }
     }
 
-    pub(super) fn remove_held(&self, bytes: usize) {
+    fn remove_held(&self, bytes: usize) {
         self.0.held.fetch_sub(bytes, Ordering::Relaxed);
         self.0.port.held.fetch_sub(bytes, Ordering::Relaxed);
     }

@@ -4,7 +4,7 @@
 //! ones, and exclude each voter that loses one.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use model::NodeId;
 
@@ -15,14 +15,6 @@ use crate::status::RaftStatus;
 const SKEW_SECONDS_MAX: u64 = 240;
 /// How long an observation shows who is running: a few probes.
 const OBSERVATION_LIFETIME: Duration = Duration::from_secs(3);
-
-/// The wall clock, in seconds since the Unix epoch.
-pub(crate) fn read() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .unwrap_or_default()
-        .as_secs()
-}
 
 /// Whether a majority of the voters can reach each other, and agrees on another time than `own`.
 pub(crate) fn is_outvoted(

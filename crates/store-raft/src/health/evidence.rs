@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use model::NodeId;
 use prost::Message;
@@ -53,7 +53,7 @@ impl Evidence {
     pub(crate) fn attach(&self, metadata: &mut MetadataMap) {
         let encoded = self.own.borrow().encode_to_vec();
         metadata.insert_bin(OBSERVATION_KEY, MetadataValue::from_bytes(&encoded));
-        metadata.insert(CLOCK_KEY, super::clocks::read().into());
+        metadata.insert(CLOCK_KEY, wall_clock().into());
         if self.is_stalled.load(Ordering::Relaxed) {
             metadata.insert(STALLED_KEY, MetadataValue::from_static("1"));
         }
@@ -101,4 +101,12 @@ impl Evidence {
             .get(&id)
             .is_some_and(|peer| peer.is_legacy)
     }
+}
+
+/// The wall clock, in seconds since the Unix epoch.
+pub(crate) fn wall_clock() -> u64 {
+    SystemTime::UNIX_EPOCH
+        .elapsed()
+        .unwrap_or_default()
+        .as_secs()
 }

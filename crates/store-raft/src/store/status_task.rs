@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::health::clocks;
-use crate::health::evidence::PeerEvidence;
+use crate::health::evidence::{PeerEvidence, wall_clock};
 use crate::health::judge::{Inputs, Judge};
 use crate::health::progress::Progress;
 use crate::log::LogStore;
@@ -154,7 +154,7 @@ impl StatusTask {
         let (limit, now) = (self.links.timings.request, std::time::Instant::now());
         let has_wrong_clock = status.role == Role::Leader
             && self.links.tls.is_some()
-            && clocks::is_outvoted(status, &self.evidence.borrow(), clocks::read(), now);
+            && clocks::is_outvoted(status, &self.evidence.borrow(), wall_clock(), now);
         self.progress.compared_clocks(has_wrong_clock, now);
         status.stall = self
             .progress

@@ -1,9 +1,9 @@
 //! Accounting for memory that a service holds for a client, such as its watchers.
 //!
 //! Unlike a backlog, this is no sign that the client has stalled. When the port's total is too
-//! high, [`super::budget`] evicts the client that has the most.
+//! high, the budget evicts the client that has the most.
 
-use super::budget::{CONNECTION, ConnectionBudget};
+use super::{CONNECTION, ConnectionBudget};
 
 /// The limit for all connections of a port.
 pub(super) const PORT_HELD_BYTES_MAX: usize = 2 << 30;
