@@ -6,10 +6,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::RwLock;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tun_rs::SyncDevice;
@@ -50,8 +50,8 @@ pub(super) struct Switch {
     links: RwLock<Vec<Vec<Link>>>,
     /// The one-way delay between any two nodes, in addition to their link's.
     latency: Duration,
-    delayed: Mutex<BinaryHeap<Reverse<DelayedPacket>>>,
-    wakeup: Condvar,
+    /// Not a lock: one that is contended yields the CPU, which on a busy machine stops a whole port.
+    delayed: mpsc::Sender<DelayedPacket>,
 }
 
 /// A delayed packet: its due time, destination port and bytes.
@@ -66,12 +66,12 @@ impl Switch {
         round_trip: Duration,
     ) -> std::io::Result<Arc<Self>> {
         let count = ports.len();
+        let (delayed, arrivals) = mpsc::channel();
         let switch = Arc::new(Self {
             ports,
             links: RwLock::new(vec![vec![Link::default(); count]; count]),
             latency: round_trip / 2,
-            delayed: Mutex::default(),
-            wakeup: Condvar::new(),
+            delayed,
         });
         for from in 0..count {
             let switch = Arc::clone(&switch);
@@ -83,7 +83,7 @@ impl Switch {
         let delivering = Arc::clone(&switch);
         std::thread::Builder::new()
             .name("delayed packets".into())
-            .spawn(move || delivering.deliver())?;
+            .spawn(move || delivering.deliver(&arrivals))?;
         Ok(switch)
     }
 
@@ -155,11 +155,10 @@ impl Switch {
                 self.send(to, packet);
                 continue;
             }
-            let mut waiting = self.delayed.lock();
-            if waiting.len() < DELAYED_MAX {
-                waiting.push(Reverse((Instant::now() + total_delay, to, packet.to_vec())));
-                self.wakeup.notify_one();
-            }
+            // The receiver ends with the process.
+            let _ = self
+                .delayed
+                .send((Instant::now() + total_delay, to, packet.to_vec()));
         }
     }
 
@@ -169,21 +168,23 @@ impl Switch {
     }
 
     /// Sends delayed packets when they are due.
-    fn deliver(&self) {
-        let mut waiting = self.delayed.lock();
+    fn deliver(&self, arrivals: &mpsc::Receiver<DelayedPacket>) {
+        let mut waiting: BinaryHeap<Reverse<DelayedPacket>> = BinaryHeap::new();
         loop {
             let now = Instant::now();
             let next = waiting.peek().map(|Reverse((due, ..))| *due);
             if next.is_some_and(|due| due <= now) {
                 if let Some(Reverse((_, to, packet))) = waiting.pop() {
-                    drop(waiting);
                     self.send(to, &packet);
-                    waiting = self.delayed.lock();
                 }
                 continue;
             }
             let pause = next.map_or(Duration::from_secs(1), |due| due - now);
-            self.wakeup.wait_for(&mut waiting, pause);
+            if let Ok(packet) = arrivals.recv_timeout(pause)
+                && waiting.len() < DELAYED_MAX
+            {
+                waiting.push(Reverse(packet));
+            }
         }
     }
 }
