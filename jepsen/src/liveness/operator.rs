@@ -192,6 +192,8 @@ fn roots(mesh: &Mesh, machine: usize) -> anyhow::Result<BTreeSet<String>> {
 /// An agent must not trust a root that it has dropped, so the manual has it enroll again.
 async fn rejoin_agent(mesh: &mut Mesh) -> anyhow::Result<()> {
     let failed = mesh.record.lock().failed_requests.len();
+    mesh.administer(&["member", "remove", mesh.name(AGENT)])
+        .await?;
     mesh.cluster.replace_token_with("--role=agent").await?;
     mesh.cluster.stop(AGENT).await?;
     mesh.cluster.nodes[AGENT].flags = Some(vec!["--rejoin".into()]);
