@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use model::{MeshId, NodeId};
+use rustix::process::Signal;
 use serde_json::Value;
 use store_mvcc::{Command, Machine, Proposal, PutOp};
 use store_raft::PendingArchive;
@@ -139,6 +140,15 @@ fn a_corrupt_or_truncated_download_is_discarded() {
 
 #[test]
 fn an_interrupted_save_leaves_nothing() {
+    let ended = signal_during_download(Signal::INT);
+    assert_eq!(ended.status.code(), Some(1));
+    let output = String::from_utf8(ended.stderr).unwrap();
+    assert!(output.contains("SIGINT"), "{output}");
+    assert_eq!(signal_during_download(Signal::KILL).status.code(), None);
+}
+
+/// Also checks that the directory stays empty.
+fn signal_during_download(signal: Signal) -> std::process::Output {
     let (dir, bytes) = (tempfile::tempdir().unwrap(), archive());
     let file = dir.path().join("a.skein");
     let silent = node(&bytes[..500_000], StreamEnd::Stall);
@@ -151,10 +161,11 @@ fn an_interrupted_save_leaves_nothing() {
     ]);
     command.env("SKEIN_ENDPOINTS", silent.address.to_string());
     let child = command.stderr(Stdio::piped()).spawn().unwrap();
-    // Wait until the download has started.
+    // Wait until the download has started. Its file has no name yet.
     let started = || {
-        let mut found = fs::read_dir(dir.path()).unwrap();
-        found.any(|entry| entry.unwrap().metadata().unwrap().len() >= 500_000)
+        let open = fs::read_dir(format!("/proc/{}/fd", child.id())).unwrap();
+        let mut files = open.flatten().filter_map(|it| fs::metadata(it.path()).ok());
+        files.any(|file| file.len() == 500_000)
     };
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     while !started() {
@@ -165,12 +176,10 @@ fn an_interrupted_save_leaves_nothing() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let id = rustix::process::Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
-    rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
+    rustix::process::kill_process(id, signal).unwrap();
     let ended = child.wait_with_output().unwrap();
-    assert_eq!(ended.status.code(), Some(1));
-    let output = String::from_utf8(ended.stderr).unwrap();
-    assert!(output.contains("SIGINT"), "{output}");
     assert_eq!(files(&dir), 0);
+    ended
 }
 
 #[test]
