@@ -248,3 +248,18 @@ async fn corrupt_backend(mesh: &Mesh) {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_change_reaches_the_backend_without_a_shutdown_and_is_timed() {
+    let mesh = Mesh::form(1, Options::default()).await;
+    let times = || mesh.node(0).store.commit_times();
+    for _ in 0..3 {
+        let before = times().count();
+        mesh.put("a", "1").await;
+        until("a commit", async || {
+            (times().count() > before).then_some(())
+        })
+        .await;
+    }
+    assert!(times().seconds() > 0.0);
+}
