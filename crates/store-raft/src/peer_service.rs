@@ -95,6 +95,13 @@ impl PeerService {
         }
     }
 
+    /// Like `checked`, for a call from a leader.
+    fn checked_append<T>(&self, request: Request<T>) -> Result<T, Status> {
+        self.links.identity.check(request.metadata())?;
+        self.leaders.compare_sample(request.metadata());
+        Ok(request.into_inner())
+    }
+
     /// Responds to a vote request, or to a pre-vote request.
     async fn respond_to_candidate(
         &self,
@@ -146,7 +153,7 @@ impl RaftCalls for PeerService {
         request: Request<pb::AppendEntriesRequest>,
     ) -> Result<Response<pb::AppendEntriesReply>, Status> {
         let quorum_lost = request.metadata().contains_key(NO_QUORUM_KEY);
-        let request = read_append(&self.leaders, &self.links, self.checked(request)?)?;
+        let request = read_append(&self.leaders, &self.links, self.checked_append(request)?)?;
         let leader = request.vote.leader_id;
         self.liveness.report_quorum(leader, quorum_lost);
         record_contact(&self.liveness, &request);
@@ -162,7 +169,7 @@ impl RaftCalls for PeerService {
         &self,
         request: Request<Streaming<pb::AppendEntriesRequest>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
-        let requests = self.checked(request)?;
+        let requests = self.checked_append(request)?;
         let caller = Arc::new(AppendStream {
             leaders: self.leaders.clone(),
             liveness: self.liveness.clone(),

@@ -38,7 +38,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 
+use crate::log::LogStore;
 use crate::retention::RetentionSignals;
+use crate::reversion::divergence::attach_sample;
 use crate::snapshot::{SnapshotFile, chunks};
 use crate::status::integrity::Integrity;
 use crate::transport::acks::{LeaderAcks, NO_QUORUM_KEY};
@@ -54,6 +56,7 @@ pub use links::PeerStats;
 /// Creates one [`Peer`] for each member and purpose.
 pub(crate) struct Network {
     pub(crate) links: Arc<Links>,
+    pub(crate) log: LogStore,
     pub(crate) acks: Arc<LeaderAcks>,
     pub(crate) retention: Arc<RetentionSignals>,
     pub(crate) integrity: watch::Receiver<Integrity>,
@@ -70,6 +73,7 @@ impl Network {
             links: self.links.clone(),
             client: self.links.connect(&info.peer_addr),
             heartbeats: Heartbeats::default(),
+            log: self.log.clone(),
             acks: self.acks.clone(),
             retention: self.retention.clone(),
             integrity: self.integrity.clone(),
@@ -103,6 +107,7 @@ pub(crate) struct Peer {
     /// An invalid address fails each call to this member, without affecting the others.
     client: Result<RaftClient<Channel>, String>,
     heartbeats: Heartbeats,
+    log: LogStore,
     acks: Arc<LeaderAcks>,
     retention: Arc<RetentionSignals>,
     integrity: watch::Receiver<Integrity>,
@@ -200,7 +205,11 @@ impl RaftNetworkV2<Types> for Peer {
     ) -> CallResult<AppendEntriesResponse<Types>> {
         let mut client = self.control()?;
         let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
+        let commit = request.leader_commit;
         let mut request = self.request(wire::append_to_pb(request));
+        if !self.acks.has_followed(self.target, term) {
+            attach_sample(&self.log, commit, request.metadata_mut());
+        }
         if self.acks.has_lost_quorum(term) {
             let flag = MetadataValue::from_static("1");
             request.metadata_mut().insert(NO_QUORUM_KEY, flag);

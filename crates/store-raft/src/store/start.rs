@@ -82,10 +82,10 @@ impl Store {
         let marked_corrupt = recovered.marked_corrupt;
         let digests = Digests::new(published.states.subscribe());
         let monitor = IntegrityMonitor::new(config.data.clone(), digests, marked_corrupt);
-        let acks = Arc::new(LeaderAcks::default());
-        let signals = Arc::new(RetentionSignals::default());
+        let (acks, signals): (Arc<LeaderAcks>, Arc<RetentionSignals>) = Default::default();
         let network = Network {
             links: links.clone(),
+            log: log.clone(),
             acks: acks.clone(),
             retention: signals.clone(),
             integrity: monitor.watch(),

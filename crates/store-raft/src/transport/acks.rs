@@ -54,6 +54,14 @@ impl LeaderAcks {
         });
     }
 
+    /// Whether `member` has ever accepted this node as the leader of `term`.
+    pub(crate) fn has_followed(&self, member: NodeId, term: u64) -> bool {
+        self.acks
+            .borrow()
+            .get(&member)
+            .is_some_and(|ack| ack.term == term)
+    }
+
     /// Waits until a quorum of each voter set has accepted `me` as the leader of `term` in a
     /// request sent at or after `since`. No other node can have led a later term before then.
     pub(crate) async fn confirmed(

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::{CallResult, Peer, malformed, unreachable};
+use crate::reversion::divergence::attach_sample;
 use crate::types::Types;
 use crate::wire;
 
@@ -39,7 +40,7 @@ impl Peer {
         let Some(first) = input.next().await else {
             return Ok(stream::empty().boxed());
         };
-        let term = first.vote.leader_id.term;
+        let (term, commit) = (first.vote.leader_id.term, first.leader_commit);
         let mut client = self.client()?;
         let peer: &Self = self;
         // Each request puts its send time into this channel and its response takes it out, so the
@@ -58,7 +59,11 @@ impl Peer {
                 request
             }
         });
-        let call = client.stream_append(peer.metadata.request(requests));
+        let mut request = peer.metadata.request(requests);
+        if !peer.acks.has_followed(target, term) {
+            attach_sample(&peer.log, commit, request.metadata_mut());
+        }
+        let call = client.stream_append(request);
         let responses = peer
             .links
             .call(target, peer.links.timings.call(), call)
@@ -175,6 +180,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = store_disk::DataDir::open(dir.path()).unwrap();
         let reversion = crate::reversion::ReversionMonitor::open(&data, 0);
+        let wal = store_disk::Wal::open(&data, store_disk::WalOptions::default())
+            .unwrap()
+            .0;
+        let log = crate::log::LogStore::new(wal, store_disk::SnapshotStore::open(&data).unwrap());
         let identity = LocalIdentity::new(data);
         let links = Arc::new(Links::new(
             Arc::new(identity),
@@ -183,6 +192,7 @@ mod tests {
             reversion,
         ));
         let mut peer = Peer {
+            log,
             retention: Arc::default(),
             integrity: watch::channel(Integrity::default()).1,
             target: NodeId(2),
