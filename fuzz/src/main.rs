@@ -20,6 +20,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     proxy_config::fuzz::TARGETS,
     proxy_dns::fuzz::TARGETS,
     proxy_filters::fuzz::TARGETS,
+    http_head::fuzz::TARGETS,
     proxy_http2::fuzz::TARGETS,
     proxy_http3::fuzz::TARGETS,
     proxy_server::fuzz::TARGETS,

@@ -10,6 +10,7 @@ use super::{assert_none, root};
 const LAYERS: &[(&str, u8, &str)] = &[
     ("atomic-file", 0, ""),
     ("base2histogram", 0, ""),
+    ("http-head", 0, ""),
     ("model", 0, ""),
     ("lifecycle", 0, ""),
     ("line-diff", 0, ""),

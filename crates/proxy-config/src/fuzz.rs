@@ -16,7 +16,7 @@ use crate::kind::authorization::pattern::CallerPattern;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::conditions::{Conditions, PathCondition};
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::matching::value::ValueCondition;
 use crate::pipeline::compile::{CompiledConfig, compile, validate_config};
 use crate::pipeline::diff::diff;
@@ -191,7 +191,7 @@ fn check_index_matches_scan(virtual_host: &VirtualHost, explained: &ExplainReque
         .path
         .split_once('?')
         .unwrap_or((&explained.path, ""));
-    let headers: HeaderList = explained.headers.iter().cloned().collect();
+    let headers: TextHeaders = explained.headers.iter().cloned().collect();
     let request = RequestView {
         host: &explained.host,
         path,

@@ -59,7 +59,7 @@ pub use kind::virtual_host::router::{RouteMatch, Router, VirtualHost};
 pub use kind::{Kind, ParseKindError};
 pub use matching::RequestView;
 pub use matching::conditions::{Conditions, Mismatch, PathCondition};
-pub use matching::headers::{HeaderList, Headers, first_scheme};
+pub use matching::headers::{Headers, TextHeaders, first_scheme};
 pub use matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 pub use pipeline::compile::warnings::{DnsNames, Environment, KnownNode};
 pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validate_config};

@@ -16,8 +16,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use http::header::{ACCEPT_ENCODING, ETAG, IF_NONE_MATCH};
+use body::{ByteCounts, CompressedBody};
+use http::header::ACCEPT_ENCODING;
 use http::{HeaderValue, Method, StatusCode};
+use http_head::{Token, Value};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::compress::{Compress, Encoding};
 
@@ -29,7 +31,6 @@ use crate::api::request::Request;
 use crate::headers::{add_vary, list_items};
 use crate::node::NodeContext;
 use crate::permits::Permits;
-use body::{ByteCounts, CompressedBody};
 
 const INPUT_BYTES: Metric = Metric {
     name: "compress_input_bytes",
@@ -109,8 +110,9 @@ impl Filter for CompressFilter {
     }
 
     fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
-        let sent = request.headers().get_all(IF_NONE_MATCH);
-        self.if_none_match.replace(sent.iter().cloned().collect());
+        let sent = request.headers().get_all(Token::IfNoneMatch);
+        self.if_none_match
+            .replace(sent.map(Value::to_http).collect());
         etag::restore_preconditions(request);
         Decision::Continue
     }
@@ -180,7 +182,7 @@ impl CompressFilter {
         let vary = const { HeaderValue::from_static("Accept-Encoding") };
         add_vary(response.headers, vary);
         let needs_own_tag =
-            response.headers.contains_key(ETAG) && etag::signs_preconditions(request);
+            response.headers.contains_key(Token::Etag) && etag::signs_preconditions(request);
         if needs_own_tag || headers::is_partial(response) {
             return Err("not_eligible");
         }

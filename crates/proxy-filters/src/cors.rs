@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
-    ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+    ACCESS_CONTROL_REQUEST_METHOD,
 };
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
+use http_head::{HeaderList, Token, ValidValue, Value};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::cors::{AllowList, Cors};
 
@@ -104,7 +105,7 @@ impl Filter for CorsFilter {
             }
         };
         let vary = const { HeaderValue::from_static(PREFLIGHT_VARY) };
-        reply.headers.insert(VARY, vary);
+        reply.headers.insert(Token::Vary, vary);
         self.shared.results.count(self.worker, result);
         Decision::Reply(reply)
     }
@@ -141,13 +142,13 @@ impl Filter for CorsFilter {
 enum OriginCheck<'a> {
     Missing,
     NotAllowed,
-    Allowed(&'a HeaderValue),
+    Allowed(Value<'a>),
 }
 
 impl CorsFilter {
-    fn check_origin<'a>(&self, request: &'a HeaderMap) -> OriginCheck<'a> {
+    fn check_origin<'a>(&self, request: &'a HeaderList) -> OriginCheck<'a> {
         let is_allowed = |origin: &str| self.shared.settings.allows_origin(origin);
-        let mut lines = request.get_all(ORIGIN).into_iter();
+        let mut lines = request.get_all(Token::Origin);
         match (lines.next(), lines.next()) {
             (None, _) => OriginCheck::Missing,
             (Some(origin), None) if origin.to_str().is_ok_and(is_allowed) => {
@@ -157,12 +158,12 @@ impl CorsFilter {
         }
     }
 
-    fn allow_origin(&self, origin: &HeaderValue, response: &mut HeaderMap) {
+    fn allow_origin(&self, origin: Value<'_>, response: &mut HeaderList) {
         let origin = match self.is_wildcard {
             true => const { HeaderValue::from_static("*") },
-            false => origin.clone(),
+            false => origin.to_http(),
         };
-        response.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        response.insert(Token::AccessControlAllowOrigin, origin);
         if self.shared.settings.credentials {
             let allowed = const { HeaderValue::from_static("true") };
             response.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, allowed);
@@ -170,7 +171,7 @@ impl CorsFilter {
     }
 
     /// Returns the reply that allows a preflight request, or the rule that denies it.
-    fn check_preflight(&self, request: &HeaderMap) -> Result<Box<Reply>, &'static str> {
+    fn check_preflight(&self, request: &HeaderList) -> Result<Box<Reply>, &'static str> {
         let settings = &self.shared.settings;
         let OriginCheck::Allowed(origin) = self.check_origin(request) else {
             return Err("origin not allowed");
@@ -194,14 +195,14 @@ impl CorsFilter {
         self.allow_origin(origin, headers);
         // Echo rather than send `*`, which covers neither `Authorization` nor a request with
         // credentials.
-        let methods = self.methods.as_ref().unwrap_or(method);
-        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, methods.clone());
+        let methods = self.methods.as_ref().map_or(method, HeaderValue::as_value);
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, methods);
         for names in request.get_all(ACCESS_CONTROL_REQUEST_HEADERS) {
-            headers.append(ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+            headers.append(ACCESS_CONTROL_ALLOW_HEADERS, names);
         }
-        headers.insert(ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
+        headers.insert(ACCESS_CONTROL_MAX_AGE, &self.max_age);
         if let Some(value) = private_network {
-            headers.insert(ALLOW_PRIVATE_NETWORK, value.clone());
+            headers.insert(ALLOW_PRIVATE_NETWORK, value);
         }
         Ok(reply)
     }
@@ -209,17 +210,13 @@ impl CorsFilter {
 
 fn is_preflight(request: &dyn Request) -> bool {
     request.method() == Method::OPTIONS
-        && request.headers().contains_key(ORIGIN)
+        && request.headers().contains_key(Token::Origin)
         && request
             .headers()
             .contains_key(ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 /// Removes the upstream's own CORS headers, which could widen the policy.
-fn remove_cors_headers(headers: &mut HeaderMap) {
-    let names = headers.keys();
-    let names = names.filter(|name| name.as_str().starts_with("access-control-"));
-    for name in names.cloned().collect::<Vec<_>>() {
-        headers.remove(name);
-    }
+fn remove_cors_headers(headers: &mut HeaderList) {
+    headers.retain(|field| !field.name().as_str().starts_with("access-control-"));
 }

@@ -6,8 +6,9 @@ use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;
 
-use http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use http::header::RETRY_AFTER;
 use http::{HeaderName, HeaderValue, StatusCode};
+use http_head::Token;
 use proxy_config::filter::credentials::{CredentialPolicy, Source};
 
 use crate::api::filter::Decision;
@@ -153,7 +154,7 @@ pub(crate) fn unauthorized(
     challenge: HeaderValue,
 ) -> Box<Reply> {
     let mut reply = Reply::reject(StatusCode::UNAUTHORIZED, Flag::Denied, rule, message);
-    reply.headers.insert(WWW_AUTHENTICATE, challenge);
+    reply.headers.insert(Token::WwwAuthenticate, challenge);
     reply
 }
 

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, StatusCode, Uri};
+use http_head::Name;
 use parking_lot::Mutex;
 use proxy_client::{Client, ClientOptions, Error, Limits};
 use proxy_config::filter::FilterId;
@@ -126,7 +127,7 @@ impl Checker {
             Protocol::Grpc(grpc) => grpc_protocol::encode(attributes, settings, grpc),
         };
         for (name, value) in &settings.service_headers {
-            call.headers_mut().insert(name, value.clone());
+            call.headers_mut().insert(name.to_http(), value.to_http());
         }
         let response = self.send(call).await?;
         match &settings.protocol {
@@ -232,11 +233,13 @@ impl ExtAuthzFilter {
     /// Removes the headers that the upstream takes for the service's, or for this filter's.
     fn remove_forgeries(&self, request: &mut dyn Request) {
         let settings = self.checker.settings();
-        let is_trusted = |name: &&HeaderName| {
-            settings.upstream_headers.matches_lookalike(name.as_str()) && edits::is_removable(name)
-        };
-        let names = request.headers().keys();
-        let forged: Vec<_> = names.filter(is_trusted).cloned().collect();
+        let names = request.headers().iter().map(|(name, _)| name);
+        let trusted =
+            names.filter(|name| settings.upstream_headers.matches_lookalike(name.as_str()));
+        let forged: Vec<_> = trusted
+            .map(Name::to_http)
+            .filter(edits::is_removable)
+            .collect();
         for name in &forged {
             request.remove_header(name);
         }

@@ -15,10 +15,9 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::header::{
-    ACCEPT, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, CONTENT_TYPE, TE, TRAILER,
-};
-use http::{HeaderMap, HeaderValue, Method};
+use http::header::{ACCEPT, ACCESS_CONTROL_EXPOSE_HEADERS};
+use http::{HeaderValue, Method};
+use http_head::{HeaderList, Token};
 
 use self::media_type::{Format, MediaType};
 use self::request_body::TextDecoder;
@@ -35,7 +34,7 @@ use crate::node::NodeContext;
 const STATUS_HEADERS: [&str; 3] = ["grpc-status", "grpc-message", "grpc-status-details-bin"];
 
 /// Whether a `grpc_web` filter turns this request into a gRPC call.
-pub fn is_grpc_web_call(method: &Method, headers: &HeaderMap) -> bool {
+pub fn is_grpc_web_call(method: &Method, headers: &HeaderList) -> bool {
     Formats::of_call(method, headers).is_some()
 }
 
@@ -53,7 +52,7 @@ struct Formats {
 }
 
 impl Formats {
-    fn of_call(method: &Method, headers: &HeaderMap) -> Option<Self> {
+    fn of_call(method: &Method, headers: &HeaderList) -> Option<Self> {
         let request = MediaType::of(headers)?.format;
         if request == Format::Native || method != Method::POST {
             return None;
@@ -107,12 +106,12 @@ impl GrpcWebFilter {
 
     /// Translates the head of a gRPC response to a gRPC-Web call, and returns the body's format.
     /// Any other response stays as it is, and the client derives a status from HTTP's.
-    fn translate_head(&self, request: &dyn Request, headers: &mut HeaderMap) -> Option<Format> {
+    fn translate_head(&self, request: &dyn Request, headers: &mut HeaderList) -> Option<Format> {
         let format = self.formats(request)?.response;
         expose_status(headers);
         let native = MediaType::of(headers).filter(|it| it.format == Format::Native)?;
-        headers.insert(CONTENT_TYPE, native.to_header(format));
-        headers.remove(TRAILER);
+        headers.insert(Token::ContentType, native.to_header(format));
+        headers.remove(Token::Trailer);
         Some(format)
     }
 }
@@ -134,11 +133,12 @@ impl Filter for GrpcWebFilter {
         self.shared.results.count(self.worker, result);
         let content_type = received.to_header(Format::Native);
         let headers = request.headers_mut();
-        headers.insert(CONTENT_TYPE, content_type);
-        headers.insert(TE, const { HeaderValue::from_static("trailers") });
+        headers.insert(Token::ContentType, content_type);
+        headers.insert(Token::Te, const { HeaderValue::from_static("trailers") });
         // Browser clients cannot decompress messages.
-        let identity = const { HeaderValue::from_static("identity") };
-        headers.entry("grpc-accept-encoding").or_insert(identity);
+        if !headers.contains_key("grpc-accept-encoding") {
+            headers.append("grpc-accept-encoding", "identity");
+        }
         Decision::Continue
     }
 
@@ -171,8 +171,8 @@ impl Filter for GrpcWebFilter {
 }
 
 /// Lets a script on an allowed origin read the status of a trailers-only response.
-fn expose_status(headers: &mut HeaderMap) {
-    if !headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
+fn expose_status(headers: &mut HeaderList) {
+    if !headers.contains_key(Token::AccessControlAllowOrigin) {
         return;
     }
     for name in STATUS_HEADERS {

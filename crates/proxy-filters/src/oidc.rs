@@ -16,6 +16,7 @@ use std::sync::Arc;
 use cookies::Cookies;
 use flow::{Flow, failure_reply, site};
 use http::{HeaderName, HeaderValue, header};
+use http_head::Token;
 use parking_lot::Mutex;
 use provider::{Failure, Provider};
 use proxy_client::{Client, ClientOptions};
@@ -230,7 +231,7 @@ impl Worker {
 
     fn reply(&self, reply: Result<Box<Reply>, Failure>, success: &'static str) -> Decision<'_> {
         let mut reply = reply.unwrap_or_else(|failure| failure_reply(&failure));
-        reply.headers.insert(header::CACHE_CONTROL, NO_STORE);
+        reply.headers.insert(Token::CacheControl, NO_STORE);
         let result = match reply.flag {
             None => success,
             Some(Flag::Failed) => "failed",
@@ -275,9 +276,9 @@ impl Filter for OidcFilter {
         if let Some((id, cookies)) = self.refreshed.take()
             && !self.worker.shared.sessions.realm.has_ended(id)
         {
-            response.headers.insert(header::CACHE_CONTROL, NO_STORE);
+            response.headers.insert(Token::CacheControl, NO_STORE);
             for cookie in cookies {
-                response.headers.append(header::SET_COOKIE, cookie);
+                response.headers.append(Token::SetCookie, cookie);
             }
         }
         Decision::Continue

@@ -17,9 +17,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::{StatusCode, header};
+use bucket::{Exceeded, Nanos};
+use http::{HeaderValue, StatusCode, header};
+use key::KeyHasher;
+use mesh::MeshStats;
 use proxy_config::filter::rate_limit::{Plan, RateLimit, RateLimitScope};
 use proxy_config::filter::{FilterId, FilterKind};
+use rate::RateLimiter;
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
 use crate::api::filter::{Decision, Filter, Response};
@@ -31,10 +35,6 @@ use crate::authorize::policy::matches;
 use crate::key_counts::{CountPermit, KeyCounts};
 use crate::node::NodeContext;
 use crate::shares::ShareExchange;
-use bucket::{Exceeded, Nanos};
-use key::KeyHasher;
-use mesh::MeshStats;
-use rate::RateLimiter;
 
 /// gRPC maps a 429 to UNAVAILABLE, which clients retry at once.
 const RESOURCE_EXHAUSTED: u16 = 8;
@@ -273,7 +273,9 @@ impl Filter for WorkerLimiter {
         results.count(self.worker, "limited");
         let (status, seconds) = (StatusCode::TOO_MANY_REQUESTS, rejection.retry_after_seconds);
         let mut reply = Reply::reject(status, Flag::RateLimited, rule, "rate limit exceeded");
-        reply.headers.insert(header::RETRY_AFTER, seconds.into());
+        reply
+            .headers
+            .insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         reply.grpc_status = Some(RESOURCE_EXHAUSTED);
         Decision::Reply(reply)
     }

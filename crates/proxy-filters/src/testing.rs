@@ -7,10 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Version};
+use http::{HeaderName, Method, Version};
+use http_head::{HeaderList, Value};
 use proxy_config::compiled::{CompiledConfig, ResourceName, Route, TargetNode};
 use proxy_config::filter::FilterConfig;
-use proxy_config::{Conditions, ConfigSet, HeaderList, RequestView};
+use proxy_config::{Conditions, ConfigSet, RequestView, TextHeaders};
 use tls::PeerIdentity;
 use tokio::time::Instant;
 
@@ -127,7 +128,7 @@ pub struct TestRequest {
     pub host: String,
     pub path: String,
     pub query: String,
-    pub headers: HeaderMap,
+    pub headers: HeaderList,
     pub is_grpc: bool,
     pub body_length: Option<u64>,
     pub body_prefix: Option<BodyChunk>,
@@ -149,7 +150,7 @@ thread_local! {
             path: "/",
             query: "",
             method: "GET",
-            headers: &HeaderList::default(), client: None,
+            headers: &TextHeaders::default(), client: None,
         };
         let found = router.and_then(|router| router.route(&view));
         found.expect("the route matches everything").route.clone()
@@ -160,10 +161,10 @@ impl TestRequest {
     /// A request to `example.com` from 192.0.2.1, without a body.
     pub fn new(method: Method, target: &str, headers: &[(&str, &str)]) -> Self {
         let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-        let mut map = HeaderMap::new();
+        let mut map = HeaderList::new();
         for (name, value) in headers {
             let name: HeaderName = name.parse().expect("a header name");
-            map.append(name, value.parse().expect("a header value"));
+            map.append(name, Value::new(value.as_bytes()).expect("a header value"));
         }
         Self {
             method,
@@ -226,11 +227,11 @@ impl Request for TestRequest {
         Ok(())
     }
 
-    fn headers(&self) -> &HeaderMap {
+    fn headers(&self) -> &HeaderList {
         &self.headers
     }
 
-    fn headers_mut(&mut self) -> &mut HeaderMap {
+    fn headers_mut(&mut self) -> &mut HeaderList {
         &mut self.headers
     }
 
@@ -242,13 +243,13 @@ impl Request for TestRequest {
     fn matches(&self, conditions: &Conditions) -> bool {
         let headers = self.headers.iter();
         let headers =
-            headers.map(|(name, value)| (name, String::from_utf8_lossy(value.as_bytes())));
+            headers.map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value.as_bytes())));
         let view = RequestView {
             host: &self.host,
             path: &self.path,
             query: self.query.strip_prefix('?').unwrap_or_default(),
             method: self.method.as_str(),
-            headers: &headers.collect::<HeaderList>(),
+            headers: &headers.collect::<TextHeaders>(),
             client: Some(self.client_ip),
         };
         conditions.check(&view).is_ok()

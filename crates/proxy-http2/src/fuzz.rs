@@ -9,7 +9,7 @@ use std::time::Instant;
 use http::{Method, StatusCode};
 
 use crate::frame::{Frame, PREFACE};
-use crate::hpack::{Decoder, Encoder};
+use crate::hpack::{Decoder, Defect, Encoder, Kind};
 use crate::{Config, Connection, Incoming, Reason, RequestLine, Stream, WindowBudget};
 
 type FuzzFn = fn(&[u8]);
@@ -22,7 +22,7 @@ pub const TARGETS: &[(&str, FuzzFn)] = &[
 ];
 
 /// Small, so that short inputs reach the limits.
-const CONFIG: Config = Config {
+pub(crate) const CONFIG: Config = Config {
     streams_max: 4,
     stream_window: 65_535,
     stream_window_max: 1 << 20,
@@ -36,16 +36,20 @@ static BODY: [u8; 40_000] = [0; _];
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
-pub(crate) fn decode(decoder: &mut Decoder, block: &[u8]) -> Option<Fields> {
+pub(crate) fn decode(decoder: &mut Decoder, mut block: &[u8]) -> Option<Fields> {
     let mut fields = Vec::new();
-    let decoded = decoder.decode(block, |field| {
-        fields.push((
-            field.name.as_bytes().to_vec(),
-            field.value.as_bytes().to_vec(),
-        ));
-        Ok(())
-    });
-    decoded.ok().map(|()| fields)
+    decoder.start_block(&mut block)?;
+    while !block.is_empty() {
+        let mut line = Vec::new();
+        let field = decoder.field(&mut block, &mut line)?;
+        if field.kind != Kind::Invalid && field.defect != Some(Defect::InvalidValue) {
+            fields.push((
+                line[..field.name_len()].to_vec(),
+                field.value(&line).to_vec(),
+            ));
+        }
+    }
+    Some(fields)
 }
 
 /// The fields of a block survive being encoded and decoded again, also from the dynamic table.

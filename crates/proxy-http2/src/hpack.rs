@@ -11,7 +11,7 @@ mod table;
 pub(crate) use decoder::Decoder;
 pub(crate) use encoder::Encoder;
 pub use encoder::FieldWriter;
-pub(crate) use field::{Defect, Field, Name};
+pub(crate) use field::{Defect, Field, Kind, Pseudo};
 
 #[cfg(test)]
 mod tests;

@@ -1,22 +1,22 @@
 //! The heads of requests and responses.
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
+use http_head::HeaderList;
 
 /// A received request head that is well-formed, unless it has a [`Flaw`].
 #[derive(Debug, Default)]
 pub struct Request {
     /// `:method`.
     pub method: Method,
-    /// `:authority`. It is not empty, but may not be a valid host.
-    pub authority: Option<HeaderValue>,
+    /// The first of `headers` is `:authority`, as `host`. It is not empty, but may not be a valid host.
+    pub has_authority: bool,
     /// `:path` without a fragment: UTF-8 without white space and ASCII control characters. Empty
     /// for a plain CONNECT.
-    pub path: Bytes,
+    pub path: String,
     /// `:protocol`, on an extended CONNECT (RFC 8441).
-    pub protocol: Option<HeaderValue>,
+    pub protocol: Option<Box<HeaderValue>>,
     /// The regular fields.
-    pub headers: HeaderMap,
+    pub headers: HeaderList,
     /// The declared length, which the body is verified to have.
     pub content_length: Option<u64>,
     /// Why the request must not be forwarded.
@@ -40,7 +40,7 @@ pub struct Response {
     /// `:status`.
     pub status: StatusCode,
     /// The regular fields.
-    pub headers: HeaderMap,
+    pub headers: HeaderList,
     /// The declared length, which the body is verified to have if the response can have one.
     pub content_length: Option<u64>,
 }

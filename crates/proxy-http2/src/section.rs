@@ -1,26 +1,30 @@
 //! Collects the fields of one header block, and checks them as a request, a response or trailers
 //! (RFC 9113, 8).
 
-use std::borrow::Cow;
-
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode};
+use http_head::{HeaderList, ListBuilder, NameClass, Token, any_byte};
 
 use crate::config::{BlockLimits, Config};
-use crate::error::{ConnectionError, StreamError};
-use crate::hpack::{Decoder, Defect, Field, Name, qpack};
+use crate::error::{ConnectionError, Reason, StreamError};
+use crate::hpack::{Decoder, Defect, Field, Kind, Pseudo, qpack};
 use crate::message::{Flaw, Request, Response};
+
+const UNDECODABLE: ConnectionError = ConnectionError {
+    reason: Reason::COMPRESSION_ERROR,
+    cause: "a header block cannot be decoded",
+};
 
 /// A decoded header block.
 #[derive(Debug, Default)]
 pub struct Section {
     method: Option<Method>,
     has_scheme: bool,
-    authority: Option<HeaderValue>,
-    path: Option<Bytes>,
-    protocol: Option<HeaderValue>,
+    has_authority: bool,
+    path: Option<String>,
+    protocol: Option<Box<HeaderValue>>,
     status: Option<StatusCode>,
-    fields: HeaderMap,
+    fields: ListBuilder,
+    has_regular: bool,
     content_length: Option<u64>,
     /// The size of all fields, including dropped ones (RFC 9113, 6.5.2).
     pub size: usize,
@@ -32,16 +36,14 @@ pub struct Section {
 
 impl Section {
     /// Decodes an HTTP/3 field section, up to the size limit. `None` if it is not valid QPACK.
-    pub fn from_qpack(encoded: &[u8], config: &Config) -> Option<Self> {
+    pub fn from_qpack(mut encoded: &[u8], config: &Config) -> Option<Self> {
         let mut section = Self::default();
-        qpack::decode(encoded, |field| {
-            section.size += field.size;
-            match section.size > config.list_bytes_max() {
-                true => section.is_truncated = true,
-                false => section.add(field),
-            }
-            !section.is_truncated
-        })?;
+        qpack::start_section(&mut encoded)?;
+        while !encoded.is_empty() && !section.is_truncated {
+            let start = section.fields.buffer().len();
+            let field = qpack::field(&mut encoded, section.fields.buffer())?;
+            section.add(field, start, config.list_bytes_max());
+        }
         Some(section)
     }
 
@@ -49,62 +51,99 @@ impl Section {
     pub(crate) fn decode(
         &mut self,
         decoder: &mut Decoder,
-        block: &[u8],
+        mut block: &[u8],
         limits: BlockLimits,
     ) -> Result<(), ConnectionError> {
-        decoder.decode(block, |field| {
-            self.size += field.size;
+        decoder.start_block(&mut block).ok_or(UNDECODABLE)?;
+        while !block.is_empty() {
+            let start = self.fields.buffer().len();
+            let field = decoder
+                .field(&mut block, self.fields.buffer())
+                .ok_or(UNDECODABLE)?;
+            self.add(field, start, limits.kept_bytes);
             if self.size > limits.decoded_bytes {
                 return Err(ConnectionError::overload("a header list is far too large"));
             }
-            match self.size > limits.kept_bytes {
-                true => self.is_truncated = true,
-                false => self.add(field),
-            }
-            Ok(())
-        })
+        }
+        Ok(())
     }
 
-    fn add(&mut self, field: Cow<'_, Field>) {
-        match field.defect {
-            None => {}
-            Some(Defect::PaddedValue) => self.has_padded_value = true,
-            Some(Defect::QuoteInName) => self.has_quoted_name = true,
-            Some(Defect::ConnectionSpecific) => return self.fail("a field is connection-specific"),
-            Some(Defect::InvalidValue) => return self.fail("a field value is invalid"),
-            Some(Defect::InvalidPseudoValue) => return self.fail("a pseudo-header is invalid"),
+    /// Takes in the field whose line is in the buffer from `start` on.
+    #[inline(always)]
+    fn add(&mut self, field: Field, start: usize, kept_bytes: usize) {
+        self.size += field.size();
+        match field.kind {
+            _ if self.size > kept_bytes => self.is_truncated = true,
+            _ if field.defect.is_some_and(|defect| self.note_defect(defect)) => {}
+            Kind::Regular(class) => {
+                if class.token == Some(Token::ContentLength) {
+                    self.add_length(field, start);
+                }
+                self.has_regular = true;
+                return self
+                    .fields
+                    .accept(start, field.name_len(), class, field.is_sensitive);
+            }
+            Kind::Pseudo(name) => return self.add_pseudo(name, field, start),
+            Kind::Invalid => self.fail("a field name is invalid"),
         }
-        let value = field.value.as_bytes();
-        let is_repeated = match &field.name {
-            Name::Regular(_) => return self.add_regular(field.into_owned()),
-            Name::Invalid(_) => return self.fail("a field name is invalid"),
-            Name::Method => replace(&mut self.method, Method::from_bytes(value).ok()),
-            Name::Scheme => std::mem::replace(&mut self.has_scheme, true),
-            Name::Path => replace(&mut self.path, Some(without_fragment(value))),
-            Name::Status => {
+        self.fields.buffer().truncate(start);
+    }
+
+    /// Returns whether the field must be dropped.
+    #[cold]
+    fn note_defect(&mut self, defect: Defect) -> bool {
+        match defect {
+            Defect::PaddedValue => self.has_padded_value = true,
+            Defect::QuoteInName => self.has_quoted_name = true,
+            Defect::ConnectionSpecific => self.fail("a field is connection-specific"),
+            Defect::InvalidValue => self.fail("a field value is invalid"),
+            Defect::InvalidPseudoValue => self.fail("a pseudo-header is invalid"),
+        }
+        !matches!(defect, Defect::PaddedValue | Defect::QuoteInName)
+    }
+
+    #[inline(always)]
+    fn add_pseudo(&mut self, name: Pseudo, field: Field, start: usize) {
+        let value = field.value(&self.fields.buffer()[start..]);
+        let is_repeated = match name {
+            Pseudo::Method => replace(&mut self.method, Method::from_bytes(value).ok()),
+            Pseudo::Scheme => std::mem::replace(&mut self.has_scheme, true),
+            Pseudo::Path => replace(&mut self.path, without_fragment(value)),
+            Pseudo::Status => {
                 let status = StatusCode::from_bytes(value).ok();
                 status.is_none() | replace(&mut self.status, status)
             }
-            Name::Authority => replace(&mut self.authority, Some(field.into_owned().value)),
-            Name::Protocol => replace(&mut self.protocol, Some(field.into_owned().value)),
+            Pseudo::Authority => std::mem::replace(&mut self.has_authority, true),
+            Pseudo::Protocol => replace(
+                &mut self.protocol,
+                HeaderValue::from_bytes(value).ok().map(Box::new),
+            ),
         };
-        if is_repeated || !self.fields.is_empty() {
+        if is_repeated || self.has_regular {
             self.fail("a pseudo-header is invalid, repeated or follows a regular field");
         }
+        if name != Pseudo::Authority {
+            return self.fields.buffer().truncate(start);
+        }
+        // The line becomes a `host` field, by overwriting the end of its name.
+        let host = Token::Host.as_str();
+        let start = start + field.name_len() - host.len();
+        self.fields.buffer()[start..start + host.len()].copy_from_slice(host.as_bytes());
+        self.fields.accept(
+            start,
+            host.len(),
+            NameClass::of(&Token::Host),
+            field.is_sensitive,
+        );
     }
 
-    fn add_regular(&mut self, field: Field) {
-        let Name::Regular(name) = field.name else {
-            return;
-        };
-        if name == header::CONTENT_LENGTH {
-            let length = parse_length(field.value.as_bytes());
-            if length.is_none() || self.content_length.or(length) != length {
-                self.fail("content-length is malformed");
-            }
-            self.content_length = length;
+    fn add_length(&mut self, field: Field, start: usize) {
+        let length = parse_length(field.value(&self.fields.buffer()[start..]));
+        if length.is_none() || self.content_length.or(length) != length {
+            self.fail("content-length is malformed");
         }
-        self.is_truncated |= self.fields.try_append(name, field.value).is_err();
+        self.content_length = length;
     }
 
     pub(crate) fn fail(&mut self, cause: &'static str) {
@@ -114,14 +153,14 @@ impl Section {
     fn has_request_pseudo_header(&self) -> bool {
         self.method.is_some()
             || self.has_scheme
-            || self.authority.is_some()
+            || self.has_authority
             || self.path.is_some()
             || self.protocol.is_some()
     }
 
     /// Whether it is a request head rather than trailers, even malformed ones.
     pub(crate) fn is_request(&self) -> bool {
-        self.method.is_some() && (self.path.is_some() || self.authority.is_some())
+        self.method.is_some() && (self.path.is_some() || self.has_authority)
     }
 
     /// `None` if it is malformed.
@@ -141,15 +180,15 @@ impl Section {
         let has_valid_target = match &self.path {
             _ if self.protocol.is_some() && !is_connect => false,
             path if is_connect && self.protocol.is_none() => path.is_none() && !self.has_scheme,
-            Some(path) => self.has_scheme && (path.starts_with(b"/") || *path == "*"),
+            Some(path) => self.has_scheme && (path.starts_with('/') || *path == "*"),
             None => false,
         };
         has_valid_target.then(|| Request {
             method,
-            authority: self.authority,
+            has_authority: self.has_authority,
             path: self.path.unwrap_or_default(),
             protocol: self.protocol,
-            headers: self.fields,
+            headers: self.fields.finish(),
             // The data of a CONNECT stream belongs to the tunnel, not to a body.
             content_length: self.content_length.filter(|_| !is_connect),
             flaw: match (self.has_quoted_name, self.has_padded_value) {
@@ -168,7 +207,7 @@ impl Section {
         match self.status {
             Some(status) if !self.has_request_pseudo_header() => Ok(Response {
                 status,
-                headers: self.fields,
+                headers: self.fields.finish(),
                 content_length: self.content_length,
             }),
             _ => Err(StreamError::Violation(
@@ -178,7 +217,7 @@ impl Section {
     }
 
     /// Fails if they are malformed, or larger than `bytes_max`.
-    pub fn into_trailers(self, bytes_max: usize) -> Result<HeaderMap, StreamError> {
+    pub fn into_trailers(self, bytes_max: usize) -> Result<HeaderList, StreamError> {
         if self.is_truncated || self.size > bytes_max {
             return Err(StreamError::Violation("the trailers are too large"));
         }
@@ -186,7 +225,7 @@ impl Section {
         if self.status.is_some() || self.has_request_pseudo_header() {
             return Err(StreamError::Violation("the trailers have a pseudo-header"));
         }
-        Ok(self.fields)
+        Ok(self.fields.finish())
     }
 
     /// Padded values are accepted, because gRPC error messages sometimes end with a space.
@@ -207,12 +246,16 @@ fn replace<T>(slot: &mut Option<T>, value: Option<T>) -> bool {
 }
 
 /// A fragment is not meant for a server (RFC 9110, 4.1).
-fn without_fragment(path: &[u8]) -> Bytes {
-    let end = path.iter().position(|byte| *byte == b'#');
-    Bytes::copy_from_slice(&path[..end.unwrap_or(path.len())])
+fn without_fragment(path: &[u8]) -> Option<String> {
+    let path = str::from_utf8(path).ok()?;
+    let end = any_byte(path.as_bytes(), |byte| byte == b'#').then(|| path.find('#'));
+    Some(path[..end.flatten().unwrap_or(path.len())].to_owned())
 }
 
 fn parse_length(value: &[u8]) -> Option<u64> {
-    let digits = str::from_utf8(value).ok()?;
-    digits.parse().ok().filter(|_| !digits.starts_with('+'))
+    let add = |sum: u64, digit: &u8| {
+        sum.checked_mul(10)?
+            .checked_add(char::from(*digit).to_digit(10)?.into())
+    };
+    value.iter().try_fold(0, add).filter(|_| !value.is_empty())
 }

@@ -3,7 +3,8 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 
 use crate::error::{Reason, StreamError};
 use crate::hpack::FieldWriter;
@@ -57,7 +58,7 @@ impl<S: Sharing> Stream<S> {
     }
 
     /// The trailers, once the body has ended.
-    pub fn take_trailers(&self) -> Option<HeaderMap> {
+    pub fn take_trailers(&self) -> Option<HeaderList> {
         self.shared.state().streams[self.key]
             .inbound
             .trailers
@@ -118,7 +119,7 @@ impl<S: Sharing> Stream<S> {
     }
 
     /// Ends the body, with these trailers if there are any.
-    pub fn finish(&self, trailers: Option<HeaderMap>) -> Result<(), StreamError> {
+    pub fn finish(&self, trailers: Option<HeaderList>) -> Result<(), StreamError> {
         let mut state = self.shared.state();
         state.check_writable(self.key)?;
         match trailers {

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use h3::error::Code;
-use http::{HeaderMap, Method};
+use http::Method;
+use http_head::HeaderList;
 use proxy_http2::{Config, Flaw, Request, Section, StreamError};
 
 use crate::config::stream_window;
@@ -28,7 +29,7 @@ pub(crate) struct Inbound {
     pub(crate) has_fin: bool,
     pub(crate) request: Option<Request>,
     pub(crate) data: Option<Bytes>,
-    pub(crate) trailers: Option<HeaderMap>,
+    pub(crate) trailers: Option<HeaderList>,
     phase: Phase,
     /// What is left of the declared length.
     remaining: Option<u64>,

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 use proxy_http2::{FieldWriter, Reason, StreamError};
 
 use crate::error::code_for;
@@ -45,7 +46,7 @@ impl Stream {
     }
 
     /// The trailers, once the body has ended.
-    pub fn take_trailers(&self) -> Option<HeaderMap> {
+    pub fn take_trailers(&self) -> Option<HeaderList> {
         let stream = &mut self.state.borrow_mut().streams[self.key];
         stream.inbound.trailers.take()
     }
@@ -65,7 +66,7 @@ impl Stream {
         let mut state = self.state.borrow_mut();
         let outbound = state.outbound(self.key)?;
         outbound.add_headers(|fields| {
-            fields.add(":status", status.as_str().as_bytes());
+            fields.add_pseudo(":status", status.as_str());
             write(fields);
         });
         outbound.is_ended = end_stream;
@@ -92,7 +93,7 @@ impl Stream {
     }
 
     /// Ends the body, with these trailers if there are any.
-    pub fn finish(&self, trailers: Option<HeaderMap>) -> Result<(), StreamError> {
+    pub fn finish(&self, trailers: Option<HeaderList>) -> Result<(), StreamError> {
         let mut state = self.state.borrow_mut();
         let outbound = state.outbound(self.key)?;
         if let Some(trailers) = trailers.filter(|it| !it.is_empty()) {

@@ -4,7 +4,8 @@
 //! builds.
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, Method, Version};
+use http::{Method, Version};
+use http_head::HeaderList;
 use proxy_config::EscapedSlashes;
 use proxy_config::compiled::UrlRules;
 
@@ -18,6 +19,7 @@ use crate::protocol::http1::{
     response_framing, take_head, write_chunk_end, write_chunk_start, write_trailers,
 };
 use crate::protocol::message::{BodyError, FIELDS_MAX, Framing, RequestHead, ResponseHead, Step};
+use crate::protocol::trailers::MessageKind;
 
 type FuzzFn = fn(&[u8]);
 
@@ -125,7 +127,7 @@ fn check_response(bytes: &[u8]) {
     }
 }
 
-fn serialize(first: &str, headers: &HeaderMap) -> Bytes {
+fn serialize(first: &str, headers: &HeaderList) -> Bytes {
     let mut out = first.as_bytes().to_vec();
     for (name, value) in headers {
         let field = [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"];
@@ -136,7 +138,7 @@ fn serialize(first: &str, headers: &HeaderMap) -> Bytes {
 }
 
 /// A chunked body's data, its trailers, and the number of bytes after it.
-type DecodedBody = (Vec<u8>, Option<HeaderMap>, usize);
+type DecodedBody = (Vec<u8>, Option<HeaderList>, usize);
 
 fn body(
     bytes: &[u8],
@@ -183,7 +185,7 @@ fn check_chunks_with(bytes: &[u8], new: fn(Framing) -> BodyDecoder) {
         out.extend_from_slice(&data);
         write_chunk_end(&mut out);
     }
-    write_trailers(&mut out, trailers.as_ref());
+    write_trailers(&mut out, trailers, MessageKind::Request);
     let (again, _, rest) =
         body(&out, out.len(), BodyDecoder::new).expect("the encoder's output is valid");
     assert_eq!((again, rest), (data, 0));

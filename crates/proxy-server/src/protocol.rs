@@ -13,4 +13,4 @@ pub(crate) mod io;
 pub(crate) mod lookalikes;
 pub(crate) mod message;
 pub(crate) mod response;
-mod trailers;
+pub(crate) mod trailers;

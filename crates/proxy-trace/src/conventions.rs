@@ -8,7 +8,8 @@ mod url;
 
 use std::time::Instant;
 
-use http::{HeaderMap, Version, header};
+use http::{Version, header};
+use http_head::HeaderList;
 use proxy_config::PathCondition;
 use proxy_config::compiled::{ResourceName, Route, Tracing};
 
@@ -41,7 +42,7 @@ pub struct Exchange<'a> {
     /// The query, without `?`. Its values are not exported.
     pub query: &'a str,
     /// The headers that the client sent.
-    pub headers: &'a HeaderMap,
+    pub headers: &'a HeaderList,
     /// Whether the request is a gRPC call.
     pub is_grpc: bool,
     /// The HTTP version; `None` without an HTTP connection.

@@ -1,7 +1,8 @@
 //! Fuzz targets: whatever trace headers arrive, those that leave are valid and agree. Not part of
 //! the product.
 
-use http::{HeaderMap, HeaderValue, Uri};
+use http::{HeaderValue, Uri};
+use http_head::HeaderList;
 use proxy_config::compiled::{ExportProtocol, Percent, Propagation, SpanExport, Tracing};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -35,7 +36,7 @@ pub(crate) fn settings() -> Tracing {
             url: Uri::default(),
             protocol: ExportProtocol::OtlpHttp,
             ca: None,
-            headers: HeaderMap::new(),
+            headers: http::HeaderMap::new(),
             secret_headers: Vec::new(),
             service_name: "skein".into(),
         },
@@ -54,7 +55,7 @@ fn otlp_status(bytes: &[u8]) {
 
 /// Each line of the input is a header: one byte that selects its name, then its value.
 fn trace_headers(bytes: &[u8]) {
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderList::new();
     for line in bytes.split(|byte| *byte == b'\n').take(100) {
         if let Some((name, value)) = line.split_first()
             && let Ok(value) = HeaderValue::from_bytes(value)
@@ -71,7 +72,7 @@ fn trace_headers(bytes: &[u8]) {
 
     for format in [&NAMES[..1], &NAMES[2..3], &NAMES[3..]] {
         let fields = headers.iter().filter(|it| format.contains(&it.0.as_str()));
-        let alone: HeaderMap = fields.map(|it| (it.0.clone(), it.1.clone())).collect();
+        let alone: HeaderList = fields.map(|it| (it.0.clone(), it.1.clone())).collect();
         if !alone.is_empty() {
             let next = Trace::start(&alone, &settings, rng).span;
             assert_eq!(next.trace_id, sent.span.trace_id);

@@ -6,7 +6,8 @@ mod w3c;
 
 use std::borrow::Cow;
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue};
+use http_head::HeaderList;
 use proxy_config::compiled::{Percent, Propagation, SamplingSpec, Tracing};
 use rand::{Rng, RngExt as _};
 
@@ -29,13 +30,13 @@ pub struct Trace {
 
 impl Trace {
     /// Starts the span of a request. It continues the trace in `headers`, or else starts a new one.
-    pub fn start(headers: &HeaderMap, settings: &Tracing, rng: &mut impl Rng) -> Self {
+    pub fn start(headers: &HeaderList, settings: &Tracing, rng: &mut impl Rng) -> Self {
         Self::start_with(headers, settings, SamplingSpec::default(), rng)
     }
 
     /// The same, with the sampling of a virtual host or route.
     pub fn start_with(
-        headers: &HeaderMap,
+        headers: &HeaderList,
         settings: &Tracing,
         sampling: SamplingSpec,
         rng: &mut impl Rng,
@@ -120,11 +121,8 @@ impl Trace {
     }
 
     /// Replaces the trace headers in `headers` by those of this span.
-    pub fn inject(&self, headers: &mut HeaderMap) {
-        let stale = headers.keys().filter(|name| self.replaces(name.as_str()));
-        for name in stale.cloned().collect::<Vec<_>>() {
-            headers.remove(name);
-        }
+    pub fn inject(&self, headers: &mut HeaderList) {
+        headers.retain(|field| !self.replaces(field.name().as_str()));
         self.write_headers(|name, value| {
             let value = HeaderValue::from_bytes(value).expect("digits and hyphens are valid");
             headers.insert(HeaderName::from_static(name), value);
@@ -133,7 +131,7 @@ impl Trace {
 }
 
 /// The `tracestate` that [`Trace::start`] keeps for these headers, as one list.
-pub(crate) fn trace_state(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+pub(crate) fn trace_state(headers: &HeaderList) -> Option<Cow<'_, str>> {
     let state = w3c::joined_state(headers)?;
     TraceHeaders::find(headers).traceparent()?;
     w3c::is_valid_state(&state).then_some(state)
@@ -155,7 +153,7 @@ struct TraceHeaders<'a> {
 
 impl<'a> TraceHeaders<'a> {
     /// One pass over the headers costs less than a lookup for each name.
-    fn find(headers: &'a HeaderMap) -> Self {
+    fn find(headers: &'a HeaderList) -> Self {
         let mut found = Self::default();
         for (name, value) in headers {
             let b3_field = match name.as_str() {

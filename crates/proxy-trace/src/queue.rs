@@ -135,7 +135,7 @@ impl SpanBuffer {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderMap;
+    use http_head::HeaderList;
 
     use super::*;
     use crate::testing::{attempt, exchange};
@@ -144,7 +144,7 @@ mod tests {
     fn a_full_queue_drops_and_counts_spans_until_it_is_read() {
         let (queue, mut receiver) = SpanQueue::open();
         let buffer = SpanBuffer::new(queue.clone());
-        let (headers, path) = (HeaderMap::new(), "/a".repeat(500));
+        let (headers, path) = (HeaderList::new(), "/a".repeat(500));
         let mut span = attempt(exchange(&headers));
         span.exchange.path = &path;
         let mut recorded = 0;

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, HeaderName, Version};
+use http::{HeaderName, Version};
+use http_head::HeaderList;
 use proptest::test_runner::{Config, RngSeed};
 
 use crate::batch::{SpanHead, SpanKind};
@@ -18,10 +19,13 @@ pub(crate) fn seeded(cases: u32) -> Config {
     }
 }
 
-pub(crate) fn headers(fields: &[(&str, &str)]) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+pub(crate) fn headers(fields: &[(&str, &str)]) -> HeaderList {
+    let mut headers = HeaderList::new();
     for (name, value) in fields {
-        headers.append(name.parse::<HeaderName>().unwrap(), value.parse().unwrap());
+        headers.append(
+            name.parse::<HeaderName>().unwrap(),
+            value.parse::<http::HeaderValue>().unwrap(),
+        );
     }
     headers
 }
@@ -43,7 +47,7 @@ pub(crate) fn head(kind: SpanKind) -> SpanHead {
 }
 
 /// A successful `GET http://api.test/users/7`.
-pub(crate) fn exchange(headers: &HeaderMap) -> Exchange<'_> {
+pub(crate) fn exchange(headers: &HeaderList) -> Exchange<'_> {
     let head = head(SpanKind::Server);
     Exchange {
         context: head.context,

@@ -30,7 +30,7 @@ fn plugin_arguments(bytes: &[u8]) {
     let mut fields = Fields::default();
     if fields.replace_all(&decoded).is_ok() {
         let regular = decoded.iter().filter(|(name, _)| !name.starts_with(b":"));
-        assert_eq!(fields.to_header_map().len(), regular.count());
+        assert_eq!(fields.to_list().len(), regular.count());
     }
 }
 

@@ -20,7 +20,6 @@ pub mod wasm;
 use std::fmt;
 use std::sync::Arc;
 
-use http::header;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -193,15 +192,15 @@ impl FilterKind {
 
     /// Whether it does so in the header `name`, or in one that `name` imitates with `_`. The proxy
     /// removes such a header from the client's request, even on a route that skips the filter.
-    pub fn vouches_for(&self, name: &http::HeaderName) -> bool {
+    pub fn vouches_for(&self, name: &str) -> bool {
         if let Self::ExtAuthz(settings) = self {
             // An upstream verifies credentials itself, and another filter may need them.
-            let is_credential = matches!(*name, header::AUTHORIZATION | header::COOKIE);
-            return !is_credential && settings.upstream_headers.matches_lookalike(name.as_str());
+            let is_credential = matches!(name, "authorization" | "cookie");
+            return !is_credential && settings.upstream_headers.matches_lookalike(name);
         }
         self.trusted_headers()
             .iter()
-            .any(|own| is_lookalike_of(own, name))
+            .any(|own| is_lookalike_of(own.as_str(), name))
     }
 
     fn trusted_headers(&self) -> &[http::HeaderName] {

@@ -27,9 +27,9 @@ pub fn first_scheme(header: &str) -> &'static str {
 /// The headers of a simulated request, for `explain` and `expect`. Names may be collected in any
 /// case.
 #[derive(Debug, Clone, Default)]
-pub struct HeaderList(BTreeMap<String, String>);
+pub struct TextHeaders(BTreeMap<String, String>);
 
-impl HeaderList {
+impl TextHeaders {
     /// Adds the headers that every request has: `host`, and `x-forwarded-proto` unless a trusted
     /// proxy has set it.
     pub(crate) fn with_implicit_headers(
@@ -48,7 +48,7 @@ impl HeaderList {
     }
 }
 
-impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for HeaderList {
+impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for TextHeaders {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(headers: I) -> Self {
         let mut lists = BTreeMap::<_, String>::new();
         for (name, value) in headers {
@@ -62,7 +62,7 @@ impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for HeaderList {
     }
 }
 
-impl Headers for HeaderList {
+impl Headers for TextHeaders {
     fn value(&self, name: &str) -> Option<Cow<'_, str>> {
         self.0.get(name).map(Cow::from)
     }

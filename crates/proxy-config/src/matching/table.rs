@@ -10,7 +10,7 @@ use super::{HashMap, RequestView};
 use crate::matching::bucket::patterns::Patterns;
 use crate::matching::bucket::{Bucket, BuildContext, Candidates, Search};
 use crate::matching::conditions::{Conditions, PathCondition};
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::matching::value::{ValueCondition, encoded};
 use crate::value::pattern::{Pattern, Segment, split_segment};
 
@@ -138,7 +138,7 @@ impl RouteTable {
                 let value = headers.entry(&header.name).or_default();
                 *value = header.exact().unwrap_or_default().max(value);
             }
-            let headers: HeaderList = headers.into_iter().collect();
+            let headers: TextHeaders = headers.into_iter().collect();
             let path = match &conditions.path {
                 PathCondition::Any => "*".to_owned(),
                 PathCondition::Prefix(path) | PathCondition::Exact(path) => path.to_string(),

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use http::HeaderMap;
+use http_head::HeaderList;
 use schemars::JsonSchema;
+use secret::{HeaderSecretSpec, OrSecret, SecretHeader};
 use serde::{Deserialize, Deserializer, Serialize};
+use template::{HeaderTemplate, Variable};
 
 use crate::policy::tls::SecretLookup;
 use crate::validation::Validator;
 use crate::value::http::HeaderName;
-use secret::{HeaderSecretSpec, OrSecret, SecretHeader};
-use template::{HeaderTemplate, Variable};
 
 /// The maximum number of mutations of a request or a response at one level.
 const MUTATIONS_MAX: usize = 64;
@@ -342,25 +342,29 @@ impl HeaderChange {
     ///
     /// An empty value is not added. Setting one removes the header, so that a value from the client
     /// cannot pass for one from the config.
-    pub fn apply(&self, headers: &mut HeaderMap, write_variable: &dyn Fn(&Variable, &mut Vec<u8>)) {
+    pub fn apply(
+        &self,
+        headers: &mut HeaderList,
+        write_variable: &dyn Fn(&Variable, &mut Vec<u8>),
+    ) {
         match self {
             Self::Remove(name) => {
                 headers.remove(name);
             }
             Self::Set(name, template) => match template.value(write_variable) {
-                Some(value) => drop(headers.insert(name.clone(), value)),
+                Some(value) => headers.insert(name, value),
                 None => drop(headers.remove(name)),
             },
             Self::Add(name, template) => {
                 if let Some(value) = template.value(write_variable) {
-                    headers.append(name.clone(), value);
+                    headers.append(name, value);
                 }
             }
             Self::AddIfAbsent(name, template) => {
                 if !headers.contains_key(name)
                     && let Some(value) = template.value(write_variable)
                 {
-                    headers.insert(name.clone(), value);
+                    headers.insert(name, value);
                 }
             }
         }

@@ -351,8 +351,7 @@ pub(crate) fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 /// Whether two names are the same to a server that treats `_` as `-`.
-pub fn is_lookalike_of(name: &http::HeaderName, other: &http::HeaderName) -> bool {
-    let (name, other) = (name.as_str(), other.as_str());
+pub fn is_lookalike_of(name: &str, other: &str) -> bool {
     let plain = |byte| if byte == b'_' { b'-' } else { byte };
     name.len() == other.len() && name.bytes().map(plain).eq(other.bytes().map(plain))
 }

@@ -75,7 +75,7 @@ fn hash_policies_keep_their_order() {
         path: "/",
         query: "",
         method: "GET",
-        headers: &proxy_config::HeaderList::default(),
+        headers: &proxy_config::TextHeaders::default(),
         client: None,
     };
     let found = listener.router().unwrap().route(&request).unwrap();

@@ -108,7 +108,7 @@ fn routed(compiled: &Compiled, host: &str, path: &str) -> Option<String> {
         path,
         query: "",
         method: "GET",
-        headers: &proxy_config::HeaderList::default(),
+        headers: &proxy_config::TextHeaders::default(),
         client: None,
     };
     let found = listener.router()?.route(&request)?;

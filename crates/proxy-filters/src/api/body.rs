@@ -3,7 +3,7 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use super::reply::Reply;
 
@@ -34,5 +34,5 @@ pub struct BodyChunk {
     /// No chunk follows. Every complete body ends with such a chunk.
     pub is_last: bool,
     /// The trailers, on the last chunk.
-    pub trailers: Option<HeaderMap>,
+    pub trailers: Option<HeaderList>,
 }

@@ -7,7 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 
 use super::body::BodyFilter;
 use super::reply::Reply;
@@ -109,7 +110,7 @@ pub struct Response<'a> {
     /// A change is ignored there, and also to or from a status without a body (1xx, 204 and 304).
     pub status: StatusCode,
     /// The proxy sets `Content-Length` and `Transfer-Encoding` afterwards.
-    pub headers: &'a mut HeaderMap,
+    pub headers: &'a mut HeaderList,
     /// The endpoint that responded; `None` for a local reply.
     pub endpoint: Option<&'a str>,
     /// Whether a body or trailers may follow.

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode};
+use http_head::{HeaderList, Token};
 
 /// A complete response from a filter.
 #[derive(Debug, Clone)]
@@ -11,7 +12,7 @@ pub struct Reply {
     /// A final status. For a gRPC call it is mapped to a `grpc-status`.
     pub status: StatusCode,
     /// The proxy adds `x-request-id`, `date` and the length.
-    pub headers: HeaderMap,
+    pub headers: HeaderList,
     /// For a gRPC call, it becomes the `grpc-message`.
     pub body: Bytes,
     /// For a gRPC call, the status to send instead of the one that `status` maps to.
@@ -42,7 +43,7 @@ impl Reply {
     pub fn new(status: StatusCode) -> Box<Self> {
         Box::new(Self {
             status,
-            headers: HeaderMap::new(),
+            headers: HeaderList::new(),
             body: Bytes::new(),
             grpc_status: None,
             flag: None,
@@ -59,7 +60,7 @@ impl Reply {
     ) -> Box<Self> {
         let mut reply = Self::new(status);
         let plain_text = HeaderValue::from_static("text/plain; charset=utf-8");
-        reply.headers.insert(header::CONTENT_TYPE, plain_text);
+        reply.headers.insert(Token::ContentType, plain_text);
         reply.body = format!("{message}\n").into();
         reply.flag = Some(flag);
         reply.rule = rule.into();

@@ -4,7 +4,8 @@ use std::cell::RefMut;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use http::{HeaderMap, HeaderName, Method, Version};
+use http::{HeaderName, Method, Version};
+use http_head::HeaderList;
 use proxy_config::Conditions;
 use proxy_config::compiled::{ResourceName, Route};
 use tls::{Negotiated, PeerIdentity};
@@ -44,7 +45,7 @@ pub trait Request {
 
     /// The headers, without the forwarded headers that the listener removes. Use
     /// [`Request::client_ip`] and [`Request::scheme`] instead of parsing the others.
-    fn headers(&self) -> &HeaderMap;
+    fn headers(&self) -> &HeaderList;
 
     /// The peer's address, if it is appended to `X-Forwarded-For` only after the filters.
     fn unlisted_peer(&self) -> Option<&str> {
@@ -54,7 +55,7 @@ pub trait Request {
     /// The headers, for editing. The first call copies them. A header that is set here reaches the
     /// upstream even if the client lists it in `Connection`. Edits to `Host`, `X-Request-Id` and the
     /// framing have no effect.
-    fn headers_mut(&mut self) -> &mut HeaderMap;
+    fn headers_mut(&mut self) -> &mut HeaderList;
 
     /// Removes a header, and any that imitate it with `_` for `-`. Call this before setting a
     /// header that the upstream trusts. It copies nothing if there is no such header.

@@ -3,8 +3,9 @@
 //! A strong tag promises identical bytes (RFC 9110, 8.8.1), so `"v1"` becomes `W/"v1-skein"`. The
 //! suffix distinguishes it from an upstream's own weak tag, which must reach the upstream unchanged.
 
-use http::header::{AUTHORIZATION, ETAG, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{IF_MATCH, IF_NONE_MATCH, IF_RANGE};
+use http::{HeaderName, HeaderValue};
+use http_head::{HeaderList, Token, ValidValue, Value};
 
 use crate::api::request::Request;
 
@@ -12,15 +13,15 @@ const WEAK: &[u8] = b"W/";
 const SUFFIX: &[u8] = b"-skein";
 
 /// Gives a compressed response its tag.
-pub(super) fn mark(response: &mut HeaderMap) {
+pub(super) fn mark(response: &mut HeaderList) {
     choose(response, true, &[]);
 }
 
 /// Sets the tag of a response without content. A cache finds the response that a 304 refers to by
 /// its tag (RFC 9111, 4.3.4), so a form that the client has `validated` takes precedence.
-pub(super) fn choose(response: &mut HeaderMap, is_compressed: bool, validated: &[HeaderValue]) {
+pub(super) fn choose(response: &mut HeaderList, is_compressed: bool, validated: &[HeaderValue]) {
     let Some(etag) = response
-        .get_mut(ETAG)
+        .get(Token::Etag)
         .filter(|it| !it.as_bytes().starts_with(WEAK))
     else {
         return;
@@ -35,15 +36,21 @@ pub(super) fn choose(response: &mut HeaderMap, is_compressed: bool, validated: &
         true => [&marked, &weak, strong],
         false => [strong, &marked, &weak],
     };
-    let is_validated = |form: &&[u8]| validated.iter().flat_map(tags).any(|tag| tag == *form);
+    let is_validated = |form: &&[u8]| {
+        validated
+            .iter()
+            .flat_map(|it| tags(it.as_value()))
+            .any(|tag| tag == *form)
+    };
     let form = forms.into_iter().find(is_validated).unwrap_or(forms[0]);
-    *etag = HeaderValue::from_bytes(form).expect("made of a header value");
+    let form = HeaderValue::from_bytes(form).expect("made of a header value");
+    response.insert(Token::Etag, form);
 }
 
 /// Whether the client signs its preconditions, as S3 clients do (AWS Signature Version 4). Restoring
 /// a tag would invalidate the signature, so such a client must get the upstream's own.
 pub(super) fn signs_preconditions(request: &dyn Request) -> bool {
-    let authorization = request.headers().get(AUTHORIZATION);
+    let authorization = request.headers().get(Token::Authorization);
     let mut parameters = request.query().split(['?', '&']);
     authorization.is_some_and(|value| value.as_bytes().starts_with(b"AWS4-"))
         || parameters.any(|it| it.starts_with("X-Amz-SignedHeaders=") && it.contains("if-"))
@@ -58,10 +65,10 @@ pub(super) fn restore_preconditions(request: &mut dyn Request) {
     if has_marked(request.headers(), &IF_RANGE) {
         // Some upstreams ignore `If-Range`.
         request.headers_mut().remove(IF_RANGE);
-        request.headers_mut().remove(RANGE);
+        request.headers_mut().remove(Token::Range);
     }
     restore(request, IF_NONE_MATCH);
-    if !request.headers().contains_key(RANGE) {
+    if !request.headers().contains_key(Token::Range) {
         restore(request, IF_MATCH);
     }
 }
@@ -70,7 +77,7 @@ fn restore(request: &mut dyn Request, name: HeaderName) {
     if !has_marked(request.headers(), &name) {
         return;
     }
-    let sent = request.headers().get_all(&name).into_iter().flat_map(tags);
+    let sent = request.headers().get_all(&name).flat_map(tags);
     let mut restored: Vec<_> = sent
         .map(|tag| unmark(tag).unwrap_or_else(|| tag.to_vec()))
         .collect();
@@ -80,10 +87,9 @@ fn restore(request: &mut dyn Request, name: HeaderName) {
     request.headers_mut().insert(name, list);
 }
 
-fn has_marked(request: &HeaderMap, name: &HeaderName) -> bool {
+fn has_marked(request: &HeaderList, name: &HeaderName) -> bool {
     request
         .get_all(name)
-        .into_iter()
         .flat_map(tags)
         .any(|tag| unmark(tag).is_some())
 }
@@ -100,7 +106,7 @@ fn split_quote(tag: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// The tags in a list. A tag may contain commas.
-fn tags(list: &HeaderValue) -> impl Iterator<Item = &[u8]> {
+fn tags(list: Value<'_>) -> impl Iterator<Item = &[u8]> {
     let mut is_quoted = false;
     let items = list.as_bytes().split(move |byte| {
         is_quoted ^= *byte == b'"';
@@ -119,7 +125,7 @@ mod tests {
 
     const MARKED: &str = r#"W/"v1-skein""#;
 
-    fn forwarded(headers: &[(&str, &str)]) -> HeaderMap {
+    fn forwarded(headers: &[(&str, &str)]) -> HeaderList {
         let mut request = TestRequest::new(Method::GET, "/", headers);
         restore_preconditions(&mut request);
         request.headers
@@ -133,7 +139,7 @@ mod tests {
             (r#""v1-skein""#, r#""v1""#),
             ("*", "*"),
         ] {
-            assert_eq!(forwarded(&[("if-match", sent)])[IF_MATCH], expected);
+            assert_eq!(&forwarded(&[("if-match", sent)])[IF_MATCH], expected);
         }
     }
 
@@ -141,7 +147,7 @@ mod tests {
     fn the_tag_of_a_compressed_response_never_selects_a_range() {
         let range = ("range", "bytes=100-");
         assert!(forwarded(&[range, ("if-range", MARKED)]).is_empty());
-        assert_eq!(forwarded(&[range, ("if-match", MARKED)])[IF_MATCH], MARKED);
+        assert_eq!(&forwarded(&[range, ("if-match", MARKED)])[IF_MATCH], MARKED);
         assert_eq!(forwarded(&[range, ("if-range", "\"v1\"")]).len(), 2);
     }
 
@@ -155,19 +161,19 @@ mod tests {
             let headers = [("authorization", authorization), ("if-match", MARKED)];
             let mut request = TestRequest::new(Method::GET, target, &headers);
             restore_preconditions(&mut request);
-            assert_eq!(request.headers[IF_MATCH] == MARKED, is_kept, "{target}");
+            assert_eq!(&request.headers[IF_MATCH] == MARKED, is_kept, "{target}");
         }
     }
 
     proptest! {
         #[test]
         fn the_upstream_gets_its_own_tag_back(tag in r#"(W/)?("[a, W/-]{0,6}"|[a-f]{1,4})"#) {
-            let mut response: HeaderMap = [(ETAG, tag.parse().unwrap())].into_iter().collect();
+            let mut response: HeaderList = [(Token::Etag, tag.parse::<HeaderValue>().unwrap())].into_iter().collect();
             mark(&mut response);
-            let sent = response[ETAG].to_str().unwrap();
+            let sent = &response[Token::Etag];
             prop_assert!(sent.starts_with("W/"));
             for name in ["if-match", "if-none-match"] {
-                prop_assert_eq!(&forwarded(&[(name, sent)])[name], &tag);
+                prop_assert_eq!(&&forwarded(&[(name, sent)])[name], &tag);
             }
         }
     }

@@ -1,9 +1,8 @@
 //! Which responses may be compressed, and how their headers change.
 
-use http::header::{
-    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE,
-};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::header::{CACHE_CONTROL, CONTENT_ENCODING};
+use http::{HeaderName, HeaderValue, StatusCode};
+use http_head::{HeaderList, Token, Value};
 use proxy_config::filter::compress::{Compress, Encoding};
 
 use super::etag;
@@ -26,7 +25,7 @@ pub(super) fn is_compressible(settings: &Compress, response: &Response<'_>) -> b
     }
     // A 304 rarely repeats the type and length. Assume that they qualify.
     let is_not_modified = status == StatusCode::NOT_MODIFIED;
-    let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    let content_type = headers.get(Token::ContentType).map(Value::as_bytes);
     let has_suitable_type = content_type.map_or(is_not_modified, |content_type| {
         // gRPC-Web, like gRPC, compresses each message itself.
         settings.compresses_type(content_type) && !content_type.starts_with(b"application/grpc")
@@ -40,32 +39,38 @@ pub(super) fn is_compressible(settings: &Compress, response: &Response<'_>) -> b
 
 /// Whether the body is a byte range, whose offsets refer to the uncompressed representation.
 pub(super) fn is_partial(response: &Response<'_>) -> bool {
-    response.status == StatusCode::PARTIAL_CONTENT || response.headers.contains_key(CONTENT_RANGE)
+    response.status == StatusCode::PARTIAL_CONTENT
+        || response.headers.contains_key(Token::ContentRange)
 }
 
 /// RFC 9111, 5.2.1.6 and 5.2.2.6.
-pub(super) fn forbids_transform(headers: &HeaderMap) -> bool {
+pub(super) fn forbids_transform(headers: &HeaderList) -> bool {
     list_items(headers, &CACHE_CONTROL).any(|it| it.eq_ignore_ascii_case(b"no-transform"))
 }
 
 /// Sets `Content-Encoding`, and removes what holds only for the uncompressed bytes.
-pub(super) fn mark_encoded(headers: &mut HeaderMap, encoding: Encoding) {
+pub(super) fn mark_encoded(headers: &mut HeaderList, encoding: Encoding) {
     headers.insert(
-        CONTENT_ENCODING,
+        Token::ContentEncoding,
         HeaderValue::from_static(encoding.as_str()),
     );
-    headers.remove(CONTENT_LENGTH);
-    headers.remove(ACCEPT_RANGES);
+    headers.remove(Token::ContentLength);
+    headers.remove(Token::AcceptRanges);
     remove_digests(headers);
     etag::mark(headers);
 }
 
-pub(super) fn remove_digests(fields: &mut HeaderMap) {
+pub(super) fn remove_digests(fields: &mut HeaderList) {
     for name in &DIGESTS {
         fields.remove(name);
     }
 }
 
-fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+fn content_length(headers: &HeaderList) -> Option<u64> {
+    headers
+        .get(Token::ContentLength)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }

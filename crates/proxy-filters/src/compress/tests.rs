@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io::Read;
 use std::task::{Context, Poll, Waker};
 
-use http::HeaderMap;
+use http_head::HeaderList;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -33,7 +33,7 @@ fn get(headers: Headers<'_>) -> TestRequest {
 
 /// What the filter made of a response head.
 struct Filtered {
-    headers: HeaderMap,
+    headers: HeaderList,
     body: Option<Box<dyn BodyFilter>>,
 }
 
@@ -147,7 +147,8 @@ fn an_uncompressed_variant_gains_only_vary() {
     ] {
         let mut filtered = respond(&*filter, &get(request), status, head);
         assert!(filtered.body.is_none(), "{request:?} {head:?}");
-        assert_eq!(filtered.headers.remove("vary").unwrap(), "Accept-Encoding");
+        assert_eq!(&filtered.headers["vary"], "Accept-Encoding");
+        filtered.headers.remove("vary");
         assert_eq!(filtered.headers, get(head).headers);
     }
 }
@@ -159,8 +160,8 @@ fn head_and_304_have_the_vary_and_etag_of_the_compressed_response() {
     for (request, status, head) in [(head, 200, &[JSON, ETAG][..]), (validation, 304, &[ETAG])] {
         let Filtered { headers, body } = respond(&*filter(""), &request, status, head);
         assert!(body.is_none() && !headers.contains_key("content-encoding"));
-        assert_eq!(headers["vary"], "Accept-Encoding");
-        assert_eq!(headers["etag"], "W/\"v1-skein\"");
+        assert_eq!(&headers["vary"], "Accept-Encoding");
+        assert_eq!(&headers["etag"], "W/\"v1-skein\"");
     }
 }
 
@@ -170,7 +171,7 @@ fn a_304_has_the_tag_that_the_client_stored() {
         for encoding in ["gzip", "identity"] {
             let request = get(&[("accept-encoding", encoding), ("if-none-match", tag)]);
             assert_eq!(
-                respond(&*filter(""), &request, 304, &[ETAG]).headers["etag"],
+                &respond(&*filter(""), &request, 304, &[ETAG]).headers["etag"],
                 tag
             );
         }

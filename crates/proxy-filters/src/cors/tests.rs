@@ -1,5 +1,8 @@
 //! Tests of the policy's decisions. `proxy-server` tests the filter with real requests.
 
+use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, VARY};
+use http_head::Token;
+
 use super::*;
 use crate::testing::{TestRequest, compile_filter, resolve, worker_without_clusters};
 
@@ -21,10 +24,10 @@ async fn preflight(filter: &dyn Filter, method: &str, more: &[(&str, &str)]) -> 
 }
 
 /// The response headers for a request with these `Origin` lines.
-fn response_headers(filter: &dyn Filter, origins: &[&str]) -> HeaderMap {
+fn response_headers(filter: &dyn Filter, origins: &[&str]) -> HeaderList {
     let lines: Vec<_> = origins.iter().map(|origin| ("origin", *origin)).collect();
     let request = TestRequest::new(Method::GET, "/", &lines);
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderList::new();
     let mut response = Response {
         status: StatusCode::OK,
         headers: &mut headers,
@@ -43,8 +46,8 @@ async fn a_preflight_is_checked_against_each_list() {
     let asking = |names| [("access-control-request-headers", names)];
     let allowed = preflight(&*filter, "PUT", &asking("x-b, X-A")).await;
     assert_eq!(allowed.status, 200);
-    assert_eq!(allowed.headers[ACCESS_CONTROL_ALLOW_METHODS], "PUT");
-    assert_eq!(allowed.headers[ACCESS_CONTROL_ALLOW_HEADERS], "x-b, X-A");
+    assert_eq!(&allowed.headers[ACCESS_CONTROL_ALLOW_METHODS], "PUT");
+    assert_eq!(&allowed.headers[ACCESS_CONTROL_ALLOW_HEADERS], "x-b, X-A");
     for (method, more, rule) in [
         ("DELETE", asking("x-a"), "method not allowed"),
         ("PUT", asking("x-a,x-c"), "header not allowed"),
@@ -57,7 +60,7 @@ async fn a_preflight_is_checked_against_each_list() {
     ] {
         let denied = preflight(&*filter, method, &more).await;
         assert_eq!((denied.status.as_u16(), &*denied.rule), (403, rule));
-        assert!(!denied.headers.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN));
+        assert!(!denied.headers.contains_key(Token::AccessControlAllowOrigin));
     }
 }
 
@@ -72,12 +75,12 @@ async fn a_preflight_with_credentials_gets_no_wildcard() {
         (REQUEST_PRIVATE_NETWORK, "true"),
     ];
     let headers = preflight(&*filter, "PURGE", &more).await.headers;
-    assert_eq!(headers[ACCESS_CONTROL_ALLOW_ORIGIN], APP);
-    assert_eq!(headers[ACCESS_CONTROL_ALLOW_METHODS], "PURGE");
-    assert_eq!(headers[ACCESS_CONTROL_ALLOW_HEADERS], "authorization");
-    assert_eq!(headers[ACCESS_CONTROL_ALLOW_CREDENTIALS], "true");
-    assert_eq!(headers[ALLOW_PRIVATE_NETWORK], "true");
-    assert_eq!(headers[ACCESS_CONTROL_MAX_AGE], "7200");
+    assert_eq!(&headers[ACCESS_CONTROL_ALLOW_ORIGIN], APP);
+    assert_eq!(&headers[ACCESS_CONTROL_ALLOW_METHODS], "PURGE");
+    assert_eq!(&headers[ACCESS_CONTROL_ALLOW_HEADERS], "authorization");
+    assert_eq!(&headers[ACCESS_CONTROL_ALLOW_CREDENTIALS], "true");
+    assert_eq!(&headers[ALLOW_PRIVATE_NETWORK], "true");
+    assert_eq!(&headers[ACCESS_CONTROL_MAX_AGE], "7200");
 }
 
 #[test]
@@ -100,12 +103,12 @@ fn only_an_allowed_origin_is_returned() {
         (local, &["http://localhost:3000.other.test"], None),
     ] {
         let headers = response_headers(&*filter(settings), origins);
-        let allowed = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN);
+        let allowed = headers.get(Token::AccessControlAllowOrigin);
         assert_eq!(
             allowed.map(|it| it.to_str().unwrap()),
             expected,
             "{settings}"
         );
-        assert_eq!(headers[VARY], "Origin");
+        assert_eq!(&headers[VARY], "Origin");
     }
 }

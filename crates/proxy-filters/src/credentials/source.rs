@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
-use http::header::COOKIE;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::HeaderValue;
+use http_head::{HeaderList, Token};
 use proxy_config::filter::credentials::Source;
+use proxy_config::is_lookalike_of;
 
 use crate::api::request::{InvalidEdit, Request, RequestEdit};
 
@@ -19,7 +20,8 @@ pub(super) fn find<'r>(source: &Source, request: &'r dyn Request) -> Found<'r> {
     match source {
         Source::Header { name, prefix } => {
             let headers = request.headers().iter();
-            let values = headers.filter(|(other, _)| is_same_header(other, name));
+            let values =
+                headers.filter(|(other, _)| is_lookalike_of(other.as_str(), name.as_str()));
             only_value(values.map(|(_, value)| {
                 strip_prefix(value.as_bytes(), prefix)
                     .unwrap_or_default()
@@ -54,8 +56,8 @@ pub(super) fn remove(source: &Source, request: &mut dyn Request) -> Result<(), I
             let others = others.collect::<Vec<_>>().join(&b"; "[..]);
             let others = HeaderValue::from_bytes(&others).map_err(|_| InvalidEdit)?;
             match others.is_empty() {
-                true => request.headers_mut().remove(COOKIE),
-                false => request.headers_mut().insert(COOKIE, others),
+                true => drop(request.headers_mut().remove(Token::Cookie)),
+                false => request.headers_mut().insert(Token::Cookie, others),
             };
         }
     }
@@ -81,14 +83,6 @@ fn only_value<'r>(mut values: impl Iterator<Item = Cow<'r, [u8]>>) -> Found<'r> 
         true => Ok(Some(first).filter(|value| !value.is_empty())),
         false => Err(Conflict),
     }
-}
-
-/// CGI and WSGI servers do not distinguish `_` from `-` in header names.
-fn is_same_header(name: &HeaderName, other: &HeaderName) -> bool {
-    let (name, other) = (name.as_str(), other.as_str());
-    let plain = |byte| if byte == b'_' { b'-' } else { byte };
-    name.len() == other.len()
-        && (name == other || name.bytes().map(plain).eq(other.bytes().map(plain)))
 }
 
 /// A space at the end of `prefix` matches any whitespace, as it does for many upstreams.
@@ -118,8 +112,8 @@ fn without_parameter(query: &str, name: &str) -> String {
     }
 }
 
-pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
-    let lines = headers.get_all(COOKIE).into_iter();
+pub(crate) fn cookies(headers: &HeaderList) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all(Token::Cookie);
     let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     cookies
         .map(<[u8]>::trim_ascii)
@@ -137,6 +131,8 @@ pub(crate) fn cookie_value<'c>(cookie: &'c [u8], name: &str) -> Option<&'c [u8]>
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderName;
+
     use http::Method;
 
     use super::*;
@@ -220,7 +216,7 @@ mod tests {
         let mut request = TestRequest::new(Method::GET, "/", &cookies);
         remove(&source, &mut request).unwrap();
         assert_eq!(
-            request.headers.get_all(COOKIE).iter().collect::<Vec<_>>(),
+            request.headers.get_all(Token::Cookie).collect::<Vec<_>>(),
             ["ids=1; ID=2"]
         );
 

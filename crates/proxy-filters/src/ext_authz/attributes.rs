@@ -1,11 +1,13 @@
 //! What an authorization service learns about a request, in either protocol.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderValue, header};
+use http_head::{HeaderList, Name};
 use proxy_config::compiled::{ORIGIN_HEADERS, resembles};
 use proxy_config::filter::ext_authz::{BodySettings, ExtAuthz, Protocol, is_connection_header};
 
 use crate::api::request::Request;
+use crate::headers::list_items;
 
 const REQUEST_ID: &str = "x-request-id";
 /// Whether the check has only the start of the body, under Envoy's name.
@@ -19,7 +21,7 @@ pub(super) struct Attributes<'a> {
     /// with a spelling that selects the same route.
     pub(super) target: String,
     /// Without `Host`.
-    pub(super) headers: HeaderMap,
+    pub(super) headers: HeaderList,
     /// Empty unless the filter is configured to send it.
     pub(super) body: Bytes,
 }
@@ -57,16 +59,16 @@ impl<'a> Attributes<'a> {
     }
 }
 
-fn selected_headers(request: &dyn Request, settings: &ExtAuthz) -> HeaderMap {
+fn selected_headers(request: &dyn Request, settings: &ExtAuthz) -> HeaderList {
     let received = request.headers();
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderList::new();
     for (name, value) in received {
         if settings.request_headers.matches(name.as_str())
             && name != header::HOST
             && !could_mislead(name.as_str(), request, settings)
             && !is_named_by_connection(received, name)
         {
-            headers.append(name, value.clone());
+            headers.append(name, value);
         }
     }
     headers
@@ -82,17 +84,9 @@ fn could_mislead(name: &str, request: &dyn Request, settings: &ExtAuthz) -> bool
     name != *own || !(is_proxied || settings.request_headers.names(name))
 }
 
-/// The upstream never receives such a header, so it must not influence the decision.
-fn is_named_by_connection(headers: &HeaderMap, name: &HeaderName) -> bool {
-    let values = headers.get_all(header::CONNECTION).into_iter();
-    let mut tokens = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    tokens.any(|token| token.trim_ascii().eq_ignore_ascii_case(name.as_ref()))
-        && !is_connection_header(name.as_str())
-}
-
 /// Sets the headers that a service decides by. Even a trusted proxy may pass on a client's values.
 fn describe_request(
-    headers: &mut HeaderMap,
+    headers: &mut HeaderList,
     request: &dyn Request,
     target: &str,
     settings: &ExtAuthz,
@@ -126,10 +120,10 @@ fn describe_request(
     }
 }
 
-fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
+fn set(headers: &mut HeaderList, name: &'static str, value: &str) {
     match HeaderValue::from_str(value) {
         Ok(value) => headers.insert(name, value),
-        Err(_) => headers.remove(name),
+        Err(_) => drop(headers.remove(name)),
     };
 }
 
@@ -141,4 +135,10 @@ fn body_prefix(request: &dyn Request, limits: BodySettings) -> (Bytes, bool) {
     let length = prefix.data.len().min(limits.bytes_max);
     let is_partial = !prefix.is_last || length < prefix.data.len();
     (prefix.data.slice(..length), is_partial)
+}
+
+/// Such a header does not reach the upstream, so the service must not rely on it.
+fn is_named_by_connection(headers: &HeaderList, name: Name<'_>) -> bool {
+    list_items(headers, &header::CONNECTION).any(|item| name == item)
+        && !is_connection_header(name.as_str())
 }

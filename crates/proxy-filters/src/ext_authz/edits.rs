@@ -1,6 +1,7 @@
 //! The changes that an authorization service makes to a request and its response.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue, header};
+use http_head::HeaderList;
 use proxy_config::filter::ext_authz::is_connection_header;
 
 use super::query::QueryEdits;
@@ -37,7 +38,7 @@ pub(super) enum Action {
 
 impl HeaderEdit {
     /// Does nothing if the header describes the connection or the framing.
-    pub(super) fn apply(self, headers: &mut HeaderMap) {
+    pub(super) fn apply(self, headers: &mut HeaderList) {
         if is_connection_header(self.name.as_str()) {
             return;
         }

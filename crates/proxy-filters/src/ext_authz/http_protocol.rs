@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use http_head::{HeaderList, Token, Value};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use proxy_client::Response;
 use proxy_config::filter::ext_authz::{ExtAuthz, HttpProtocol, Service, is_connection_header};
@@ -43,17 +44,16 @@ pub(super) fn encode(
     if keeps_host && request.host().parse::<Authority>().is_ok() {
         call = call.header(header::HOST, request.host());
     }
-    for (name, value) in &attributes.headers {
+    let mut headers = attributes.headers;
+    join_cookies(&mut headers);
+    for (name, value) in &headers {
         let is_misplaced = protocol.is_forward_auth && is_about_resource(name.as_str());
         if !is_connection_header(name.as_str()) && !is_misplaced {
-            call = call.header(name, value);
+            call = call.header(name.to_http(), value.to_http());
         }
     }
-    let mut call = call
-        .body(attributes.body)
-        .map_err(|error| Failure::invalid(format!("cannot build the check: {error}")))?;
-    join_cookies(call.headers_mut());
-    Ok(call)
+    call.body(attributes.body)
+        .map_err(|error| Failure::invalid(format!("cannot build the check: {error}")))
 }
 
 fn check_target(protocol: &HttpProtocol, target: &str) -> String {
@@ -76,13 +76,13 @@ fn is_about_resource(name: &str) -> bool {
 }
 
 /// An HTTP/2 client may split its cookies, but HTTP/1.1 has one header for them (RFC 9113, 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    let cookies = headers.get_all(header::COOKIE).into_iter();
-    let cookies: Vec<_> = cookies.map(HeaderValue::as_bytes).collect();
+fn join_cookies(headers: &mut HeaderList) {
+    let cookies = headers.get_all(Token::Cookie);
+    let cookies: Vec<_> = cookies.map(Value::as_bytes).collect();
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
-        headers.insert(header::COOKIE, joined);
+        headers.insert(Token::Cookie, joined);
     }
 }
 
@@ -100,7 +100,7 @@ pub(super) fn decode(
         let cause = format!("the service responded with status {}", status.as_u16());
         return Err(Failure::unavailable(cause));
     }
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderList::new();
     for (name, value) in &response.headers {
         if protocol.client_headers_on_denial.matches(name.as_str()) && name != HEADERS_TO_REMOVE {
             headers.append(name, value.clone());

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{StatusCode, header};
+use http_head::HeaderList;
 use proxy_config::filter::ext_authz::is_connection_header;
 
 use super::edits::{HeaderEdit, RequestEdits};
@@ -66,19 +67,17 @@ impl Failure {
 }
 
 /// The reply that relays a service's denial to the client.
-pub(super) fn denial(status: StatusCode, headers: &HeaderMap, body: Bytes) -> Box<Reply> {
+pub(super) fn denial(status: StatusCode, headers: &HeaderList, body: Bytes) -> Box<Reply> {
     let mut reply = Reply::new(status);
     for (name, value) in headers {
         // The proxy adds its own date and request id.
         let is_own = matches!(name.as_str(), "date" | "x-request-id");
         if !is_own && !is_connection_header(name.as_str()) {
-            reply.headers.append(name, value.clone());
+            reply.headers.append(name, value);
         }
     }
-    if !body.is_empty() {
-        let plain_text = HeaderValue::from_static("text/plain");
-        let content_type = reply.headers.entry(header::CONTENT_TYPE);
-        content_type.or_insert(plain_text);
+    if !body.is_empty() && !reply.headers.contains_key(header::CONTENT_TYPE) {
+        reply.headers.append(header::CONTENT_TYPE, "text/plain");
     }
     reply.body = body;
     // A redirect or a success maps to no gRPC status that reports a denial.

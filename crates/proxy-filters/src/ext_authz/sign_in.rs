@@ -1,6 +1,7 @@
 //! Redirects a browser to the sign-in page, with the page to return to.
 
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderValue, Method, StatusCode};
+use http_head::{HeaderList, Token};
 use proxy_config::filter::ext_authz::SignIn;
 
 use super::query::escape_value;
@@ -12,7 +13,7 @@ use crate::api::request::Request;
 pub(super) fn redirect(
     page: &SignIn,
     request: &dyn Request,
-    denial: &HeaderMap,
+    denial: &HeaderList,
 ) -> Option<Box<Reply>> {
     let mode = request.headers().get("sec-fetch-mode");
     let is_navigation = mode.is_some_and(|mode| mode == "navigate");
@@ -28,11 +29,11 @@ pub(super) fn redirect(
     let location = format!("{}{}", page.location_prefix, escape_value(&back));
     let mut reply = Reply::new(StatusCode::FOUND);
     let headers = &mut reply.headers;
-    headers.insert(header::LOCATION, location.try_into().ok()?);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(Token::Location, HeaderValue::try_from(location).ok()?);
+    headers.insert(Token::CacheControl, HeaderValue::from_static("no-store"));
     // The service may be clearing an expired session.
-    for cookie in denial.get_all(header::SET_COOKIE) {
-        headers.append(header::SET_COOKIE, cookie.clone());
+    for cookie in denial.get_all(Token::SetCookie) {
+        headers.append(Token::SetCookie, cookie);
     }
     reply.flag = Some(Flag::DeniedExternally);
     reply.rule = "denied with status 401, and redirected to sign_in".into();

@@ -9,7 +9,8 @@ use envoy_types::pb::envoy::service::auth::v3::{
 use envoy_types::pb::envoy::r#type::v3::HttpStatus;
 use envoy_types::pb::google::protobuf::BoolValue;
 use envoy_types::pb::google::rpc::Status;
-use http::{HeaderMap, Method};
+use http::Method;
+use http_head::HeaderList;
 use proptest::prelude::*;
 use prost::Message as _;
 use tls::PeerIdentity;
@@ -27,7 +28,7 @@ struct Checked {
     call: Option<http::Request<Bytes>>,
     reply: Option<Box<Reply>>,
     /// The headers of a response that had only `have: upstream`.
-    response: HeaderMap,
+    response: HeaderList,
     /// The `result` that was counted.
     result: &'static str,
 }
@@ -97,24 +98,29 @@ fn post(body: &'static [u8], is_last: bool) -> TestRequest {
     }
 }
 
-fn header_map(headers: &[(&str, &str)]) -> HeaderMap {
-    let parse = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+fn header_map(headers: &[(&str, &str)]) -> HeaderList {
+    let parse = |(name, value): &(&str, &str)| {
+        (
+            name.parse::<HeaderName>().unwrap(),
+            value.parse::<HeaderValue>().unwrap(),
+        )
+    };
     headers.iter().map(parse).collect()
 }
 
 fn http_response(status: u16, headers: &[(&str, &str)]) -> CallResult {
     Ok(proxy_client::Response {
         status: status.try_into().unwrap(),
-        headers: header_map(headers),
+        headers: header_map(headers).to_http().unwrap(),
         body: "page".into(),
-        trailers: HeaderMap::new(),
+        trailers: http::HeaderMap::new(),
     })
 }
 
 fn grpc_body(body: impl Into<Bytes>) -> CallResult {
     Ok(proxy_client::Response {
         body: body.into(),
-        trailers: header_map(&[("grpc-status", "0")]),
+        trailers: header_map(&[("grpc-status", "0")]).to_http().unwrap(),
         ..Default::default()
     })
 }
@@ -199,7 +205,7 @@ async fn an_http_check_has_the_selected_headers_and_trustworthy_ones() {
         ("x-request-id", "request-1"),
         ("a", "b"),
     ]);
-    assert_eq!(*call.headers(), expected);
+    assert_eq!(*call.headers(), expected.to_http().unwrap());
 }
 
 #[tokio::test]
@@ -232,12 +238,12 @@ async fn forward_auth_gets_a_fixed_url_and_any_2xx_allows() {
             ("x-original-url", "http://example.com/a?b=1"),
             ("x-real-ip", "192.0.2.1"),
         ] {
-            assert_eq!(call.headers()[name], value);
+            assert_eq!(&call.headers()[name], value);
         }
         assert!(!call.headers().contains_key("if-match"));
         let forwarded = [&sent[..3], &sent[4..], &approval[..1]].concat();
         assert_eq!(checked.request.headers, header_map(&forwarded));
-        assert_eq!(checked.response.get_all("set-cookie").iter().count(), 2);
+        assert_eq!(checked.response.get_all("set-cookie").count(), 2);
     }
 }
 
@@ -247,8 +253,8 @@ async fn a_listed_address_header_passes_but_a_listed_url_header_is_replaced() {
     let settings = "request_headers: [x-real-ip, x-original-uri]";
     let checked = check(settings, request, http_response(200, &[])).await;
     let call = checked.call.unwrap();
-    assert_eq!(call.headers()["x-real-ip"], "192.0.2.9");
-    assert_eq!(call.headers()["x-original-uri"], "/a?b=1");
+    assert_eq!(&call.headers()["x-real-ip"], "192.0.2.9");
+    assert_eq!(&call.headers()["x-original-uri"], "/a?b=1");
 }
 
 #[tokio::test]
@@ -293,7 +299,7 @@ async fn a_401_redirects_a_browser_to_the_sign_in_page() {
         assert_eq!(reply.status, location.map_or(status, |_| 302));
         let found = reply.headers.get("location");
         assert_eq!(found.map(|it| it.to_str().unwrap()), location);
-        assert_eq!(reply.headers["set-cookie"], "a=");
+        assert_eq!(&reply.headers["set-cookie"], "a=");
     }
 }
 
@@ -411,7 +417,7 @@ async fn a_body_is_sent_whole_or_in_part_or_rejected() {
         };
         let call = checked.call.unwrap();
         assert_eq!(call.body(), "1234");
-        assert_eq!(call.headers()["x-envoy-auth-partial-body"], is_partial);
+        assert_eq!(&call.headers()["x-envoy-auth-partial-body"], is_partial);
     }
 }
 
@@ -444,7 +450,7 @@ async fn a_grpc_check_describes_the_client_and_the_request() {
         ("x-b", "caf!"),
         ("x-forwarded-for", "192.0.2.1"),
     ] {
-        assert_eq!(http.headers[name], value);
+        assert_eq!(&http.headers[name], value);
     }
     assert!(http.headers["x-forwarded-client-cert"].starts_with("Hash=00"));
 
@@ -487,7 +493,7 @@ async fn a_grpc_approval_follows_its_append_actions() {
             (&checked.request.headers, in_request),
             (&checked.response, in_response),
         ] {
-            let values: Vec<_> = headers.get_all("have").iter().collect();
+            let values: Vec<_> = headers.get_all("have").collect();
             assert_eq!(
                 values,
                 expected.split(' ').collect::<Vec<_>>(),

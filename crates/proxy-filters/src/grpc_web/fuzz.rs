@@ -1,7 +1,8 @@
 //! The fuzz target for both bodies of a gRPC-Web call.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
+use http_head::HeaderList;
 
 use super::media_type::{Format, MediaType};
 use super::request_body::TextDecoder;
@@ -41,8 +42,8 @@ pub(super) fn decode(text: &[u8], size: usize) -> Option<Vec<u8>> {
 
 /// Encodes a successful response that arrives in chunks of `size` bytes.
 pub(super) fn encode(format: Format, body: &[u8], size: usize) -> Option<Vec<u8>> {
-    let mut trailers = HeaderMap::new();
-    trailers.insert("grpc-status", 0.into());
+    let mut trailers = HeaderList::new();
+    trailers.insert("grpc-status", "0");
     let chunks = body.chunks(size).map(|data| BodyChunk {
         data: Bytes::copy_from_slice(data),
         ..BodyChunk::default()

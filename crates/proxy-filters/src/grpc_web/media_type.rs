@@ -1,7 +1,7 @@
 //! The media types of gRPC and gRPC-Web.
 
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
+use http_head::{HeaderList, Token};
 
 const DEFAULT_CODEC: &[u8] = b"+proto";
 
@@ -32,8 +32,8 @@ pub(super) struct MediaType<'a> {
 }
 
 impl<'a> MediaType<'a> {
-    pub(super) fn of(headers: &'a HeaderMap) -> Option<Self> {
-        Self::parse(headers.get(CONTENT_TYPE)?.as_bytes())
+    pub(super) fn of(headers: &'a HeaderList) -> Option<Self> {
+        Self::parse(headers.get(Token::ContentType)?.as_bytes())
     }
 
     pub(super) fn parse(value: &'a [u8]) -> Option<Self> {

@@ -4,7 +4,8 @@ use std::task::{Context, Poll};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 
 use super::media_type::Format;
 use crate::api::body::{BodyChunk, BodyFilter};
@@ -64,7 +65,7 @@ impl BodyFilter for ResponseEncoder {
     }
 }
 
-fn trailers_frame(trailers: &HeaderMap) -> Vec<u8> {
+fn trailers_frame(trailers: &HeaderList) -> Vec<u8> {
     let mut fields = Vec::new();
     for (name, value) in trailers {
         for part in [name.as_str().as_bytes(), b":", value.as_bytes(), b"\r\n"] {

@@ -1,7 +1,7 @@
 //! The cookies of one filter: the numbered parts of a session, and those that mark a browser.
 
 use http::HeaderValue;
-use http::header::COOKIE;
+use http_head::Token;
 
 use super::sealed::{digest, random_text};
 use crate::api::request::Request;
@@ -92,8 +92,8 @@ impl Cookies {
             cookies(request.headers()).filter(|it| !it.starts_with(self.prefix.as_bytes()));
         let others = others.collect::<Vec<_>>().join(&b"; "[..]);
         match HeaderValue::from_bytes(&others) {
-            Ok(others) if !others.is_empty() => request.headers_mut().insert(COOKIE, others),
-            _ => request.headers_mut().remove(COOKIE),
+            Ok(others) if !others.is_empty() => request.headers_mut().insert(Token::Cookie, others),
+            _ => drop(request.headers_mut().remove(Token::Cookie)),
         };
     }
 

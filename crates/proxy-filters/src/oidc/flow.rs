@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use http::{HeaderValue, Method, StatusCode, header};
+use http_head::Token;
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use subtle::ConstantTimeEq;
 
@@ -224,7 +225,7 @@ fn redirect(url: &str, rule: String) -> Box<Reply> {
     let url = HeaderValue::try_from(utf8_percent_encode(url, CONTROLS).to_string());
     reply
         .headers
-        .insert(header::LOCATION, url.expect("it is printable ASCII"));
+        .insert(Token::Location, url.expect("it is printable ASCII"));
     reply.rule = rule.into();
     reply
 }
@@ -234,7 +235,7 @@ fn with_cookies(
     cookies: impl IntoIterator<Item = HeaderValue>,
 ) -> Box<Reply> {
     for cookie in cookies {
-        reply.headers.append(header::SET_COOKIE, cookie);
+        reply.headers.append(Token::SetCookie, cookie);
     }
     reply
 }

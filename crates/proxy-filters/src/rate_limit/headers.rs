@@ -1,6 +1,7 @@
 //! The `RateLimit-*` response headers.
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue};
+use http_head::HeaderList;
 use proxy_config::filter::rate_limit::RequestRate;
 
 use super::bucket::{Exceeded, Nanos, Rate, SECOND};
@@ -40,7 +41,7 @@ impl RateHeaders {
 
     /// Describes a bucket by its debt or its rejection, unless the upstream or another filter has
     /// reported a limit that is at least as close.
-    pub(super) fn write(&self, bucket: Result<Nanos, Exceeded>, headers: &mut HeaderMap) {
+    pub(super) fn write(&self, bucket: Result<Nanos, Exceeded>, headers: &mut HeaderList) {
         let (remaining, reset) = match bucket {
             Ok(debt) => (
                 self.rate.capacity.saturating_sub(debt) / self.rate.token,
@@ -52,10 +53,10 @@ impl RateHeaders {
             .get(&REMAINING)
             .and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
         if other.is_none_or(|other| remaining < other) {
-            headers.insert(&LIMIT, self.limit.clone());
-            headers.insert(&REMAINING, remaining.into());
-            headers.insert(&RESET, reset.into());
-            headers.insert(&POLICY, self.policy.clone());
+            headers.insert(&LIMIT, &self.limit);
+            headers.insert(&REMAINING, HeaderValue::from(remaining));
+            headers.insert(&RESET, HeaderValue::from(reset));
+            headers.insert(&POLICY, &self.policy);
         }
     }
 }

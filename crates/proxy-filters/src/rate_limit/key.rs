@@ -89,7 +89,7 @@ fn write_header(hasher: &mut SipHasher13, request: &dyn Request, name: &HeaderNa
         return write_value(hasher, Some(user.as_bytes()));
     }
     // The upstream may read either of two values, so the other could select a fresh bucket.
-    let mut values = request.headers().get_all(name).iter();
+    let mut values = request.headers().get_all(name);
     let only = values.next().filter(|_| values.next().is_none());
     write_value(hasher, only.map(|value| value.as_bytes()));
 }

@@ -1,46 +1,59 @@
-//! A decoded field. It is validated once, however often the peer refers to it.
+//! A decoded field. It is validated and classified once, however often the peer refers to it.
+//!
+//! Its text is a line as in HTTP/1.1, which is how both the tables and the heads store it.
 
-use http::{HeaderName, HeaderValue, Method, header};
+use http::{HeaderName, Method};
+use http_head::{Name, NameClass, Token, TokenSet, Value, any_byte};
 
-use super::table::field_size;
+use super::table::FIELD_OVERHEAD;
+use super::{huffman, integer};
 
-/// A field name.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Name {
+/// The name of a pseudo-header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pseudo {
     Method,
     Scheme,
     Authority,
     Path,
     Protocol,
     Status,
-    Regular(HeaderName),
-    /// Not a name. The table still needs its length.
-    Invalid(usize),
 }
 
-impl Name {
-    pub(super) fn parse(name: &[u8]) -> Self {
-        match name {
+impl Pseudo {
+    pub(super) const COUNT: usize = Self::Status as usize + 1;
+
+    #[inline]
+    pub(super) const fn of(name: &[u8]) -> Option<Self> {
+        Some(match name {
             b":method" => Self::Method,
             b":scheme" => Self::Scheme,
             b":authority" => Self::Authority,
             b":path" => Self::Path,
             b":protocol" => Self::Protocol,
             b":status" => Self::Status,
-            _ => HeaderName::from_lowercase(name).map_or(Self::Invalid(name.len()), Self::Regular),
-        }
+            _ => return None,
+        })
     }
+}
 
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        match self {
-            Self::Method => b":method",
-            Self::Scheme => b":scheme",
-            Self::Authority => b":authority",
-            Self::Path => b":path",
-            Self::Protocol => b":protocol",
-            Self::Status => b":status",
-            Self::Regular(name) => name.as_str().as_bytes(),
-            Self::Invalid(_) => b":invalid",
+/// The kind of a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Pseudo(Pseudo),
+    Regular(NameClass),
+    Invalid,
+}
+
+impl Kind {
+    fn of(name: &[u8]) -> Self {
+        let class = NameClass::of(name);
+        let is_valid = match class.is_unusual {
+            true => HeaderName::from_lowercase(name).is_ok(),
+            false => (1..=Name::BYTES_MAX).contains(&name.len()),
+        };
+        match is_valid {
+            true => Self::Regular(class),
+            false => Pseudo::of(name).map_or(Self::Invalid, Self::Pseudo),
         }
     }
 }
@@ -56,78 +69,151 @@ pub(crate) enum Defect {
     PaddedValue,
 }
 
-/// A field from a header block or a table.
-#[derive(Debug, Clone)]
+/// What is known about a line.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Field {
-    pub(crate) name: Name,
-    pub(crate) value: HeaderValue,
-    /// Its size as it was sent.
-    pub(crate) size: usize,
+    pub(crate) kind: Kind,
     pub(crate) defect: Option<Defect>,
+    /// The next hop must not index it either (RFC 7541, 6.2.3).
+    pub(crate) is_sensitive: bool,
+    // An HPACK integer has at most 29 bits.
+    name_len: u32,
+    size: u32,
 }
 
+/// A field of a table, and its line.
+pub(super) type Stored<'a> = (Field, &'a [u8]);
+
 impl Field {
-    pub(super) fn new(name: Name, value: &[u8]) -> Self {
-        let size = match name {
-            Name::Invalid(length) => length + field_size(&[], value),
-            _ => field_size(name.as_bytes(), value),
-        };
-        let (text, defect) = match &name {
-            Name::Regular(name) => {
-                let trimmed = trim(value);
-                let padding = (trimmed.len() < value.len()).then_some(Defect::PaddedValue);
-                (trimmed, name_defect(name, value).or(padding))
+    pub(crate) fn name_len(self) -> usize {
+        self.name_len as usize
+    }
+
+    /// Its size as it was sent.
+    pub(crate) fn size(self) -> usize {
+        self.size as usize
+    }
+
+    /// The value in its `line`.
+    pub(crate) fn value(self, line: &[u8]) -> &[u8] {
+        &line[self.name_len() + 2..line.len() - 2]
+    }
+
+    /// An entry of a static table.
+    pub(super) fn from_text(name: &str, value: &str) -> (Self, Box<[u8]>) {
+        let mut line = format!("{name}: {value}").into_bytes();
+        let field = Self::finish(Kind::of(name.as_bytes()), name.len(), &mut line, 0);
+        (field, line.into())
+    }
+
+    /// Removes the strings of a literal field from `input`, and appends its line to `out`. Unless it
+    /// is `named` after a stored field, the length of its name starts in the lowest `name_bits`.
+    pub(super) fn literal(
+        named: Option<Stored<'_>>,
+        name_bits: u32,
+        input: &mut &[u8],
+        out: &mut Vec<u8>,
+    ) -> Option<Self> {
+        let start = out.len();
+        let kind = match named {
+            Some((field, line)) => {
+                out.extend_from_slice(&line[..field.name_len() + 2]);
+                field.kind
             }
-            Name::Invalid(_) => (&[][..], None),
-            Name::Method if Method::from_bytes(value).is_err() => {
-                (&[][..], Some(Defect::InvalidPseudoValue))
+            None => {
+                string(input, name_bits, out)?;
+                let kind = Kind::of(&out[start..]);
+                out.extend_from_slice(b": ");
+                kind
             }
-            // It becomes an `Upgrade` field, which may be a list.
-            Name::Protocol if value.split(|byte| *byte == b' ').all(is_pseudo_value) => {
-                (value, None)
-            }
-            _ if is_pseudo_value(value) => (value, None),
-            _ => (&[][..], Some(Defect::InvalidPseudoValue)),
         };
-        let (value, defect) = match HeaderValue::from_bytes(text) {
-            Ok(value) => (value, defect),
-            Err(_) => (HeaderValue::from_static(""), Some(Defect::InvalidValue)),
-        };
+        let name_len = out.len() - start - 2;
+        string(input, 7, out)?;
+        Some(Self::finish(kind, name_len, out, start))
+    }
+
+    /// Checks the line from `start` on, and ends it.
+    #[inline(always)]
+    fn finish(kind: Kind, name_len: usize, out: &mut Vec<u8>, start: usize) -> Self {
+        let (name, value) = out[start..].split_at(name_len + 2);
+        let size = name_len + value.len() + FIELD_OVERHEAD;
+        let mut defect = defect(kind, name, value);
+        if let (Kind::Regular(_), [b' ' | b'\t', ..] | [.., b' ' | b'\t']) = (kind, value) {
+            trim(out, start + name_len + 2);
+            defect = defect.or(Some(Defect::PaddedValue));
+        }
+        out.extend_from_slice(b"\r\n");
         Self {
-            name,
-            value,
-            size,
+            kind,
             defect,
+            is_sensitive: false,
+            name_len: name_len as u32,
+            size: size as u32,
         }
     }
 }
 
+/// Moves a string from `input` to `out` (RFC 7541, 5.2). Its length starts in the lowest `bits`.
+#[inline(always)]
+fn string(input: &mut &[u8], bits: u32, out: &mut Vec<u8>) -> Option<()> {
+    let is_huffman = input.first()? & (1 << bits) != 0;
+    let length = integer::decode(input, bits)?;
+    let bytes = input.split_off(..length)?;
+    if is_huffman {
+        return huffman::decode(bytes, out);
+    }
+    out.extend_from_slice(bytes);
+    Some(())
+}
+
+#[inline(always)]
+fn defect(kind: Kind, name: &[u8], value: &[u8]) -> Option<Defect> {
+    match kind {
+        Kind::Regular(_) if Value::new(value).is_none() => Some(Defect::InvalidValue),
+        Kind::Regular(class) if is_connection_specific(class.token, value) => {
+            Some(Defect::ConnectionSpecific)
+        }
+        // `HeaderName` refuses all other characters that a token cannot have.
+        Kind::Regular(class) => {
+            (class.is_unusual && name.contains(&b'"')).then_some(Defect::QuoteInName)
+        }
+        Kind::Pseudo(name) => (!is_pseudo_value(name, value)).then_some(Defect::InvalidPseudoValue),
+        Kind::Invalid => None,
+    }
+}
+
 /// Whether HTTP/2 forbids a field (RFC 9113, 8.2.2).
-pub(super) fn is_connection_specific(name: &HeaderName, value: &[u8]) -> bool {
-    match *name {
-        header::CONNECTION | header::TRANSFER_ENCODING | header::UPGRADE => true,
-        header::TE => value != b"trailers",
-        _ => matches!(name.as_str(), "keep-alive" | "proxy-connection"),
+#[inline]
+pub(super) fn is_connection_specific(name: Option<Token>, value: &[u8]) -> bool {
+    use Token::{Connection, KeepAlive, ProxyConnection, Te, TransferEncoding, Upgrade};
+    const NAMES: TokenSet = TokenSet::of(&[
+        Connection,
+        KeepAlive,
+        ProxyConnection,
+        Te,
+        TransferEncoding,
+        Upgrade,
+    ]);
+    NAMES.contains(name) && (name != Some(Te) || value != b"trailers")
+}
+
+fn is_pseudo_value(name: Pseudo, value: &[u8]) -> bool {
+    let is_word = |word: &[u8]| {
+        !word.is_empty()
+            && !any_byte(word, |byte| (byte <= b' ') | (byte == 0x7f))
+            && (word.is_ascii() || str::from_utf8(word).is_ok())
+    };
+    match name {
+        Pseudo::Method => Method::from_bytes(value).is_ok(),
+        // It becomes an `Upgrade` field, which may be a list.
+        Pseudo::Protocol => value.split(|byte| *byte == b' ').all(is_word),
+        _ => is_word(value),
     }
 }
 
-fn name_defect(name: &HeaderName, value: &[u8]) -> Option<Defect> {
-    if is_connection_specific(name, value) {
-        return Some(Defect::ConnectionSpecific);
-    }
-    // `HeaderName` refuses all other characters that a token cannot have.
-    name.as_str().contains('"').then_some(Defect::QuoteInName)
-}
-
-fn is_pseudo_value(value: &[u8]) -> bool {
-    let is_visible = |byte: &u8| !byte.is_ascii_control() && *byte != b' ';
-    !value.is_empty() && value.iter().all(is_visible) && str::from_utf8(value).is_ok()
-}
-
-/// Removes spaces and tabs only: a line break must still make the value invalid.
-fn trim(mut value: &[u8]) -> &[u8] {
-    while let [b' ' | b'\t', rest @ ..] | [rest @ .., b' ' | b'\t'] = value {
-        value = rest;
-    }
-    value
+/// Removes the white space around what follows `start`.
+#[cold]
+fn trim(out: &mut Vec<u8>, start: usize) {
+    let value = out.split_off(start);
+    out.extend_from_slice(value.trim_ascii());
 }

@@ -17,14 +17,14 @@ const LENGTHS: [u8; 257] = [
     22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
 const LENGTH_MAX: usize = 30;
-/// Codes up to this length, which cover ordinary text, are decoded with one lookup.
-const SHORT_BITS: usize = 8;
+/// This many bits are decoded with one lookup. In ordinary text they mostly hold two symbols.
+const SHORT_BITS: usize = 12;
 
 static CODE: Code = Code::new();
 
 struct Code {
-    /// The symbol whose code is a prefix of the index, if it is short.
-    short: [Option<Symbol>; 1 << SHORT_BITS],
+    /// The symbols whose codes are a prefix of the index.
+    short: [Pair; 1 << SHORT_BITS],
     /// The code of each symbol.
     codes: [u32; LENGTHS.len()],
     /// The symbols in the order of their codes.
@@ -33,8 +33,10 @@ struct Code {
 }
 
 #[derive(Clone, Copy)]
-struct Symbol {
-    value: u16,
+struct Pair {
+    symbols: [u8; 2],
+    /// How many of them are there, and the length of their codes.
+    count: u8,
     bits: u8,
 }
 
@@ -50,7 +52,11 @@ struct Run {
 impl Code {
     const fn new() -> Self {
         let mut table = Self {
-            short: [None; _],
+            short: [Pair {
+                symbols: [0; 2],
+                count: 0,
+                bits: u8::MAX,
+            }; _],
             codes: [0; _],
             sorted: [0; _],
             by_length: [Run {
@@ -69,42 +75,56 @@ impl Code {
                     table.codes[value] = code as u32;
                     table.sorted[position] = value as u16;
                     table.by_length[bits].count += 1;
-                    table.add_short(code, bits, value as u16);
+                    table.add_short(code, bits, value as u8);
                     (code, position) = (code + 1, position + 1);
                 }
                 value += 1;
             }
             (code, bits) = (code << 1, bits + 1);
         }
+        table.add_second_symbols();
         table
     }
 
-    const fn add_short(&mut self, code: usize, bits: usize, value: u16) {
+    const fn add_short(&mut self, code: usize, bits: usize, value: u8) {
         let Some(spare) = SHORT_BITS.checked_sub(bits) else {
             return;
         };
         let mut index = code << spare;
         while index >> spare == code {
-            self.short[index] = Some(Symbol {
-                value,
+            self.short[index] = Pair {
+                symbols: [value, 0],
+                count: 1,
                 bits: bits as u8,
-            });
+            };
             index += 1;
         }
     }
 
-    /// The symbol in the highest bits of `window`.
-    fn lookup(&self, window: u64) -> Option<Symbol> {
-        let prefix = |bits: usize| (window >> (64 - bits)) as usize;
-        self.short[prefix(SHORT_BITS)].or_else(|| {
-            (SHORT_BITS + 1..=LENGTH_MAX).find_map(|bits| {
-                let run = self.by_length[bits];
-                let offset = prefix(bits).wrapping_sub(run.first_code);
-                (offset < run.count).then(|| Symbol {
-                    value: self.sorted[run.start + offset],
-                    bits: bits as u8,
-                })
-            })
+    const fn add_second_symbols(&mut self) {
+        let (singles, mut index) = (self.short, 0);
+        while index < singles.len() {
+            let first = singles[index];
+            let second = singles[index.wrapping_shl(first.bits as u32) % singles.len()];
+            let bits = first.bits.saturating_add(second.bits);
+            if bits as usize <= SHORT_BITS {
+                self.short[index] = Pair {
+                    symbols: [first.symbols[0], second.symbols[0]],
+                    count: 2,
+                    bits,
+                };
+            }
+            index += 1;
+        }
+    }
+
+    /// The symbol in the highest bits of `window`, whose code is not short.
+    #[cold]
+    fn long_symbol(&self, window: u64) -> Option<u16> {
+        (SHORT_BITS + 1..=LENGTH_MAX).find_map(|bits| {
+            let run = self.by_length[bits];
+            let offset = ((window >> (64 - bits)) as usize).wrapping_sub(run.first_code);
+            (offset < run.count).then(|| self.sorted[run.start + offset])
         })
     }
 }
@@ -133,24 +153,55 @@ pub(super) fn encode(input: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Appends the decoded `input` to `out`. `None` if it is invalid.
-pub(super) fn decode(mut input: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    // The highest `filled` bits of `window` are not decoded yet. The others are zero.
-    let (mut window, mut filled) = (0_u64, 0_u8);
+pub(super) fn decode(input: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let mut position = 0;
     loop {
-        while filled <= 56
-            && let Some(byte) = input.split_off_first()
-        {
-            window |= u64::from(*byte) << (56 - filled);
-            filled += 8;
+        let (mut window, left) = (window_at(input, position), input.len() * 8 - position);
+        if left < 8 && window == u64::MAX {
+            return Some(());
         }
-        let symbol = CODE.lookup(window)?;
-        if symbol.bits > filled {
-            let is_padding = filled < 8 && window.leading_ones() == u32::from(filled);
-            return is_padding.then_some(());
+        // A code has at least five bits, so the symbols of one window fit.
+        let (mut symbols, mut count) = ([0; 17], 0);
+        let usable = left.min(WINDOW_BITS) as u8;
+        let mut unused = usable;
+        loop {
+            let pair = &CODE.short[(window >> (64 - SHORT_BITS)) as usize];
+            let Some(rest) = unused.checked_sub(pair.bits) else {
+                break;
+            };
+            symbols[count % 16..][..2].copy_from_slice(&pair.symbols);
+            (count, window, unused) = (count + usize::from(pair.count), window << pair.bits, rest);
         }
-        // The end-of-string symbol must not occur.
-        out.push(u8::try_from(symbol.value).ok()?);
-        window <<= symbol.bits;
-        filled -= symbol.bits;
+        if count == 0 {
+            // The end-of-string symbol must not occur.
+            let is_long = CODE.short[(window >> (64 - SHORT_BITS)) as usize].count == 0;
+            symbols[0] = u8::try_from(is_long.then(|| CODE.long_symbol(window))??).ok()?;
+            (count, unused) = (1, unused.checked_sub(LENGTHS[usize::from(symbols[0])])?);
+        }
+        // A copy of a fixed size takes one instruction.
+        let length = out.len() + count;
+        out.extend_from_slice(&symbols[..16]);
+        out.truncate(length);
+        position += usize::from(usable - unused);
     }
+}
+
+/// How many bits of a window are input, wherever in a byte it starts.
+const WINDOW_BITS: usize = 57;
+
+/// The input from this bit on, followed by ones. No short code consists of ones, so valid padding is
+/// never decoded as a symbol.
+#[inline]
+fn window_at(input: &[u8], position: usize) -> u64 {
+    let rest = &input[position / 8..];
+    let inverted = match (rest.first_chunk(), input.last_chunk()) {
+        (Some(word), _) => !u64::from_be_bytes(*word),
+        (None, Some(last)) => {
+            (!u64::from_be_bytes(*last)).unbounded_shl(64 - 8 * rest.len() as u32)
+        }
+        (None, None) => rest
+            .iter()
+            .rfold(0, |word, byte| word >> 8 | u64::from(!byte) << 56),
+    };
+    !(inverted << (position % 8))
 }

@@ -1,6 +1,7 @@
 //! Integers that start in the low bits of a byte (RFC 7541, 5.1).
 
 /// Appends `value`. The first byte has `pattern` above its lowest `bits`.
+#[inline]
 pub(super) fn encode(out: &mut Vec<u8>, pattern: u8, bits: u32, value: usize) {
     let filled = u8::MAX >> (8 - bits);
     let Some(mut rest) = value.checked_sub(filled.into()) else {
@@ -15,6 +16,7 @@ pub(super) fn encode(out: &mut Vec<u8>, pattern: u8, bits: u32, value: usize) {
 }
 
 /// Removes an integer from `input`. `None` if it is truncated, or longer than five bytes.
+#[inline]
 pub(super) fn decode(input: &mut &[u8], bits: u32) -> Option<usize> {
     let filled = u8::MAX >> (8 - bits);
     let mut value = usize::from(input.split_off_first()? & filled);

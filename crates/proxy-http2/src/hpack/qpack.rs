@@ -1,10 +1,8 @@
 //! QPACK (RFC 9204) without a dynamic table. It has HPACK's integers and strings.
 
-use std::borrow::Cow;
 use std::sync::LazyLock;
 
-use super::decoder::{static_field, string};
-use super::field::{Field, Name};
+use super::field::Field;
 use super::integer;
 
 /// The static table (RFC 9204, appendix A), with consecutive entries of one name joined.
@@ -51,50 +49,50 @@ const STATIC: &[(&str, &[&str])] = &[
     ("x-frame-options", &["deny", "sameorigin"]),
 ];
 
-static STATIC_FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
+static STATIC_FIELDS: LazyLock<Vec<(Field, Box<[u8]>)>> = LazyLock::new(|| {
     let runs = STATIC.iter();
-    runs.flat_map(|(name, values)| values.iter().map(move |value| static_field(name, value)))
-        .collect()
+    runs.flat_map(|(name, values)| {
+        values
+            .iter()
+            .map(move |value| Field::from_text(name, value))
+    })
+    .collect()
 });
 
 /// The start of a section that refers to no dynamic entry (RFC 9204, 4.5.1).
 pub(super) const PREFIX: [u8; 2] = [0, 0];
 
-/// Passes the fields of `section` to `on_field` until that returns false. `None` if it is invalid.
-pub(crate) fn decode(
-    mut section: &[u8],
-    mut on_field: impl FnMut(Cow<'_, Field>) -> bool,
-) -> Option<()> {
+/// Removes the prefix of a section. `None` if it is invalid.
+pub(crate) fn start_section(input: &mut &[u8]) -> Option<()> {
     // The required insert count is zero, and the base is not negative.
-    let [0, 0..0x80, ..] = section else {
+    let [0, 0..0x80, ..] = input else {
         return None;
     };
-    section = &section[1..];
-    let (input, scratch) = (&mut section, &mut Vec::with_capacity(256));
-    integer::decode(input, 7)?;
-    while let Some(&first) = input.first() {
-        let (name, never_indexed_bit) = match first >> 4 {
-            0b1100.. => {
-                let field = STATIC_FIELDS.get(integer::decode(input, 6)?)?;
-                match on_field(Cow::Borrowed(field)) {
-                    true => continue,
-                    false => break,
-                }
-            }
-            0b0101 | 0b0111 => {
-                let named = STATIC_FIELDS.get(integer::decode(input, 4)?)?;
-                (named.name.clone(), 0x20)
-            }
-            0b0010 | 0b0011 => (Name::parse(string(input, 3, scratch)?), 0x10),
-            _ => return None,
-        };
-        let mut field = Field::new(name, string(input, 7, scratch)?);
-        field.value.set_sensitive(first & never_indexed_bit != 0);
-        if !on_field(Cow::Owned(field)) {
-            break;
+    *input = &input[1..];
+    integer::decode(input, 7).map(drop)
+}
+
+/// Removes a field from `input`, and appends its line to `out`. `None` if it is invalid.
+pub(crate) fn field(input: &mut &[u8], out: &mut Vec<u8>) -> Option<Field> {
+    let stored = |index: usize| {
+        STATIC_FIELDS
+            .get(index)
+            .map(|(field, line)| (*field, &**line))
+    };
+    let first = *input.first()?;
+    let (named, never_indexed_bit) = match first >> 4 {
+        0b1100.. => {
+            let (field, line) = stored(integer::decode(input, 6)?)?;
+            out.extend_from_slice(line);
+            return Some(field);
         }
-    }
-    Some(())
+        0b0101 | 0b0111 => (Some(stored(integer::decode(input, 4)?)?), 0x20),
+        0b0010 | 0b0011 => (None, 0x10),
+        _ => return None,
+    };
+    let mut field = Field::literal(named, 3, input, out)?;
+    field.is_sensitive = first & never_indexed_bit != 0;
+    Some(field)
 }
 
 /// Appends a field line. No later hop may index a secret one.

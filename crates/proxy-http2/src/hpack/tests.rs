@@ -1,7 +1,7 @@
 //! Tests of integers, the Huffman code and the dynamic tables. `crate::tests` compares them with
 //! another implementation.
 
-use http::{HeaderName, HeaderValue};
+use http::HeaderValue;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -13,7 +13,10 @@ fn encode(encoder: &mut Encoder, fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     let mut out = encoder.start_block(&mut block);
     for (name, value) in fields {
-        out.add(name, value.as_bytes());
+        match *name {
+            ":path" => out.add_pseudo(":path", value),
+            _ => out.add(name, value.as_bytes()),
+        }
     }
     block
 }
@@ -77,17 +80,31 @@ fn credentials_are_never_indexed() {
 #[test]
 fn a_never_indexed_field_is_forwarded_as_one() {
     let block = b"\x10\x01a\x01b";
-    let mut value = HeaderValue::from_static("");
-    let decoded = Decoder::default().decode(block, |field| {
-        value = field.value.clone();
-        Ok(())
-    });
-    decoded.unwrap();
+    let mut section = crate::Section::default();
+    let limits = crate::fuzz::CONFIG.request_limits();
+    section
+        .decode(&mut Decoder::default(), block, limits)
+        .unwrap();
     let (mut encoder, mut forwarded) = (Encoder::default(), Vec::new());
     encoder
         .start_block(&mut forwarded)
-        .forward(&HeaderName::from_static("a"), &value);
+        .forward_all(&section.into_trailers(100).unwrap());
     assert_eq!(forwarded, block);
+}
+
+#[test]
+fn the_tables_stay_in_step_when_entry_numbers_wrap_around() {
+    let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
+    for round in 0..3000 {
+        let (name, value) = (format!("n{}", round % 300), (round / 2).to_string());
+        let rare = if round % 171 < 2 { "vary" } else { "age" };
+        let fields = [(&*name, "v"), ("etag", &*value), (rare, "v")];
+        let expected = fields.map(|(name, value)| (name.into(), value.into()));
+        assert_eq!(
+            decode(&mut decoder, &encode(&mut encoder, &fields)).unwrap(),
+            expected
+        );
+    }
 }
 
 proptest! {
@@ -115,7 +132,7 @@ proptest! {
     fn long_cookies_are_split_into_few_fields_without_loss(sizes in vec((0_usize..6000, 0_usize..12), 1..40)) {
         let cookies: Vec<_> = sizes.iter().map(|(size, shift)| format!("a={}", "b".repeat(size >> shift))).collect();
         let (joined, mut block) = (cookies.join("; "), Vec::new());
-        Encoder::default().start_block(&mut block).forward(&http::header::COOKIE, &joined.parse().unwrap());
+        Encoder::default().start_block(&mut block).forward(&http::header::COOKIE, joined.parse::<HeaderValue>().unwrap());
         let fields = decode(&mut Decoder::default(), &block).unwrap();
         let values: Vec<_> = fields.iter().map(|(_, value)| str::from_utf8(value).unwrap()).collect();
         prop_assert!(values.iter().all(|value| value.len() <= 4000 || !value.contains(';')));

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::mem;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode};
+use http::{Method, StatusCode};
+use http_head::HeaderList;
 
 use super::wakeup::Wakeup;
 use crate::error::StreamError;
@@ -50,7 +51,7 @@ pub(crate) struct Inbound {
     /// Full pieces, oldest first. `piece` follows them.
     pieces: VecDeque<Vec<u8>>,
     piece: Vec<u8>,
-    pub(crate) trailers: Option<HeaderMap>,
+    pub(crate) trailers: Option<HeaderList>,
     pub(crate) wakeup: Wakeup,
 }
 
@@ -129,7 +130,12 @@ impl Inbound {
             }
             self.interim_bytes = self.interim_bytes.saturating_add(size);
             if self.interim_bytes <= INTERIM_BYTES_MAX {
-                self.interim.push_back(response);
+                // A copy has no spare capacity.
+                let headers = response.headers.clone();
+                self.interim.push_back(Response {
+                    headers,
+                    ..response
+                });
             }
             return Ok(());
         }

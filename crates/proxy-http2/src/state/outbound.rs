@@ -1,7 +1,7 @@
 //! The sending half of a stream: its window, and what waits for its turn in the output.
 
 use bytes::BytesMut;
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use super::wakeup::Wakeup;
 use crate::window::SendWindow;
@@ -20,7 +20,7 @@ pub(crate) struct Outbound {
     /// The writer has ended the stream. END_STREAM follows the backlog.
     pub(super) is_ended: bool,
     /// The trailers that follow the backlog.
-    pub(super) trailers: Option<Box<HeaderMap>>,
+    pub(super) trailers: Option<Box<HeaderList>>,
     /// It is in the connection's send queue.
     pub(super) is_queued: bool,
     /// Woken when the capacity grows or the stream fails.

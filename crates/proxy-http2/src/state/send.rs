@@ -4,7 +4,8 @@
 //! it joins its stream's backlog, and the streams take turns of one frame each.
 
 use bytes::Buf;
-use http::{HeaderMap, Method, StatusCode};
+use http::{Method, StatusCode};
+use http_head::HeaderList;
 
 use super::inbound::Expected;
 use super::{Phase, State};
@@ -29,17 +30,17 @@ impl State {
         let key = self.insert_stream(Expected::Response(line.method.clone()));
         self.streams[key].outbound.is_ended = end_stream;
         self.output.headers(self.last_opened, end_stream, |fields| {
-            fields.add(":method", line.method.as_str().as_bytes());
+            fields.add_pseudo(":method", line.method.as_str());
             let has_path = line.method != Method::CONNECT || line.protocol.is_some();
             if has_path {
-                fields.add(":scheme", line.scheme.as_bytes());
+                fields.add_pseudo(":scheme", line.scheme);
             }
-            fields.add(":authority", line.authority.as_bytes());
+            fields.add_pseudo(":authority", line.authority);
             if has_path {
-                fields.add(":path", line.path.as_bytes());
+                fields.add_pseudo(":path", line.path);
             }
             if let Some(protocol) = line.protocol {
-                fields.add(":protocol", protocol.as_bytes());
+                fields.add_pseudo(":protocol", protocol);
             }
             write(fields);
         });
@@ -58,7 +59,7 @@ impl State {
         let stream = &mut self.streams[key];
         stream.outbound.is_ended = end_stream;
         self.output.headers(stream.id, end_stream, |fields| {
-            fields.add(":status", status.as_str().as_bytes());
+            fields.add_pseudo(":status", status.as_str());
             write(fields);
         });
         self.close_if_done(key);
@@ -88,7 +89,7 @@ impl State {
         self.close_if_done(key);
     }
 
-    pub(crate) fn send_trailers(&mut self, key: usize, trailers: HeaderMap) {
+    pub(crate) fn send_trailers(&mut self, key: usize, trailers: HeaderList) {
         if self.peer.rejects_trailers {
             return self.send_data(key, &[], true);
         }
@@ -178,7 +179,7 @@ impl State {
             .data(stream.id, &outbound.backlog[..count], end_stream);
         if let Some(trailers) = trailers {
             self.output
-                .headers(stream.id, true, |fields| fields.forward_all(&trailers));
+                .headers(stream.id, true, |fields| fields.forward_all(&*trailers));
         }
         outbound.backlog.advance(count);
         if outbound.backlog.is_empty() {

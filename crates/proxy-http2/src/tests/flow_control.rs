@@ -1,6 +1,7 @@
 //! Bodies arrive whole and in turn, and a stalled stream holds no more than its window.
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -12,7 +13,7 @@ struct Transfer {
     from: Stream,
     to: Stream,
     body: Vec<u8>,
-    trailers: Option<HeaderMap>,
+    trailers: Option<HeaderList>,
     sent: usize,
     is_sent: bool,
     received: Vec<u8>,
@@ -20,7 +21,7 @@ struct Transfer {
 
 impl Transfer {
     fn new(from: Stream, to: Stream, length: usize) -> Self {
-        let trailers = HeaderMap::from_iter([("length".parse().unwrap(), length.into())]);
+        let trailers = HeaderList::from_iter([("length", http::HeaderValue::from(length))]);
         Self {
             from,
             to,

@@ -135,7 +135,7 @@ fn nginx_gets_no_request_trailers() {
         receive(&connection, SETTINGS, 0, 0, settings.as_flattened());
         let request = client.send_request(POST, false, |_| ()).unwrap();
         take_output(&connection);
-        let trailers = [(http::header::ETAG, 1.into())].into_iter().collect();
+        let trailers = [(http::header::ETAG, "1")].into_iter().collect();
         request.finish(Some(trailers)).unwrap();
         assert_eq!(take_output(&connection)[3], last_frame);
     }

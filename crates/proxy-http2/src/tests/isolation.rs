@@ -1,6 +1,7 @@
 //! Whatever one request or response contains, the other streams of its connection are unaffected.
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -118,7 +119,7 @@ fn assert_isolated(
     let mut body = Vec::new();
     assert!(read(other, &mut body));
     assert_eq!(body, b"before after");
-    let expected = HeaderMap::from_iter([("marker".parse().unwrap(), "kept".parse().unwrap())]);
+    let expected = HeaderList::from_iter([("marker", "kept")]);
     assert_eq!(other.take_trailers(), Some(expected));
 }
 

@@ -18,9 +18,10 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::Buf;
 use futures_util::FutureExt as _;
-use http::{HeaderValue, Version, header};
+use http::{HeaderValue, Version};
+use http_head::Token;
 use proxy_config::compiled::{Defaults, Protocol};
 use tokio::time::Instant;
 
@@ -41,7 +42,7 @@ use crate::net::io::{ReadSize, Reader, Stream, Writer, reunite};
 use crate::net::timer::{Elapsed, Timer, earlier};
 use crate::protocol::http1::io::Http1BodyReader;
 use crate::protocol::http1::{
-    HeadLimits, LineEnds, parse_request_within, request_framing, take_head,
+    HeadLimits, LineEnds, find_head, parse_request_within, request_framing,
 };
 use crate::protocol::http2::preface::Sniffed;
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
@@ -272,13 +273,13 @@ impl Http1Connection {
                 true => Sniffed::Http1,
                 false => Sniffed::from_prefix(&self.reader.buffer),
             };
-            let taken = match sniffed {
-                Sniffed::Http1 => take_head(&mut self.reader.buffer, &mut scanned, limits),
+            let found = match sniffed {
+                Sniffed::Http1 => find_head(&mut self.reader.buffer, &mut scanned, limits),
                 Sniffed::Incomplete => Ok(None),
                 Sniffed::Http2 => return HeadEvent::Preface,
             };
-            match taken {
-                Ok(Some(bytes)) => return self.parse_head(bytes, max.fields),
+            match found {
+                Ok(Some(len)) => return self.parse_head(len, max.fields),
                 Ok(None) if first_byte.is_none() && !self.reader.buffer.is_empty() => {
                     first_byte = Some(Instant::now());
                 }
@@ -325,15 +326,15 @@ impl Http1Connection {
         }
     }
 
-    fn parse_head(&mut self, bytes: Bytes, fields_max: usize) -> HeadEvent {
-        let parsed = parse_request_within(&bytes, fields_max, &mut self.head);
-        self.head.raw = bytes;
+    fn parse_head(&mut self, len: usize, fields_max: usize) -> HeadEvent {
+        let parsed = parse_request_within(&self.reader.buffer[..len], fields_max, &mut self.head);
+        self.reader.buffer.advance(len);
         if let Err(error) = parsed {
             self.head.headers.clear();
             return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
         }
         remove_lookalikes(&mut self.head.headers, is_proxy_controlled);
-        if self.head.version == Version::HTTP_10 && !self.head.headers.contains_key(header::HOST) {
+        if self.head.version == Version::HTTP_10 && !self.head.headers.contains_key(Token::Host) {
             self.add_default_host();
         }
         HeadEvent::Parsed(Instant::now())
@@ -346,7 +347,7 @@ impl Http1Connection {
         let address = self.reader.local_address(self.info.addresses.local);
         let host = HeaderValue::from_str(&address.to_string());
         let host = host.expect("an address is visible ASCII");
-        self.head.headers.insert(header::HOST, host);
+        self.head.headers.insert(Token::Host, host);
     }
 
     /// Serves the request in `self.head`. Returns what to do next, and when the request ended.
@@ -412,18 +413,16 @@ impl Http1Connection {
         };
         record.bytes_sent = take(&mut self.writer.body_bytes);
         let ended = pipeline::log(&self.info, routing, counters, &self.head, &record);
-        self.release_heads();
+        self.clear_heads();
         (next, ended)
     }
 
-    /// The heads point into the read buffers. Releasing them lets those buffers be reused.
-    fn release_heads(&mut self) {
+    /// A rejected head is logged with these, so nothing of the previous request may remain.
+    fn clear_heads(&mut self) {
         self.head.headers.clear();
-        self.head.target = Bytes::new();
-        self.head.raw = Bytes::new();
+        self.head.target.clear();
         self.head.origin = Origin::default();
         self.response.raw = None;
         self.response.headers.clear();
-        self.response.reason = Bytes::new();
     }
 }

@@ -13,7 +13,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::{HeaderMap, header};
+use http::header;
+use http_head::HeaderList;
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use proxy_config::compiled::Files;
 use proxy_config::filter::compress::Encoding;
@@ -112,7 +113,7 @@ async fn find(
 }
 
 /// The encodings among `offered` that the client accepts, best first.
-fn accepted(headers: &HeaderMap, offered: &[Encoding]) -> SmallVec<[Encoding; 3]> {
+fn accepted(headers: &HeaderList, offered: &[Encoding]) -> SmallVec<[Encoding; 3]> {
     let mut rest = SmallVec::<[Encoding; 3]>::from_slice(offered);
     let next = || {
         let best = choose_encoding(list_items(headers, &header::ACCEPT_ENCODING), &rest)?;

@@ -14,7 +14,8 @@ use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 
-use http::{Method, header};
+use http::Method;
+use http_head::Token;
 use proxy_config::RequestPath;
 use proxy_config::compiled::{Endpoint, EndpointSource, SERVICE_DOMAIN, ServicePort};
 use proxy_http2::Reason;
@@ -181,7 +182,7 @@ fn requested_upgrade(head: &RequestHead) -> Result<Option<Upgrade<'_>>, ReplyRea
     if head.method == Method::CONNECT {
         return Ok(Some(Upgrade::Connect));
     }
-    let Some(protocol) = head.headers.get(header::UPGRADE) else {
+    let Some(protocol) = head.headers.get(Token::Upgrade) else {
         return Ok(None);
     };
     let protocol = protocol.to_str().unwrap_or_default();

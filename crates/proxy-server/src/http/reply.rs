@@ -8,7 +8,8 @@ mod reason;
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode};
+use http_head::{HeaderList, Token};
 use proxy_config::compiled::DirectResponse;
 
 use crate::protocol::fields::FieldSink as _;
@@ -28,7 +29,7 @@ const DIRECT_RESPONSE_STATUS: &[u8] =
 pub(crate) struct LocalReply {
     pub(crate) status: StatusCode,
     /// The pipeline adds `x-request-id` and `date`, and the writer sets the framing.
-    pub(crate) headers: HeaderMap,
+    pub(crate) headers: HeaderList,
     pub(crate) body: Bytes,
     /// The flag for the access log and metrics, if the reply reports a failure.
     pub(crate) flag: Option<ResponseFlag>,
@@ -44,7 +45,7 @@ impl LocalReply {
     pub(crate) fn new(status: StatusCode) -> Box<Self> {
         Box::new(Self {
             status,
-            headers: HeaderMap::new(),
+            headers: HeaderList::new(),
             body: Bytes::new(),
             flag: None,
             details: Cow::Borrowed(""),
@@ -88,7 +89,7 @@ impl LocalReply {
         let mut reply = Self::new(StatusCode::from_u16(respond.status).unwrap_or_default());
         reply.body = Bytes::copy_from_slice(&respond.body);
         for (name, value) in &respond.headers {
-            reply.headers.add(name, value.as_bytes());
+            reply.headers.add(&**name, value.as_bytes());
         }
         reply.set_framing();
         if respond.status >= 400 {
@@ -141,15 +142,15 @@ impl LocalReply {
     /// Replaces any framing fields with the length of the body. The writers call this last, because
     /// filters may have changed both.
     pub(crate) fn set_framing(&mut self) {
-        self.headers.remove(header::CONNECTION);
-        self.headers.remove(header::TRANSFER_ENCODING);
+        self.headers.remove(Token::Connection);
+        self.headers.remove(Token::TransferEncoding);
         // These statuses have no body, and a 204 not even a length (RFC 9110, 8.6).
         if matches!(self.status.as_u16(), 204 | 304) {
-            self.headers.remove(header::CONTENT_LENGTH);
+            self.headers.remove(Token::ContentLength);
             self.body.clear();
         } else {
             let length = HeaderValue::from(self.body.len());
-            self.headers.insert(header::CONTENT_LENGTH, length);
+            self.headers.insert(Token::ContentLength, length);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The span of a request. Those of its attempts are in `forward::span`.
 
-use http::header;
+use http_head::Token;
 use proxy_config::compiled::{Telemetry, Tracing};
 use proxy_config::{RouteMatch, first_scheme};
 use proxy_trace::{Exchange, FilterReply, RequestSpan, Trace};
@@ -122,7 +122,7 @@ impl FinishedRequest<'_> {
         let context = record.span.filter(|span| span.is_sampled)?;
         let (authority, rest) = split_authority(head.target());
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let host = || head.headers.get(header::HOST)?.to_str().ok();
+        let host = || head.headers.get(Token::Host)?.to_str().ok();
         // A head that could not be parsed has no target, and a stale or default method.
         let is_parsed = !(head.target.is_empty() && head.headers.is_empty());
         Some(Exchange {

@@ -1,67 +1,53 @@
-//! The destination of header fields: HTTP/1 lines, an HTTP/2 header block, or a map.
+//! The destination of header fields: HTTP/1 lines, an HTTP/2 header block, or a list.
 //!
 //! Code that decides which fields to send is written once, against this trait.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::HeaderName;
+use http_head::{Field, HeaderList, Key, Token, Value};
 use proxy_http2::FieldWriter;
-use smallvec::SmallVec;
 
 use super::message::Framing;
 
 /// A header section that is being built.
 pub(crate) trait FieldSink {
-    /// Adds a received field unchanged.
-    fn forward(&mut self, name: &HeaderName, value: &HeaderValue);
+    /// Adds the fields that are wanted, unchanged.
+    fn forward<'a>(&mut self, fields: &'a HeaderList, is_wanted: impl FnMut(Field<'a>) -> bool);
 
     /// Adds a field that the proxy generates.
-    fn add(&mut self, name: &str, value: &[u8]);
+    fn add(&mut self, name: impl Key, value: &[u8]);
 
-    /// Adds a comma-separated list: the `received` elements, then `last`.
-    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str) {
-        let mut value = SmallVec::<[u8; 128]>::new();
-        for list in received {
-            value.extend_from_slice(list);
-            value.extend_from_slice(b", ");
+    /// Adds the field that announces the framing of the body. Only HTTP/1 has chunks.
+    fn add_framing(&mut self, framing: Framing) {
+        if let Framing::Length(length) = framing {
+            add_length(self, length);
         }
-        value.extend_from_slice(last.as_bytes());
-        self.add(name, &value);
     }
+}
 
-    /// Adds the field that announces the framing of the body.
-    fn add_framing(&mut self, framing: Framing);
+fn add_length(out: &mut (impl FieldSink + ?Sized), length: u64) {
+    out.add(
+        Token::ContentLength,
+        itoa::Buffer::new().format(length).as_bytes(),
+    );
 }
 
 impl FieldSink for Vec<u8> {
-    fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
-        self.add(name.as_str(), value.as_bytes());
+    #[inline]
+    fn forward<'a>(&mut self, fields: &'a HeaderList, is_wanted: impl FnMut(Field<'a>) -> bool) {
+        fields.write_lines(self, is_wanted);
     }
 
-    fn add(&mut self, name: &str, value: &[u8]) {
-        self.extend_from_slice(name.as_bytes());
+    #[inline(always)]
+    fn add(&mut self, name: impl Key, value: &[u8]) {
+        self.extend_from_slice(name.name_bytes());
         self.extend_from_slice(b": ");
         self.extend_from_slice(value);
         self.extend_from_slice(b"\r\n");
     }
 
-    fn add_list(&mut self, name: &'static str, received: &[&[u8]], last: &str) {
-        self.extend_from_slice(name.as_bytes());
-        self.extend_from_slice(b": ");
-        for list in received {
-            self.extend_from_slice(list);
-            self.extend_from_slice(b", ");
-        }
-        self.extend_from_slice(last.as_bytes());
-        self.extend_from_slice(b"\r\n");
-    }
-
     fn add_framing(&mut self, framing: Framing) {
         match framing {
-            Framing::Length(length) => {
-                self.add(
-                    "content-length",
-                    itoa::Buffer::new().format(length).as_bytes(),
-                );
-            }
+            Framing::Length(length) => add_length(self, length),
             Framing::Chunked => self.extend_from_slice(b"transfer-encoding: chunked\r\n"),
             Framing::Empty | Framing::UntilClose => {}
         }
@@ -69,43 +55,38 @@ impl FieldSink for Vec<u8> {
 }
 
 impl FieldSink for FieldWriter<'_> {
-    fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
-        FieldWriter::forward(self, name, value);
-    }
-
-    fn add(&mut self, name: &str, value: &[u8]) {
-        FieldWriter::add(self, name, value);
-    }
-
-    /// HTTP/2 needs no framing field, but a known length is still announced.
-    fn add_framing(&mut self, framing: Framing) {
-        if let Framing::Length(length) = framing {
-            self.add(
-                "content-length",
-                itoa::Buffer::new().format(length).as_bytes(),
-            );
+    #[inline]
+    fn forward<'a>(
+        &mut self,
+        fields: &'a HeaderList,
+        mut is_wanted: impl FnMut(Field<'a>) -> bool,
+    ) {
+        for field in fields.fields() {
+            if is_wanted(field) {
+                FieldWriter::forward(self, field.name(), field.value());
+            }
         }
+    }
+
+    #[inline(always)]
+    fn add(&mut self, name: impl Key, value: &[u8]) {
+        FieldWriter::add(self, name, value);
     }
 }
 
-impl FieldSink for HeaderMap {
-    fn forward(&mut self, name: &HeaderName, value: &HeaderValue) {
-        self.append(name, value.clone());
-    }
-
-    fn add(&mut self, name: &str, value: &[u8]) {
-        // Names and values are either generated or validated with the config.
-        if let (Ok(name), Ok(value)) = (
-            HeaderName::from_bytes(name.as_bytes()),
-            HeaderValue::from_bytes(value),
-        ) {
-            self.append(name, value);
+impl FieldSink for HeaderList {
+    fn forward<'a>(&mut self, fields: &'a Self, mut is_wanted: impl FnMut(Field<'a>) -> bool) {
+        for field in fields.fields().filter(|field| is_wanted(*field)) {
+            self.append(field.name(), field.value());
         }
     }
 
-    fn add_framing(&mut self, framing: Framing) {
-        if let Framing::Length(length) = framing {
-            self.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+    fn add(&mut self, name: impl Key, value: &[u8]) {
+        // Names and values are either generated or validated with the config.
+        if let (Ok(name), Some(value)) =
+            (HeaderName::from_bytes(name.name_bytes()), Value::new(value))
+        {
+            self.append(name, value);
         }
     }
 }

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, StatusCode, Version, header};
+use http::{HeaderValue, StatusCode, Version};
+use http_head::{HeaderList, Token};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use super::fields::FieldSink as _;
@@ -28,15 +29,15 @@ pub(crate) fn is_call(head: &RequestHead) -> bool {
 }
 
 /// Matches `application/grpc` with an optional message encoding, but not gRPC-Web.
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let kind = headers.get(header::CONTENT_TYPE);
+fn is_grpc(headers: &HeaderList) -> bool {
+    let kind = headers.get(Token::ContentType);
     let kind = kind.and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
 /// The call's `grpc-timeout`: up to eight digits and a unit.
-pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
-    let value = headers.get("grpc-timeout")?.to_str().ok()?;
+pub(crate) fn timeout(headers: &HeaderList) -> Option<Duration> {
+    let value = headers.get(Token::GrpcTimeout)?.to_str().ok()?;
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
     if !(1..=8).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -54,14 +55,14 @@ pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// The `grpc-status` in trailers, or in the head of a trailers-only response.
-pub(crate) fn status(headers: &HeaderMap) -> Option<u16> {
-    headers.get("grpc-status")?.to_str().ok()?.parse().ok()
+pub(crate) fn status(headers: &HeaderList) -> Option<u16> {
+    headers.get(Token::GrpcStatus)?.to_str().ok()?.parse().ok()
 }
 
 /// The HTTP status that outlier detection counts for a gRPC response. A trailers-only response
 /// carries its error beside a 200. Only UNAVAILABLE is counted, because a client can provoke any
 /// other code.
-pub(crate) fn effective_status(status: u16, headers: &HeaderMap) -> u16 {
+pub(crate) fn effective_status(status: u16, headers: &HeaderList) -> u16 {
     match self::status(headers) {
         Some(UNAVAILABLE) => 503,
         _ => status,
@@ -69,17 +70,17 @@ pub(crate) fn effective_status(status: u16, headers: &HeaderMap) -> u16 {
 }
 
 /// The trailers that end a call with an error.
-pub(crate) fn error_trailers(code: u16, message: &str) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
+pub(crate) fn error_trailers(code: u16, message: &str) -> HeaderList {
+    let mut trailers = HeaderList::new();
     add_status(&mut trailers, code, message.as_bytes());
     trailers
 }
 
 /// Turns the headers of an HTTP response into those of a trailers-only gRPC response.
-pub(crate) fn make_trailers_only(headers: &mut HeaderMap, code: u16, message: &[u8]) {
-    headers.remove(header::CONTENT_LENGTH);
+pub(crate) fn make_trailers_only(headers: &mut HeaderList, code: u16, message: &[u8]) {
+    headers.remove(Token::ContentLength);
     headers.insert(
-        header::CONTENT_TYPE,
+        Token::ContentType,
         HeaderValue::from_static("application/grpc"),
     );
     add_status(
@@ -89,7 +90,7 @@ pub(crate) fn make_trailers_only(headers: &mut HeaderMap, code: u16, message: &[
     );
 }
 
-fn add_status(out: &mut HeaderMap, code: u16, message: &[u8]) {
+fn add_status(out: &mut HeaderList, code: u16, message: &[u8]) {
     out.add("grpc-status", code.to_string().as_bytes());
     if !message.is_empty() {
         let encoded = percent_encode(message, ESCAPED_IN_MESSAGES).to_string();
@@ -113,9 +114,9 @@ pub(crate) fn code_for_status(status: StatusCode) -> u16 {
 mod tests {
     use super::*;
 
-    fn header(name: &'static str, value: &str) -> HeaderMap {
-        let mut map = HeaderMap::new();
-        map.insert(name, value.parse().unwrap());
+    fn header(name: &'static str, value: &str) -> HeaderList {
+        let mut map = HeaderList::new();
+        map.insert(name, value.parse::<HeaderValue>().unwrap());
         map
     }
 
@@ -125,7 +126,7 @@ mod tests {
         assert!(is("application/grpc") && is("application/grpc+proto"));
         assert!(is("application/grpc; charset=utf-8"));
         assert!(
-            !is("application/grpc-web") && !is("application/json") && !is_grpc(&HeaderMap::new())
+            !is("application/grpc-web") && !is("application/json") && !is_grpc(&HeaderList::new())
         );
     }
 
@@ -157,7 +158,7 @@ mod tests {
         let effective = |code: &str| effective_status(200, &header("grpc-status", code));
         assert_eq!(["0", "2", "4", "12", "13"].map(effective), [200; 5]);
         assert_eq!(effective("14"), 503);
-        assert_eq!(effective_status(502, &HeaderMap::new()), 502);
+        assert_eq!(effective_status(502, &HeaderList::new()), 502);
     }
 
     #[test]
@@ -169,9 +170,9 @@ mod tests {
             "5 % für\n".as_bytes(),
         );
         assert_eq!(status(&out), Some(7));
-        assert_eq!(out["grpc-message"], "5 %25 f%C3%BCr%0A");
+        assert_eq!(&out["grpc-message"], "5 %25 f%C3%BCr%0A");
         assert!(!out.contains_key("content-length"));
-        let mut out = HeaderMap::new();
+        let mut out = HeaderList::new();
         make_trailers_only(&mut out, code_for_status(StatusCode::FOUND), b"");
         assert_eq!(status(&out), Some(2));
         assert!(!out.contains_key("grpc-message"));

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use http::header::{self, CONNECTION};
-use http::{HeaderMap, HeaderName, HeaderValue, Version};
-use smallvec::SmallVec;
+use http::Version;
+use http_head::{Field, HeaderList, Token, TokenSet, Value};
 
 use super::message::RequestHead;
 
@@ -31,67 +30,70 @@ impl ConnectionOption {
     }
 }
 
+/// The fields that apply to one hop, even if `Connection` does not list them.
+pub(crate) const HOP_BY_HOP: TokenSet = TokenSet::of(&[
+    Token::Connection,
+    Token::Http2Settings,
+    Token::KeepAlive,
+    Token::ProxyAuthenticate,
+    Token::ProxyAuthorization,
+    Token::ProxyConnection,
+    Token::Te,
+    Token::TransferEncoding,
+    Token::Upgrade,
+]);
+
 /// Whether a field applies to one hop only. `named` is from [`named_by_connection`].
-pub(crate) fn is_hop_by_hop(name: &HeaderName, named: &[&str]) -> bool {
-    matches!(
-        *name,
-        CONNECTION
-            | header::TE
-            | header::TRANSFER_ENCODING
-            | header::UPGRADE
-            | header::PROXY_AUTHENTICATE
-            | header::PROXY_AUTHORIZATION
-    ) || matches!(
-        name.as_str(),
-        "keep-alive" | "proxy-connection" | "http2-settings"
-    ) || named
-        .iter()
-        .any(|token| token.eq_ignore_ascii_case(name.as_str()))
+#[inline]
+pub(crate) fn is_hop_by_hop(field: Field<'_>, named: &[&str]) -> bool {
+    HOP_BY_HOP.contains(field.token()) || named.iter().any(|name| field.name() == name)
 }
 
 /// The field names that `Connection` lists, without the usual options.
-pub(crate) fn named_by_connection(headers: &HeaderMap) -> SmallVec<[&str; 4]> {
-    let mut named = SmallVec::new();
-    tokens_except_keep_alive(headers)
-        .filter(|token| !token.eq_ignore_ascii_case("close"))
-        .filter(|token| !token.eq_ignore_ascii_case("keep-alive"))
-        .for_each(|token| named.push(token));
-    named
+#[inline]
+pub(crate) fn named_by_connection(headers: &HeaderList) -> Vec<&str> {
+    let is_name =
+        |it: &&str| !it.eq_ignore_ascii_case("close") && !it.eq_ignore_ascii_case("keep-alive");
+    match has_options(headers) {
+        true => connection_tokens(headers).filter(is_name).collect(),
+        false => Vec::new(),
+    }
 }
 
 /// The tokens of all `Connection` fields, in their original case. Values that are not text are
 /// skipped.
-pub(crate) fn connection_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    headers.get_all(CONNECTION).iter().flat_map(tokens)
+pub(crate) fn connection_tokens(headers: &HeaderList) -> impl Iterator<Item = &str> {
+    headers.get_all(Token::Connection).flat_map(tokens)
 }
 
-/// Like [`connection_tokens`], but skips the common value `keep-alive` without splitting it.
-fn tokens_except_keep_alive(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(CONNECTION).iter();
-    values
-        .filter(|value| *value != "keep-alive")
-        .flat_map(tokens)
+/// Whether `Connection` has any value but the common `keep-alive`.
+#[inline]
+pub(crate) fn has_options(headers: &HeaderList) -> bool {
+    headers
+        .get_all(Token::Connection)
+        .any(|value| value != "keep-alive")
 }
 
-fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
+fn tokens(value: Value<'_>) -> impl Iterator<Item = &str> {
     let tokens = value.to_str().unwrap_or_default().split(',');
     tokens.map(str::trim).filter(|token| !token.is_empty())
 }
 
 /// Whether the sender closes the connection after this message.
-pub(crate) fn wants_close(headers: &HeaderMap) -> bool {
-    tokens_except_keep_alive(headers).any(|token| token.eq_ignore_ascii_case("close"))
+pub(crate) fn wants_close(headers: &HeaderList) -> bool {
+    has_options(headers)
+        && connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("close"))
 }
 
 /// Whether an HTTP/1.0 sender asks to keep the connection.
-fn wants_keep_alive(headers: &HeaderMap) -> bool {
+fn wants_keep_alive(headers: &HeaderList) -> bool {
     connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("keep-alive"))
 }
 
 /// How long the sender keeps an idle connection open, by `Keep-Alive: timeout=SECONDS`.
-pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
-    static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
-    let parameters = headers.get_all(&KEEP_ALIVE).iter().flat_map(tokens);
+pub(crate) fn keep_alive_timeout(headers: &HeaderList) -> Option<Duration> {
+    headers.get(Token::KeepAlive)?;
+    let parameters = headers.get_all(Token::KeepAlive).flat_map(tokens);
     let parameters = parameters.flat_map(|parameter| parameter.split(';'));
     let timeouts = parameters.filter_map(|parameter| {
         let (name, value) = parameter.split_once('=')?;
@@ -105,8 +107,8 @@ pub(crate) fn keep_alive_timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Whether a client sent `TE: trailers`. Otherwise trailers are dropped (RFC 9110, 6.5.1).
-pub(crate) fn wants_trailers(headers: &HeaderMap) -> bool {
-    let mut values = headers.get_all(header::TE).iter();
+pub(crate) fn wants_trailers(headers: &HeaderList) -> bool {
+    let mut values = headers.get_all(Token::Te);
     values.any(|value| accepts_trailers(value.as_bytes()))
 }
 
@@ -120,9 +122,9 @@ pub(crate) fn accepts_trailers(te: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn map(fields: &[(&'static str, &str)]) -> HeaderMap {
+    fn map(fields: &[(&'static str, &str)]) -> HeaderList {
         let field = |(name, value): &(&'static str, &str)| {
-            (HeaderName::from_static(name), value.parse().unwrap())
+            (*name, value.parse::<http::HeaderValue>().unwrap())
         };
         fields.iter().map(field).collect()
     }

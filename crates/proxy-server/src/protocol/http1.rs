@@ -18,7 +18,9 @@ mod trailers;
 
 pub(crate) use case::restore_case;
 pub(crate) use framing::request_framing;
-pub(crate) use head::{HeadLimits, LineEnds, parse_request, parse_request_within, take_head};
+pub(crate) use head::{
+    HeadLimits, LineEnds, find_head, parse_request, parse_request_within, take_head,
+};
 pub(crate) use response::{write_head_end, write_status_line};
 #[cfg(any(test, fuzzing))]
 pub(crate) use {

@@ -9,7 +9,8 @@ use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::{HeaderMap, Method};
+use http::Method;
+use http_head::HeaderList;
 
 use super::message::{BodyError, Framing, HeadError, RequestHead, ResponseHead, Step, Upgrade};
 use super::response::ResponseOptions;
@@ -35,7 +36,7 @@ pub(crate) trait BodySource {
     fn is_finished(&self) -> bool;
 
     /// Takes the trailers of a finished body.
-    fn take_trailers(&mut self) -> Option<HeaderMap>;
+    fn take_trailers(&mut self) -> Option<HeaderList>;
 }
 
 /// A request body, which also reveals the state of the client.
@@ -72,7 +73,7 @@ pub(crate) trait BodySink {
     fn count_sent(&mut self, _bytes: u64) {}
 
     /// Ends the body.
-    async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()>;
+    async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()>;
 
     /// Treats everything that follows as tunnel data.
     fn upgrade(&mut self);

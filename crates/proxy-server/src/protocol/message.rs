@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use bytes::Bytes;
-use http::{HeaderMap, Method, StatusCode, Version};
+use http::{Method, StatusCode, Version};
+use http_head::{HeaderList, any_byte};
 
 /// The most fields of a request at the edge. So many are parsed without an allocation.
 pub(crate) const FIELDS_MAX: usize = 100;
@@ -20,11 +20,11 @@ pub(crate) const INVALID_TARGET: &str =
 pub(crate) struct RequestHead {
     pub(crate) method: Method,
     /// As received: UTF-8 without white space, ASCII control characters and `#`.
-    pub(crate) target: Bytes,
+    pub(crate) target: String,
     pub(crate) version: Version,
-    pub(crate) headers: HeaderMap,
+    pub(crate) headers: HeaderList,
     /// The whole head as received, to restore the case of its names. Empty for HTTP/2.
-    pub(crate) raw: Bytes,
+    pub(crate) raw: Vec<u8>,
     pub(crate) origin: Origin,
 }
 
@@ -50,10 +50,10 @@ impl Default for RequestHead {
     fn default() -> Self {
         Self {
             method: Method::GET,
-            target: Bytes::new(),
+            target: String::new(),
             version: Version::HTTP_11,
-            headers: HeaderMap::new(),
-            raw: Bytes::new(),
+            headers: HeaderList::new(),
+            raw: Vec::new(),
             origin: Origin::default(),
         }
     }
@@ -62,7 +62,7 @@ impl Default for RequestHead {
 impl RequestHead {
     /// The target as text.
     pub(crate) fn target(&self) -> &str {
-        std::str::from_utf8(&self.target).expect("the parser accepts only UTF-8")
+        &self.target
     }
 
     /// The version as the access log and `%PROTOCOL%` show it.
@@ -80,23 +80,35 @@ impl RequestHead {
 #[derive(Debug)]
 pub(crate) struct ResponseHead {
     pub(crate) status: StatusCode,
-    /// The reason phrase as received.
-    pub(crate) reason: Bytes,
+    /// The reason phrase as received. `None` stands for the status's usual one.
+    pub(crate) reason: Option<Box<str>>,
     pub(crate) version: Version,
-    pub(crate) headers: HeaderMap,
+    pub(crate) headers: HeaderList,
     /// The whole head as received, if the case of its names is to be preserved.
-    pub(crate) raw: Option<Bytes>,
+    pub(crate) raw: Option<Box<[u8]>>,
     /// It needed lenient parsing, so its sender may disagree about its framing.
     pub(crate) is_repaired: bool,
+}
+
+impl ResponseHead {
+    /// The reason phrase for an HTTP/1 client.
+    pub(crate) fn reason(&self) -> &[u8] {
+        let usual = || self.status.canonical_reason();
+        self.reason
+            .as_deref()
+            .or_else(usual)
+            .unwrap_or_default()
+            .as_bytes()
+    }
 }
 
 impl Default for ResponseHead {
     fn default() -> Self {
         Self {
             status: StatusCode::OK,
-            reason: Bytes::new(),
+            reason: None,
             version: Version::HTTP_11,
-            headers: HeaderMap::new(),
+            headers: HeaderList::new(),
             raw: None,
             is_repaired: false,
         }
@@ -189,17 +201,25 @@ pub(crate) enum BodyError {
 /// Rejects a request target whose path is too long, or that is not a URI. Whether it may contain
 /// raw UTF-8 depends on the listener, and is checked during routing.
 pub(crate) fn check_target(target: &str) -> Result<(), HeadError> {
-    let path = &target[..target.find('?').unwrap_or(target.len())];
-    if path.len() > PATH_BYTES_MAX {
+    let path = || split_query(target).0;
+    if target.len() > PATH_BYTES_MAX && path().len() > PATH_BYTES_MAX {
         return Err(HeadError::TargetTooLong);
     }
     // Clients never send `#`, some servers treat `\` in a path as `/`, and RFC 3986 forbids the
     // rest.
-    let is_forbidden = |byte: u8| byte.is_ascii_control() || byte == b' ' || byte == b'#';
-    if target.bytes().any(is_forbidden) || path.contains('\\') {
+    let is_forbidden = |byte: u8| (byte <= b' ') | (byte == 0x7f) | (byte == b'#');
+    let bytes = target.as_bytes();
+    if any_byte(bytes, is_forbidden)
+        || (any_byte(bytes, |byte| byte == b'\\') && path().contains('\\'))
+    {
         return Err(HeadError::Malformed(INVALID_TARGET));
     }
     Ok(())
+}
+
+/// The path of a target, and its query with the `?`.
+pub(crate) fn split_query(target: &str) -> (&str, &str) {
+    target.split_at(memchr::memchr(b'?', target.as_bytes()).unwrap_or(target.len()))
 }
 
 /// Parses a `Content-Length` strictly: digits only, without a sign, spaces or a list.

@@ -1,6 +1,7 @@
 //! Selects the fields of an upstream's response that go to the client, in any HTTP version.
 
-use http::{Method, header};
+use http::Method;
+use http_head::Token;
 
 use super::fields::FieldSink;
 use super::hop_by_hop::{ConnectionOption, is_hop_by_hop, named_by_connection};
@@ -26,30 +27,27 @@ pub(crate) fn response_fields(
 ) {
     let named = named_by_connection(&head.headers);
     // In a response to HEAD or in a 304, the length is that of the omitted body (RFC 9110, 8.6).
-    let forwards_length =
+    let mut forwards_length =
         options.framing == Framing::Empty && (method == Method::HEAD || head.status == 304);
     let mut has_date = false;
-    let mut length_written = false;
-    for (name, value) in &head.headers {
-        if is_hop_by_hop(name, &named) {
-            continue;
+    out.forward(&head.headers, |field| match field.token() {
+        _ if is_hop_by_hop(field, &named) => false,
+        Some(Token::ContentLength) => {
+            forwards_length
+                && parse_length(field.value().as_bytes()).is_some()
+                && std::mem::take(&mut forwards_length)
         }
-        if *name == header::CONTENT_LENGTH {
-            if forwards_length && !length_written && parse_length(value.as_bytes()).is_some() {
-                length_written = true;
-                out.forward(name, value);
-            }
-            continue;
+        token => {
+            has_date |= token == Some(Token::Date);
+            true
         }
-        has_date |= *name == header::DATE;
-        out.forward(name, value);
-    }
+    });
     if !has_date {
         out.add("date", options.clock.date().as_bytes());
     }
     out.add_framing(options.framing);
     if is_empty_body(method, head, options.framing)
-        && head.headers.contains_key(header::CONTENT_LENGTH)
+        && head.headers.contains_key(Token::ContentLength)
     {
         out.add_framing(Framing::Length(0));
     }
@@ -58,11 +56,9 @@ pub(crate) fn response_fields(
 /// Adds the end-to-end fields of an interim response to `out`.
 pub(crate) fn interim_fields(out: &mut impl FieldSink, head: &ResponseHead) {
     let named = named_by_connection(&head.headers);
-    for (name, value) in &head.headers {
-        if !is_hop_by_hop(name, &named) && *name != header::CONTENT_LENGTH {
-            out.forward(name, value);
-        }
-    }
+    out.forward(&head.headers, |field| {
+        !is_hop_by_hop(field, &named) && field.token() != Some(Token::ContentLength)
+    });
 }
 
 /// Whether a response could have a body, and has none.

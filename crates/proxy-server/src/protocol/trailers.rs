@@ -1,6 +1,6 @@
 //! Decides which trailers may pass through a proxy (RFC 9110, 6.5.1).
 
-use http::{HeaderMap, HeaderName, header};
+use http_head::HeaderList;
 use proxy_config::compiled::is_forwarded_header;
 
 use super::lookalikes::{is_proxy_controlled, normalized, resembles_identity};
@@ -14,51 +14,47 @@ pub(crate) enum MessageKind {
     Response,
 }
 
-/// Removes the trailers that must not be sent over HTTP/2.
-pub(crate) fn without_forbidden(trailers: HeaderMap, kind: MessageKind) -> HeaderMap {
-    let is_allowed = |name: &HeaderName| match kind {
+/// Removes the trailers that must not be sent.
+pub(crate) fn without_forbidden(mut trailers: HeaderList, kind: MessageKind) -> HeaderList {
+    let is_allowed = |name: &str| match kind {
         MessageKind::Request => is_allowed_trailer(name),
         MessageKind::Response => !is_framing_field(name),
     };
-    if trailers.keys().all(is_allowed) {
-        return trailers;
-    }
-    let fields = trailers.iter().filter(|(name, _)| is_allowed(name));
-    let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
-    fields.collect()
+    trailers.retain(|field| is_allowed(field.name().as_str()));
+    trailers
 }
 
 /// Excludes fields that frame, route or authenticate a message, or identify its sender. A recipient
 /// that merged them into the head would see a different message than the one that was checked.
-pub(crate) fn is_allowed_trailer(name: &HeaderName) -> bool {
+fn is_allowed_trailer(name: &str) -> bool {
     if let Some(imitated) = normalized(name) {
         return !is_proxy_controlled(&imitated) && is_allowed_trailer(&imitated);
     }
-    let identifies_sender = matches!(
-        *name,
-        header::AUTHORIZATION | header::COOKIE | header::SET_COOKIE
-    ) || name == "x-request-id"
-        || is_forwarded_header(name.as_str())
-        || resembles_identity(name.as_str());
+    let identifies_sender = matches!(name, "authorization" | "cookie" | "set-cookie")
+        || name == "x-request-id"
+        || is_forwarded_header(name)
+        || resembles_identity(name);
     !identifies_sender && !is_framing_field(name)
 }
 
 /// Whether a field describes the message's format, its target or the current hop.
-fn is_framing_field(name: &HeaderName) -> bool {
+fn is_framing_field(name: &str) -> bool {
     matches!(
-        *name,
-        header::CONNECTION
-            | header::CONTENT_ENCODING
-            | header::CONTENT_LENGTH
-            | header::CONTENT_RANGE
-            | header::CONTENT_TYPE
-            | header::EXPECT
-            | header::HOST
-            | header::PROXY_AUTHENTICATE
-            | header::PROXY_AUTHORIZATION
-            | header::TE
-            | header::TRAILER
-            | header::TRANSFER_ENCODING
-            | header::UPGRADE
-    ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
+        name,
+        "connection"
+            | "content-encoding"
+            | "content-length"
+            | "content-range"
+            | "content-type"
+            | "expect"
+            | "host"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
+            | "keep-alive"
+            | "proxy-connection"
+    )
 }

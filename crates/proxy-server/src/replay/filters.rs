@@ -158,10 +158,7 @@ impl Input<'_> {
         // Identities and claims are not sampled, but there are none unless they are verified.
         let unsampled =
             |is_needed: bool, is_verified: bool| (!is_needed || !is_verified).then_some(!is_needed);
-        let is_set_earlier = |name: &str| {
-            let name = name.parse();
-            name.is_ok_and(|name| self.earlier.iter().any(|it| it.vouches_for(&name)))
-        };
+        let is_set_earlier = |name: &str| self.earlier.iter().any(|it| it.vouches_for(name));
         all([
             client_ips
                 .as_ref()

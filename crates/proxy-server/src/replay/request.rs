@@ -1,10 +1,11 @@
 //! A sampled request as one listener would see it. A test of it may have an unknown result.
 
-use http::{HeaderValue, Method, header};
+use http::{HeaderValue, Method};
+use http_head::{Token, Value};
 use proxy_config::compiled::{ForwardingPolicy, is_forwarded_header};
 use proxy_config::{Conditions, HeaderCondition, PathCondition, RequestView};
 
-use crate::http::request::forwarded::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
+use crate::http::request::forwarded::X_FORWARDED_FOR;
 use crate::protocol::message::RequestHead;
 use crate::sample::redacted::Field;
 use crate::sample::shape::{Request, Shape};
@@ -23,7 +24,7 @@ pub(super) fn rebuild_head(
     let mut head = RequestHead {
         method: request.method.clone(),
         version: request.version,
-        target: target.clone().into(),
+        target: target.clone(),
         ..RequestHead::default()
     };
     let (peer, headers) = (shape.ends.peer, &mut head.headers);
@@ -31,9 +32,9 @@ pub(super) fn rebuild_head(
     let kept = request.headers.iter().filter(|(name, value)| {
         !(policy.removes(name.as_str(), is_trusted) || value.is_empty() && name == X_FORWARDED_FOR)
     });
-    headers.extend(kept.cloned());
-    let lists = headers.get_all(X_FORWARDED_FOR).iter();
-    let named = policy.client(lists.map(HeaderValue::as_bytes));
+    kept.for_each(|(name, value)| headers.append(name, value));
+    let lists = headers.get_all(Token::XForwardedFor);
+    let named = policy.client(lists.map(Value::as_bytes));
     let was_too_long = request.redacted.has(Field::Header(X_FORWARDED_FOR)) != Some(false)
         && request
             .headers
@@ -45,16 +46,16 @@ pub(super) fn rebuild_head(
         false => Some(peer),
     };
     if policy.appends_before_routing
-        && let Ok(peer) = peer.to_string().parse()
+        && let Ok(peer) = HeaderValue::try_from(peer.to_string())
     {
-        headers.append(X_FORWARDED_FOR, peer);
+        headers.append(Token::XForwardedFor, peer);
     }
-    if !((is_trusted || is_transparent) && headers.contains_key(X_FORWARDED_PROTO)) {
+    if !((is_trusted || is_transparent) && headers.contains_key(Token::XForwardedProto)) {
         let scheme = if shape.tls.is_some() { "https" } else { "http" };
-        headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
+        headers.insert(Token::XForwardedProto, HeaderValue::from_static(scheme));
     }
-    if let Ok(host) = request.host.parse() {
-        headers.insert(header::HOST, host);
+    if let Ok(host) = HeaderValue::from_str(&request.host) {
+        headers.insert(Token::Host, host);
     }
     head
 }

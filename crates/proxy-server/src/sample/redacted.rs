@@ -3,7 +3,7 @@
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, Hash};
 
-use http::{HeaderMap, header};
+use http_head::{HeaderList, Token};
 use percent_encoding::percent_decode_str;
 use proxy_config::{Conditions, RequestView, ValueCondition};
 
@@ -62,15 +62,17 @@ struct TestResult {
 }
 
 impl Redacted {
-    pub(super) fn new(headers: &HeaderMap, query: &str) -> Self {
-        let own = headers.keys().map(|name| Field::Header(name.as_str()));
+    pub(super) fn new(headers: &HeaderList, query: &str) -> Self {
+        let own = headers
+            .distinct_names()
+            .map(|name| Field::Header(name.as_str()));
         let schemes = SCHEMES.into_iter().filter(|scheme| {
             let word = scheme.trim_end().as_bytes();
-            let value = headers.get(header::AUTHORIZATION);
+            let value = headers.get(Token::Authorization);
             let start = value.and_then(|value| value.as_bytes().get(..word.len()));
             start.is_some_and(|start| start.eq_ignore_ascii_case(word))
         });
-        let lines = headers.get_all(header::COOKIE).iter();
+        let lines = headers.get_all(Token::Cookie);
         let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         let cookies = cookies.filter_map(|cookie| {
             let name = &cookie[..memchr::memchr(b'=', cookie)?];

@@ -2,8 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use http::header::{self, HeaderName};
+use http::header::HeaderName;
 use http::{HeaderValue, Method, Version};
+use http_head::{Token, Value};
 use proxy_config::compiled::{Caller, Listener, ResourceName};
 
 use super::redacted::{Redacted, has_public_value};
@@ -150,7 +151,7 @@ impl Request {
     /// `query` is without its question mark.
     pub(crate) fn new(head: &RequestHead, host: &str, path: &str, query: &str) -> Self {
         let kept_path = without_parameters(cut(path));
-        let length = head.headers.get(header::CONTENT_LENGTH);
+        let length = head.headers.get(Token::ContentLength);
         let method = Method::from_bytes(cut(head.method.as_str()).as_bytes());
         Self {
             method: method.unwrap_or_default(),
@@ -193,10 +194,10 @@ fn public_headers(head: &RequestHead) -> Vec<(HeaderName, HeaderValue)> {
     let (mut kept, mut capacity) = (Vec::new(), VALUE_BYTES_MAX);
     for name in head
         .headers
-        .keys()
+        .distinct_names()
         .filter(|it| has_public_value(it.as_str()))
     {
-        let values = head.headers.get_all(name).iter().map(HeaderValue::as_bytes);
+        let values = head.headers.get_all(name).map(Value::as_bytes);
         // A copy, because the original would keep the whole head alive.
         let mut value = values.collect::<Vec<_>>().join(&b", "[..]);
         if head.origin.lists_peer && name == "x-forwarded-for" {
@@ -206,7 +207,7 @@ fn public_headers(head: &RequestHead) -> Vec<(HeaderName, HeaderValue)> {
             && let Ok(value) = HeaderValue::from_bytes(&value)
         {
             capacity = rest;
-            kept.push((name.clone(), value));
+            kept.push((name.to_http(), value));
         }
     }
     kept
@@ -218,7 +219,8 @@ impl Shape {
     pub(crate) fn http(url: &str, headers: &[(&'static str, &str)]) -> Self {
         let mut head = RequestHead::default();
         for (name, value) in headers {
-            head.headers.append(*name, value.parse().unwrap());
+            head.headers
+                .append(*name, value.parse::<HeaderValue>().unwrap());
         }
         let (url, query) = url.split_once('?').unwrap_or((url, ""));
         let (host, path) = url.split_at(url.find('/').unwrap());

@@ -14,14 +14,14 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName};
+use entry::{Entry, ResponseInfo};
+use http::HeaderName;
+use http_head::HeaderList;
+use output::{Buffer, LogOutputs, Output};
 use proxy_config::access_log::{AccessLog, AddressOf, Header, LogMode, Operator, Outcome};
 use proxy_config::compiled::Percent;
 use rand::RngExt as _;
 use tokio::time::{Instant, timeout_at};
-
-use entry::{Entry, ResponseInfo};
-use output::{Buffer, LogOutputs, Output};
 
 /// A worker submits a buffer when it reaches this size.
 const BUFFER_BYTES: usize = 32 * 1024;
@@ -95,7 +95,11 @@ impl AccessLogs {
 
     /// Copies what the logs show of a response head, if anything.
     #[inline]
-    pub(crate) fn capture(&self, headers: &HeaderMap, is_local: bool) -> Option<Box<ResponseInfo>> {
+    pub(crate) fn capture(
+        &self,
+        headers: &HeaderList,
+        is_local: bool,
+    ) -> Option<Box<ResponseInfo>> {
         let active = self.active.borrow();
         let names = active.response_headers.as_ref()?;
         Some(ResponseInfo::new(headers, names, is_local))

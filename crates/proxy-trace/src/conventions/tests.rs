@@ -43,7 +43,7 @@ fn text(span: Span<'_>, key: &str) -> String {
 
 #[test]
 fn errors_depend_on_the_side_and_the_protocol() {
-    let headers = HeaderMap::new();
+    let headers = HeaderList::new();
     for (status, grpc_status, failure, expected) in [
         (Some(302), None, None, ["", ""]),
         (Some(404), None, None, ["", "404"]),
@@ -73,7 +73,7 @@ fn errors_depend_on_the_side_and_the_protocol() {
 
 #[test]
 fn names_come_from_the_route_and_never_from_the_path() {
-    let headers = HeaderMap::new();
+    let headers = HeaderList::new();
     let template = PathCondition::Template("/users/{id}".parse().unwrap());
     for (method, path, expected) in [
         ("GET", PathCondition::Any, "GET"),
@@ -101,7 +101,7 @@ fn names_come_from_the_route_and_never_from_the_path() {
 
 #[test]
 fn only_a_plausible_grpc_method_names_its_span() {
-    let headers = HeaderMap::new();
+    let headers = HeaderList::new();
     let api = ResourceName {
         namespace: "shop".into(),
         name: "api".into(),
@@ -133,7 +133,7 @@ fn only_a_plausible_grpc_method_names_its_span() {
 
 #[test]
 fn urls_lose_what_may_be_a_credential() {
-    let headers = HeaderMap::new();
+    let headers = HeaderList::new();
     let exchange = Exchange {
         query: "key=secret&secret&c2VjcmV0==&a=b=secret",
         ..exchange(&headers)

@@ -141,7 +141,7 @@ mod tests {
     fn response(status: u16, fields: &[(&str, &str)]) -> Response {
         Response {
             status: status.try_into().unwrap(),
-            headers: headers(fields),
+            headers: headers(fields).to_http().unwrap(),
             ..Response::default()
         }
     }
@@ -223,7 +223,7 @@ mod tests {
         response.body = [vec![0, 0, 0, 0, message.len() as u8], message]
             .concat()
             .into();
-        response.trailers = headers(&[("grpc-status", "0")]);
+        response.trailers = headers(&[("grpc-status", "0")]).to_http().unwrap();
         assert_eq!(check(OtlpGrpc, &response), expected);
     }
 }

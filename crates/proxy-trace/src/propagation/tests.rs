@@ -22,7 +22,7 @@ fn start(fields: &[(&str, &str)]) -> Trace {
 }
 
 /// The headers that an upstream gets, and the id of the span that they name.
-fn forward(settings: &Tracing, fields: &[(&str, &str)]) -> (HeaderMap, String) {
+fn forward(settings: &Tracing, fields: &[(&str, &str)]) -> (HeaderList, String) {
     let (trace, mut headers) = (start_with(settings, fields), headers(fields));
     trace.inject(&mut headers);
     (headers, format!("{:016x}", trace.span.span_id))
@@ -96,7 +96,7 @@ fn invalid_headers_start_a_new_trace_and_are_replaced() {
         let is_new = span.trace_id != TRACE_ID && span.parent_id.is_none();
         assert!(is_new && span.is_sampled, "{name}: {value}");
         let (sent, span_id) = forward(&settings(), &fields);
-        assert!(sent.len() == 1 && sent[name].to_str().unwrap().contains(&span_id));
+        assert!(sent.len() == 1 && sent[name].contains(&span_id));
     }
     let valid = expand("00-T-S-01");
     let repeated = start(&[("traceparent", &valid), ("traceparent", &valid)]);
@@ -159,7 +159,7 @@ fn tracestate_is_kept_only_if_it_and_its_traceparent_are_valid() {
         let mut fields = vec![("traceparent", &*parent)];
         fields.extend(states.iter().map(|state| ("tracestate", *state)));
         let (sent, _) = forward(&settings(), &fields);
-        sent.get_all("tracestate").iter().eq(states)
+        sent.get_all("tracestate").eq(states)
     };
     let members = |count| (0..count).map(|n| format!("k{n}=v,")).collect::<String>();
     assert!(is_kept("00-T-S-01", &["a=1 ,, b@c=x y", "", "d=2"]));
@@ -204,7 +204,7 @@ fn the_client_decides_on_sampling_unless_that_is_disabled() {
 fn the_configured_share_is_sampled() {
     let rng = &mut StdRng::seed_from_u64(3);
     for (percent, expected) in [(0.0, 0..=0), (2.5, 200..=300), (100.0, 10_000..=10_000)] {
-        let (settings, headers) = (sampling(percent), HeaderMap::new());
+        let (settings, headers) = (sampling(percent), HeaderList::new());
         let traces = (0..10_000).map(|_| Trace::start(&headers, &settings, rng));
         let sampled = traces.filter(|trace| trace.span.is_sampled).count();
         assert!(expected.contains(&sampled), "{sampled} at {percent} %");
@@ -228,7 +228,7 @@ proptest! {
             formats: Propagation { w3c: format == 0, b3: format == 1, b3_multi: format == 2 },
             ..start(&[])
         };
-        let mut headers = HeaderMap::new();
+        let mut headers = HeaderList::new();
         sent.inject(&mut headers);
         let next = Trace::start(&headers, &settings(), &mut StdRng::seed_from_u64(1));
         prop_assert_eq!(next.formats, sent.formats);

@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderMap, HeaderName};
+use http::HeaderName;
+use http_head::HeaderList;
 use smallvec::SmallVec;
 
 use super::received::{Decision, Parent, Received};
@@ -49,9 +50,9 @@ pub(super) fn format_traceparent(span: &SpanContext, is_random: bool) -> [u8; 55
 }
 
 /// The `tracestate` headers as one list; `None` if there is none, or one is not ASCII.
-pub(super) fn joined_state(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+pub(super) fn joined_state(headers: &HeaderList) -> Option<Cow<'_, str>> {
     static NAME: HeaderName = HeaderName::from_static(TRACESTATE);
-    let mut values = headers.get_all(&NAME).iter();
+    let mut values = headers.get_all(&NAME);
     let mut list = Cow::from(values.next()?.to_str().ok()?);
     for value in values {
         list.to_mut().extend([",", value.to_str().ok()?]);
@@ -59,7 +60,7 @@ pub(super) fn joined_state(headers: &HeaderMap) -> Option<Cow<'_, str>> {
     Some(list)
 }
 
-pub(super) fn has_valid_state(headers: &HeaderMap) -> bool {
+pub(super) fn has_valid_state(headers: &HeaderList) -> bool {
     joined_state(headers).is_some_and(|list| is_valid_state(&list))
 }
 

@@ -100,9 +100,9 @@ fn send_calls(state: &mut State, clusters: &dyn ClusterClient, in_flight: &mut J
 fn response_job(ticket: Ticket, result: Result<Response, Error>) -> Job {
     let response = as_in_envoy(result).map(|response| CallResponse {
         status: response.status,
-        headers: Fields::of_response(response.status, &response.headers),
+        headers: Fields::of_response(response.status, &response.headers.iter().collect()),
         body: response.body,
-        trailers: Fields::of_trailers(&response.trailers),
+        trailers: Fields::of_trailers(&response.trailers.iter().collect()),
     });
     Job::CallResponse(ticket, response.map(Box::new))
 }

@@ -136,7 +136,7 @@ impl PluginBody {
             && trailers.is_edited()
             && !has_failed
         {
-            chunk.trailers = Some(trailers.to_header_map()).filter(|it| !it.is_empty());
+            chunk.trailers = Some(trailers.to_list()).filter(|it| !it.is_empty());
         }
     }
 

@@ -5,7 +5,8 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use http::{HeaderMap, StatusCode, header};
+use http::{StatusCode, header};
+use http_head::HeaderList;
 use proxy_filters::{
     BodyFilter, Decision, Filter, InvalidEdit, Request, RequestEdit, Response, Verdict,
 };
@@ -285,7 +286,7 @@ fn edit_response(fields: &Fields, response: &mut Response<'_>) -> Result<(), Inv
     Ok(())
 }
 
-fn content_length(headers: &HeaderMap) -> Option<u64> {
+fn content_length(headers: &HeaderList) -> Option<u64> {
     let value = headers.get(header::CONTENT_LENGTH)?;
     value.to_str().ok()?.parse().ok()
 }

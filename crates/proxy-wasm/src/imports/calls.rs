@@ -78,7 +78,7 @@ fn request(headers: &Fields, body: &[u8]) -> Option<http::Request<Bytes>> {
     let mut request = http::Request::new(Bytes::copy_from_slice(body));
     *request.method_mut() = Method::from_bytes(headers.get(b":method")?).ok()?;
     *request.uri_mut() = PathAndQuery::try_from(headers.get(b":path")?).ok()?.into();
-    *request.headers_mut() = headers.to_header_map();
+    *request.headers_mut() = headers.to_list().to_http()?;
     let host = HeaderValue::from_bytes(headers.get(b":authority")?).ok()?;
     request.headers_mut().insert(header::HOST, host);
     // The proxy frames the body.

@@ -1,8 +1,8 @@
 //! Host functions that select a context, and that resume or end its request.
 
 use bytes::Bytes;
+use http::StatusCode;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, StatusCode};
 use proxy_filters::{Flag, Reply};
 
 use super::maps::read_pairs;
@@ -86,10 +86,9 @@ pub(super) fn send_local_response(guest: &mut Guest<'_>, arguments: [u32; 8]) ->
         .filter(|it| (200..600).contains(it));
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());
     let mut reply = Reply::new(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
-    reply.headers = fields.to_header_map();
-    if !body.is_empty() {
-        let plain_text = HeaderValue::from_static("text/plain");
-        reply.headers.entry(CONTENT_TYPE).or_insert(plain_text);
+    reply.headers = fields.to_list();
+    if !body.is_empty() && !reply.headers.contains_key(CONTENT_TYPE) {
+        reply.headers.append(CONTENT_TYPE, "text/plain");
     }
     reply.body = Bytes::copy_from_slice(body);
     reply.grpc_status = (grpc <= GRPC_STATUS_MAX).then_some(grpc as u16);

@@ -3,7 +3,8 @@
 //! A plugin may read them until its request has ended, so they are a copy. It takes two
 //! allocations, and only the edits are written back.
 
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, StatusCode};
+use http_head::{HeaderList, Value};
 
 use crate::abi::Status;
 use crate::abi::pairs::{PAIRS_MAX, Pair};
@@ -46,7 +47,7 @@ impl Entry {
 
 impl Fields {
     /// An empty map with capacity for `headers`, the pseudo-headers and a few edits.
-    pub(crate) fn sized_for(headers: &HeaderMap) -> Self {
+    pub(crate) fn sized_for(headers: &HeaderList) -> Self {
         Self {
             text: Vec::with_capacity(256 + 48 * headers.len()),
             entries: Vec::with_capacity(headers.len() + 8),
@@ -54,13 +55,13 @@ impl Fields {
         }
     }
 
-    pub(crate) fn of_trailers(trailers: &HeaderMap) -> Self {
+    pub(crate) fn of_trailers(trailers: &HeaderList) -> Self {
         let mut fields = Self::default();
         fields.load_all(trailers, |_| true);
         fields
     }
 
-    pub(crate) fn of_response(status: StatusCode, headers: &HeaderMap) -> Self {
+    pub(crate) fn of_response(status: StatusCode, headers: &HeaderList) -> Self {
         let mut fields = Self::sized_for(headers);
         fields.load(":status", &[status.as_str().as_bytes()]);
         fields.load_all(headers, |_| true);
@@ -74,7 +75,7 @@ impl Fields {
     }
 
     /// Adds the original fields that are wanted, except those that only concern the connection.
-    pub(crate) fn load_all(&mut self, headers: &HeaderMap, is_wanted: impl Fn(&str) -> bool) {
+    pub(crate) fn load_all(&mut self, headers: &HeaderList, is_wanted: impl Fn(&str) -> bool) {
         for (name, value) in headers {
             let name = name.as_str();
             if !matches!(name, "connection" | "keep-alive" | "transfer-encoding") && is_wanted(name)
@@ -142,7 +143,7 @@ impl Fields {
     }
 
     /// Repeats the plugin's edits on the map that the fields were loaded from.
-    pub(crate) fn apply_edits(&self, headers: &mut HeaderMap) {
+    pub(crate) fn apply_edits(&self, headers: &mut HeaderList) {
         for entry in &self.removed {
             if let Ok(name) = str::from_utf8(entry.name(&self.text)) {
                 headers.remove(name);
@@ -152,8 +153,8 @@ impl Fields {
     }
 
     /// All fields except the pseudo-headers.
-    pub(crate) fn to_header_map(&self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
+    pub(crate) fn to_list(&self) -> HeaderList {
+        let mut headers = HeaderList::new();
         append_all(self.pairs(), &mut headers);
         headers
     }
@@ -208,13 +209,12 @@ impl Fields {
 }
 
 /// Skips pseudo-headers, which are not valid header names.
-fn append_all<'a>(pairs: impl Iterator<Item = Pair<'a>>, headers: &mut HeaderMap) {
+fn append_all<'a>(pairs: impl Iterator<Item = Pair<'a>>, headers: &mut HeaderList) {
     for (name, value) in pairs {
         if let Ok(name) = HeaderName::from_bytes(name)
-            && let Ok(value) = HeaderValue::from_bytes(value)
-            && headers.try_append(name, value).is_err()
+            && let Some(value) = Value::new(value)
         {
-            return;
+            headers.append(name, value);
         }
     }
 }
@@ -265,7 +265,7 @@ mod tests {
             original in prop::collection::vec(("[abc]", "[xyz]"), 0..5),
             edits in prop::collection::vec((0..4, "[abcAB]|:status", "[123]"), 0..8),
         ) {
-            let mut headers = HeaderMap::new();
+            let mut headers = HeaderList::new();
             let pairs = original.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
             append_all(pairs, &mut headers);
             let mut fields = Fields::of_response(StatusCode::OK, &headers);
@@ -279,7 +279,7 @@ mod tests {
                 }
             }
             fields.apply_edits(&mut headers);
-            prop_assert_eq!(headers, fields.to_header_map());
+            prop_assert_eq!(headers, fields.to_list());
             prop_assert!(fields.pairs().skip(1).all(|(name, _)| !is_pseudo(name)));
         }
     }

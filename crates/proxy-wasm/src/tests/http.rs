@@ -2,7 +2,7 @@
 
 use std::task::{Context, Waker};
 
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use super::support::{Running, chunk, map, on_worker, pass};
 use crate::abi::pairs;
@@ -33,7 +33,7 @@ fn request_headers_are_listed_as_in_envoy() {
             ":authority=example.com :path=/path?q=1 :method=POST :scheme=http a=1 a=2 \
              x-forwarded-proto=http x-request-id=request-1"
         );
-        assert_eq!(reply.headers["content-type"], "text/plain");
+        assert_eq!(&reply.headers["content-type"], "text/plain");
         assert_eq!((&*reply.rule, reply.grpc_status), ("why", None));
     });
 }
@@ -60,7 +60,7 @@ fn edits_reach_the_request_and_the_response() {
         ];
         assert_eq!(target, ["PUT", "other", "/new", "?x"]);
         assert_eq!(sent.header("x-copy"), "first");
-        let names: Vec<_> = request.headers.get_all("x-name").iter().collect();
+        let names: Vec<_> = request.headers.get_all("x-name").collect();
         assert_eq!(names, ["first", "second"]);
         assert!(!request.headers.contains_key("secret"));
         let (status, headers) = sent.respond().await.unwrap();
@@ -175,14 +175,14 @@ fn trailers_can_be_edited_and_release_a_paused_body() {
             (on request_body (call $set #1 'added' 'yes') (i32.eqz (local.get 2)))
             (on request_trailers (call $set #1 'copy' (call $header #1 'sum')) #0)";
         let running = Running::start(functions, "");
-        let sum = HeaderMap::from_iter([("sum".parse().unwrap(), 7.into())]);
+        let sum = HeaderList::from_iter([("sum", "7")]);
         for (trailers, name, value) in [(Some(sum), "copy", "7"), (None, "added", "yes")] {
             let (mut body, mut last) = (running.send(&[]).await.body(), chunk("ab", true));
             last.trailers = trailers;
             let polled = body.poll_chunk(&mut Context::from_waker(Waker::noop()), &mut last);
             assert!(polled.is_ready());
             assert_eq!(last.data, "ab");
-            assert_eq!(last.trailers.unwrap()[name], value);
+            assert_eq!(&last.trailers.unwrap()[name], value);
         }
     });
 }

@@ -55,7 +55,7 @@ fn each_kind_of_failure_spares_other_requests_and_the_plugins_state() {
             assert_eq!(running.send(&[(header, "")]).await.rejection(), (503, rule));
             assert_eq!(running.send(&[]).await.header("count"), count.to_string());
         }
-        assert_eq!(in_flight.respond().await.unwrap().1["name"], "ada");
+        assert_eq!(&in_flight.respond().await.unwrap().1["name"], "ada");
         assert_eq!(running.count("filter_requests result=failed"), 5);
         assert_eq!(running.count("plugin_failures reason=out_of_fuel"), 2);
         assert_eq!(running.count("plugin_restarts"), 0);
@@ -76,7 +76,7 @@ fn random_failures_never_affect_other_requests() {
                 _ => {
                     let (sent, name) =
                         in_flight.swap_remove(random.random_range(0..in_flight.len()));
-                    assert_eq!(sent.respond().await.unwrap().1["name"], name);
+                    assert_eq!(&sent.respond().await.unwrap().1["name"], name);
                 }
             }
         }
@@ -165,7 +165,7 @@ fn plugin_that_leaks_is_restarted_while_its_requests_finish() {
             (503, "out_of_memory")
         );
         assert_eq!(running.send(&[("grow", "")]).await.header("count"), "1");
-        assert_eq!(in_flight.respond().await.unwrap().1["name"], "ada");
+        assert_eq!(&in_flight.respond().await.unwrap().1["name"], "ada");
         assert_eq!(running.count("plugin_restarts"), 1);
     });
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode};
+use http::{Method, StatusCode};
+use http_head::HeaderList;
 use proxy_config::filter::wasm::Wasm;
 use proxy_config::filter::{FilterId, FilterKind};
 use proxy_filters::testing::{self, TestRequest, resolve};
@@ -235,7 +236,7 @@ impl Exchange {
     /// A header of the request, which must have continued.
     pub(super) fn header(&self, name: &str) -> &str {
         assert!(self.reply.is_none(), "{:?}", self.reply);
-        self.request.headers[name].to_str().unwrap()
+        &self.request.headers[name]
     }
 
     /// The status and the rule of the reply.
@@ -245,8 +246,8 @@ impl Exchange {
     }
 
     /// Passes an upstream's 200 through the filter.
-    pub(super) async fn respond(&self) -> Result<(StatusCode, HeaderMap), Box<Reply>> {
-        let mut headers = HeaderMap::new();
+    pub(super) async fn respond(&self) -> Result<(StatusCode, HeaderList), Box<Reply>> {
+        let mut headers = HeaderList::new();
         let mut response = Response {
             status: StatusCode::OK,
             headers: &mut headers,

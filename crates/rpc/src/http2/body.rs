@@ -21,7 +21,11 @@ pub(super) fn poll_frame(
             stream.release(data.len());
             Some(Ok(Frame::data(data)))
         }
-        None => stream.take_trailers().map(Frame::trailers).map(Ok),
+        None => stream.take_trailers().map(|it| {
+            it.to_http()
+                .map(Frame::trailers)
+                .ok_or(StreamError::HeadTooLarge)
+        }),
     })
 }
 
@@ -79,7 +83,7 @@ impl BodySender {
                 Poll::Ready(None) => None,
             };
             // This fails only if the stream has.
-            let _ = stream.finish(trailers);
+            let _ = stream.finish(trailers.map(|it| it.iter().collect()));
             return Poll::Ready(());
         }
     }

@@ -122,10 +122,14 @@ impl Target {
                 Err(error) => return Err(response.status_of(error)),
             }
         };
+        let headers = head
+            .headers
+            .to_http()
+            .ok_or_else(|| response.status_of(StreamError::HeadTooLarge))?;
         let mut response = http::Response::new(Body::new(response));
         *response.status_mut() = head.status;
         *response.version_mut() = http::Version::HTTP_2;
-        *response.headers_mut() = head.headers;
+        *response.headers_mut() = headers;
         Ok(response)
     }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::policy::forwarded::ForwardingPolicy;
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
@@ -69,7 +69,7 @@ impl ExplainRequest {
     }
 
     /// The headers, with `unknown` (RFC 7239, 6.2) where routes would see the peer's address.
-    pub(crate) fn routed_headers(&self, policy: ForwardingPolicy<'_>) -> HeaderList {
+    pub(crate) fn routed_headers(&self, policy: ForwardingPolicy<'_>) -> TextHeaders {
         let peer = policy
             .appends_before_routing
             .then_some((FORWARDED_FOR, "unknown"));

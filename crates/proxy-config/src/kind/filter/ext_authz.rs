@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, StatusCode};
+use http_head::HeaderList;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -403,7 +404,7 @@ impl FilterSettings for ExtAuthzSpec {
             AuthzProtocol::ForwardAuth => FORWARD_AUTH_TIMEOUT,
             AuthzProtocol::Http | AuthzProtocol::Grpc => DEFAULT_TIMEOUT,
         };
-        let mut service_headers = HeaderMap::new();
+        let mut service_headers = HeaderList::new();
         for (name, value) in &self.service_headers {
             let mut value: http::HeaderValue = value.as_str().parse().ok()?;
             value.set_sensitive(true);

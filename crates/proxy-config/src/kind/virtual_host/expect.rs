@@ -17,7 +17,7 @@ use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::policy::redirect::RequestUrl;
 use crate::validation::{Validator, exactly_one};
 use crate::value::host::{Authority, Domain, split_host};
@@ -144,7 +144,7 @@ impl Expectation {
         let path = RequestPath::new(path, host.escaped_slashes.unwrap_or(EscapedSlashes::Keep))?;
         let method = self.method.as_ref().map_or("GET", |method| method.as_str());
         let headers = self.headers.iter();
-        let headers: HeaderList = headers
+        let headers: TextHeaders = headers
             .map(|(name, value)| (name.as_str(), value))
             .collect();
         let any_host = any_host(host.domains());

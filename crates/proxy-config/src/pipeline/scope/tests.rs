@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::matching::RequestView;
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::pipeline::compile::compile;
 use crate::pipeline::parse::parse_documents;
 use crate::value::selector::TargetNode;
@@ -236,7 +236,7 @@ fn assert_nothing_is_missed(sets: [&ConfigSet; 2], node: &str) {
                 path,
                 query: "",
                 method: "GET",
-                headers: &HeaderList::default(),
+                headers: &TextHeaders::default(),
                 client: None,
             };
             let [old, new] = [0, 1].map(|side| {

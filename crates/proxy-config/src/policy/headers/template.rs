@@ -295,7 +295,7 @@ text_form!(
 );
 #[cfg(test)]
 mod tests {
-    use http::HeaderMap;
+    use http_head::HeaderList;
 
     use super::*;
     use crate::policy::headers::HeaderChange;
@@ -354,9 +354,9 @@ mod tests {
     fn applies_mutations_in_order() {
         let name = HeaderName::from_static;
         let text = |text: &str| text.parse().unwrap();
-        let mut headers = HeaderMap::new();
+        let mut headers = HeaderList::new();
         for value in ["1", "2"] {
-            headers.append("a", value.parse().unwrap());
+            headers.append("a", value.parse::<HeaderValue>().unwrap());
         }
         for change in [
             HeaderChange::AddIfAbsent(name("a"), text("x")),

@@ -5,8 +5,9 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use http::header::{CONTENT_LOCATION, Entry, LOCATION, REFRESH, SET_COOKIE};
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{CONTENT_LOCATION, LOCATION, REFRESH, SET_COOKIE};
+use http::{HeaderName, HeaderValue};
+use http_head::HeaderList;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -112,23 +113,22 @@ pub struct ResponseRewrite {
 
 impl ResponseRewrite {
     /// Whether a response has any header that may need rewriting.
-    pub fn applies_to(headers: &HeaderMap) -> bool {
+    pub fn applies_to(headers: &HeaderList) -> bool {
         EDITS.iter().any(|(name, _)| headers.contains_key(name))
     }
 
     /// Rewrites the headers of a response.
-    pub fn apply(&self, headers: &mut HeaderMap, origins: &Origins<'_>) {
+    pub fn apply(&self, headers: &mut HeaderList, origins: &Origins<'_>) {
         for (name, edit) in &EDITS {
-            let Entry::Occupied(values) = headers.entry(name) else {
-                continue;
-            };
-            for value in values {
+            let edited = headers.get_all(name).map(|value| {
                 // Reading the value as Latin-1 preserves its bytes, whatever their encoding.
                 let text: String = value.as_bytes().iter().copied().map(char::from).collect();
-                if let Some(edited) = edit(self, &text, origins).and_then(|it| from_latin1(&it)) {
-                    *value = edited;
-                }
-            }
+                let edited = edit(self, &text, origins).and_then(|it| from_latin1(&it));
+                edited.unwrap_or_else(|| value.to_http())
+            });
+            let edited: Vec<_> = edited.collect();
+            headers.remove(name);
+            edited.iter().for_each(|value| headers.append(name, value));
         }
     }
 
@@ -309,7 +309,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         is_upstream_tls: false,
         upstream_hosts: &["a:1"],
     };
-    let mut headers: HeaderMap = EDITS
+    let mut headers: HeaderList = EDITS
         .iter()
         .map(|(name, _)| (name.clone(), value.clone()))
         .collect();

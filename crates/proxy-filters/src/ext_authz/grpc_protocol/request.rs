@@ -110,12 +110,12 @@ fn merged_headers(attributes: &Attributes<'_>) -> HashMap<String, String> {
         (":path", &attributes.target),
         (":scheme", request.scheme()),
     ];
-    let mut merged = HashMap::with_capacity(attributes.headers.keys_len() + pseudo_headers.len());
+    let mut merged = HashMap::with_capacity(attributes.headers.len() + pseudo_headers.len());
     merged.extend(pseudo_headers.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    for name in attributes.headers.keys() {
+    for name in attributes.headers.distinct_names() {
         let separator = if name == header::COOKIE { "; " } else { "," };
         let mut text = String::new();
-        for (index, value) in attributes.headers.get_all(name).iter().enumerate() {
+        for (index, value) in attributes.headers.get_all(name).enumerate() {
             if index > 0 {
                 text.push_str(separator);
             }

@@ -6,7 +6,8 @@ use envoy_types::pb::envoy::service::auth::v3::check_response::HttpResponse;
 use envoy_types::pb::envoy::service::auth::v3::{
     CheckResponse, DeniedHttpResponse, OkHttpResponse,
 };
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
+use http_head::HeaderList;
 
 use crate::api::reply::Reply;
 use crate::ext_authz::edits::{Action, HeaderEdit};
@@ -41,7 +42,7 @@ fn reply(response: DeniedHttpResponse, default_status: StatusCode) -> Box<Reply>
     let code = response.status.map(|status| status.code);
     let code = code.filter(|code| (200..600).contains(code));
     let status = code.and_then(|code| StatusCode::from_u16(code as u16).ok());
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderList::new();
     for option in response.headers.iter().take(EDITS_MAX) {
         if let Ok(edit) = header_edit(option, Action::Append) {
             headers.append(edit.name, edit.value);

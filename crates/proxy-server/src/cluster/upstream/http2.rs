@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use http::HeaderMap;
+use http_head::HeaderList;
 use proxy_config::compiled::UpstreamHttp;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -69,17 +69,14 @@ impl Upstream {
     pub(crate) fn is_oversized(
         &self,
         endpoint: usize,
-        fields: &HeaderMap,
+        fields: &HeaderList,
         other_bytes: usize,
     ) -> bool {
-        let sizes = fields
-            .iter()
-            .map(|(name, value)| name.as_str().len() + value.len() + FIELD_OVERHEAD);
-        let bytes = sizes.sum::<usize>() + other_bytes + ADDED_BYTES;
-        match self.endpoints[endpoint].http2.header_list_limit() {
-            Some(limit) => bytes > limit,
-            None => bytes > ASSUMED_LIST_BYTES || fields.len() > ASSUMED_FIELDS,
-        }
+        let limit = self.endpoints[endpoint].http2.header_list_limit();
+        let (count, bytes) =
+            limit.map_or((ASSUMED_FIELDS, ASSUMED_LIST_BYTES), |it| (usize::MAX, it));
+        let bytes = bytes.checked_sub(other_bytes + ADDED_BYTES);
+        bytes.is_none_or(|bytes| fields.exceeds(count, bytes, FIELD_OVERHEAD))
     }
 
     /// How many waiting requests a new connection can take, besides the one that opens it.

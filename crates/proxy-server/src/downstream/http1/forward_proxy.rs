@@ -132,7 +132,7 @@ impl Http1Connection {
         };
         record.bytes_sent = take(&mut self.writer.body_bytes);
         let ended = pipeline::log(&self.info, routing, counters, &self.head, &record);
-        self.release_heads();
+        self.clear_heads();
         (next, ended)
     }
 
@@ -180,8 +180,8 @@ impl Http1Connection {
         match self
             .head
             .headers
-            .keys()
-            .any(|it| is_forwarded_header(it.as_str()))
+            .iter()
+            .any(|(it, _)| is_forwarded_header(it.as_str()))
         {
             true => Err(ReplyReason::Outbound(OutboundError::ForwardedShortName)),
             false => Ok(Resolved::Service(service)),

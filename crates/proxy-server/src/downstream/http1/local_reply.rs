@@ -99,9 +99,7 @@ pub(in crate::downstream) fn write_local_reply(
     reply.set_framing();
     let phrase = reply.status.canonical_reason().unwrap_or_default();
     write_status_line(out, reply.status, phrase.as_bytes());
-    for (name, value) in &reply.headers {
-        out.forward(name, value);
-    }
+    out.forward(&reply.headers, |_| true);
     write_head_end(out, connection);
     if method == Method::HEAD {
         return 0;

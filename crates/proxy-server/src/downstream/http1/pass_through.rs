@@ -11,7 +11,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::try_join;
-use http::{Method, StatusCode, Version, header};
+use http::{Method, StatusCode, Version};
+use http_head::Token;
 use proxy_config::compiled::HttpOptions;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -202,13 +203,11 @@ impl PassThrough<'_> {
         out.extend_from_slice(line.as_bytes());
         out.add("host", self.origin.authority.as_bytes());
         let named = named_by_connection(&head.headers);
-        for (name, value) in &head.headers {
-            let is_replaced = matches!(*name, header::HOST | header::CONTENT_LENGTH);
-            if !is_replaced && !is_hop_by_hop(name, &named) {
-                out.forward(name, value);
-            }
-        }
-        let has_length = head.headers.contains_key(header::CONTENT_LENGTH);
+        out.forward(&head.headers, |field| {
+            let is_replaced = matches!(field.token(), Some(Token::Host | Token::ContentLength));
+            !is_replaced && !is_hop_by_hop(field, &named)
+        });
+        let has_length = head.headers.contains_key(Token::ContentLength);
         out.add_framing(match framing {
             Framing::Empty if has_length => Framing::Length(0),
             framing => framing,

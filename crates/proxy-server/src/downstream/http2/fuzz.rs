@@ -4,7 +4,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use http::{Method, header};
+use http::Method;
+use http_head::Token;
 use proxy_config::compiled::HeadSize;
 use proxy_http2::{Connection, Incoming, PREFACE, RequestLine};
 
@@ -32,7 +33,7 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
             };
             let (head, checked) = request_head(request, stream.ended_with_head(), max);
             // A request without a host is rejected during routing.
-            let is_forwarded = checked.is_ok() && head.headers.contains_key(header::HOST);
+            let is_forwarded = checked.is_ok() && head.headers.contains_key(Token::Host);
             if is_forwarded && head.method != Method::CONNECT {
                 check(&head);
             }

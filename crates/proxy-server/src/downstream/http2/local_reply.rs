@@ -1,6 +1,7 @@
 //! Writes local replies to HTTP/2 clients.
 
-use http::{Method, header};
+use http::Method;
+use http_head::Token;
 use tokio::time::Instant;
 
 use crate::downstream::linger::LINGER;
@@ -21,7 +22,7 @@ pub(super) async fn send_local_reply(
     reply.set_framing();
     if reply.body.is_empty() && grpc::is_call(request) {
         // A trailers-only response has no length.
-        reply.headers.remove(header::CONTENT_LENGTH);
+        reply.headers.remove(Token::ContentLength);
     }
     let end_stream = reply.body.is_empty() || request.method == Method::HEAD;
     let mut sink = writer.send_head(reply.status, end_stream, |out| {

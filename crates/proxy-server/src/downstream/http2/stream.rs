@@ -4,8 +4,8 @@
 use std::future::poll_fn;
 use std::rc::Rc;
 
-use http::header::EXPECT;
 use http::{Method, Version};
+use http_head::Token;
 use proxy_config::compiled::Protocol;
 use proxy_http2::{Reason, Request};
 use tokio::time::Instant;
@@ -15,14 +15,13 @@ use super::{Http2Connection, LINGER_MAX, RAPID_RESET_WINDOW, StreamOutcome};
 use crate::context::Routing;
 use crate::downstream::linger::{DRAIN_IDLE_TIMEOUT, LINGER};
 use crate::http::forward::outcome::Outcome;
-use crate::http::inbound;
-use crate::http::pipeline;
 use crate::http::reply::ReplyReason;
 use crate::http::request::client::Client;
 use crate::http::request::context::IncomingRequest;
 use crate::http::request::forwarded::ClientCertPolicy;
 use crate::http::request::origin::identify_client;
 use crate::http::request::record::RequestRecord;
+use crate::http::{inbound, pipeline};
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::protocol::grpc;
 use crate::protocol::http2::head::request_head;
@@ -247,7 +246,7 @@ impl Discard {
         }
         let is_success = record.status < 300;
         match outcome {
-            Outcome::Reply(_) if is_success && !head.headers.contains_key(EXPECT) => {
+            Outcome::Reply(_) if is_success && !head.headers.contains_key(Token::Expect) => {
                 Self::BeforeReply
             }
             Outcome::Relayed if is_success => Self::Never,

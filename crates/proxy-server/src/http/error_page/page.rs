@@ -1,7 +1,8 @@
 //! Chooses the form of an error page, and produces its body and headers.
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderValue, header};
+use http_head::{HeaderList, Token};
 use proxy_config::compiled::{ErrorPage, Variable};
 use proxy_filters::{list_items, parse_weight};
 
@@ -67,31 +68,31 @@ impl Page {
     }
 
     /// Makes `headers` describe the page.
-    pub(super) fn into_body(self, headers: &mut HeaderMap) -> Bytes {
+    pub(super) fn into_body(self, headers: &mut HeaderList) -> Bytes {
         remove_connection_fields(headers);
         for name in BODY_HEADERS {
             headers.remove(name);
         }
-        headers.insert(header::CONTENT_TYPE, self.content_type);
-        headers.insert(header::CONTENT_LENGTH, self.body.len().into());
+        headers.insert(Token::ContentType, self.content_type);
+        headers.insert(Token::ContentLength, HeaderValue::from(self.body.len()));
         if self.is_negotiated {
-            headers.append(header::VARY, HeaderValue::from_static("accept"));
+            headers.append(Token::Vary, HeaderValue::from_static("accept"));
         }
         if self.depends_on_request {
-            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            headers.insert(Token::CacheControl, HeaderValue::from_static("no-store"));
         }
         self.body
     }
 }
 
 /// Browsers name HTML, so a client without a preference is taken for a program.
-fn prefers_html(headers: &HeaderMap) -> bool {
+fn prefers_html(headers: &HeaderList) -> bool {
     let html = rank(headers, ["*/*", "text/*", "text/html"]);
     html.0 > 0 && html > rank(headers, ["*/*", "application/*", "application/json"])
 }
 
 /// The weight and the position of the last of `ranges` that `Accept` lists (RFC 9110, 12.5.1).
-fn rank(headers: &HeaderMap, ranges: [&str; 3]) -> (u16, usize) {
+fn rank(headers: &HeaderList, ranges: [&str; 3]) -> (u16, usize) {
     let listed = list_items(headers, &header::ACCEPT).filter_map(|item| {
         let mut parts = item.split(|byte| *byte == b';');
         let name = parts.next()?.trim_ascii();

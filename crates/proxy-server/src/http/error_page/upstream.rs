@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use http::{HeaderMap, Method};
+use http::Method;
+use http_head::HeaderList;
 use proxy_config::compiled::{ErrorPage, Variable};
 use tokio::time::timeout;
 
@@ -127,7 +128,7 @@ impl<S: BodySource> BodySource for ReplaceableBody<S> {
         }
     }
 
-    fn take_trailers(&mut self) -> Option<HeaderMap> {
+    fn take_trailers(&mut self) -> Option<HeaderList> {
         match self.page {
             Some(_) => None,
             None => self.upstream.take_trailers(),

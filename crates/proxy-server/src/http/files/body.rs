@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use crate::files::error::FileError;
 use crate::files::node::Content;
@@ -103,7 +103,7 @@ impl BodySource for FileBody<'_> {
         self.chunk.is_empty() && self.unread.is_empty()
     }
 
-    fn take_trailers(&mut self) -> Option<HeaderMap> {
+    fn take_trailers(&mut self) -> Option<HeaderList> {
         None
     }
 }

@@ -3,10 +3,9 @@
 use std::ops::Range;
 use std::time::SystemTime;
 
-use http::header::{
-    IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE,
-};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::header::{IF_MATCH, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
+use http_head::{HeaderList, Token, Value};
 use http_range_header::{RangeUnsatisfiableError, parse_range_header};
 use proxy_filters::list_items;
 
@@ -15,7 +14,7 @@ use crate::files::node::Representation;
 /// The status of the response, and the bytes that it describes.
 pub(super) fn evaluate(
     method: &Method,
-    headers: &HeaderMap,
+    headers: &HeaderList,
     file: &Representation,
 ) -> (StatusCode, Range<u64>) {
     let etag = file.etag.as_ref().map(HeaderValue::as_bytes);
@@ -29,17 +28,17 @@ pub(super) fn evaluate(
     };
     let is_unmodified = || Some(file.modified? <= date(headers.get(IF_UNMODIFIED_SINCE)?)?);
     // As in nginx, only the same date counts, because a rollback brings back an older file.
-    let has_same_date = || Some(file.modified? == date(headers.get(IF_MODIFIED_SINCE)?)?);
+    let has_same_date = || Some(file.modified? == date(headers.get(Token::IfModifiedSince)?)?);
     if lists(IF_MATCH, b"").or_else(is_unmodified) == Some(false) {
         return (StatusCode::PRECONDITION_FAILED, 0..0);
     }
     if lists(IF_NONE_MATCH, b"W/").or_else(has_same_date) == Some(true) {
         return (StatusCode::NOT_MODIFIED, 0..0);
     }
-    let is_current = |value: &HeaderValue| {
+    let is_current = |value: Value<'_>| {
         Some(value.as_bytes()) == etag || date(value).is_some_and(|it| Some(it) == file.modified)
     };
-    let ranges = (headers.get(RANGE))
+    let ranges = (headers.get(Token::Range))
         .filter(|_| {
             method == Method::GET && file.size > 0 && headers.get(IF_RANGE).is_none_or(is_current)
         })
@@ -55,6 +54,6 @@ pub(super) fn evaluate(
     }
 }
 
-fn date(value: &HeaderValue) -> Option<SystemTime> {
+fn date(value: Value<'_>) -> Option<SystemTime> {
     httpdate::parse_http_date(value.to_str().ok()?).ok()
 }

@@ -3,7 +3,8 @@
 use std::ops::Range;
 use std::pin::pin;
 
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
+use http::{HeaderValue, Method, StatusCode, Version, header};
+use http_head::{HeaderList, Token};
 use proxy_config::compiled::Files;
 use proxy_config::filter::FilterKind;
 use proxy_filters::Response;
@@ -45,7 +46,7 @@ pub(super) async fn send<W: ResponseWriter>(
     describe(&mut head.headers, file, status, &range);
     if !files.precompressed.is_empty() {
         head.headers
-            .insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+            .insert(Token::Vary, HeaderValue::from_static("Accept-Encoding"));
     }
     if needs_login(context) {
         head.headers.add("cache-control", b"private");
@@ -72,7 +73,7 @@ pub(super) async fn send<W: ResponseWriter>(
         Err(reply) => return Outcome::Reply(reply),
     };
     head.status = response.status;
-    head.reason = head.status.canonical_reason().unwrap_or_default().into();
+    head.reason = None;
     head.raw = None;
     context.set_phase(Phase::Streaming);
     record.status = head.status.as_u16();
@@ -89,7 +90,7 @@ fn needs_login(context: &RequestContext<'_>) -> bool {
 }
 
 fn describe(
-    headers: &mut HeaderMap,
+    headers: &mut HeaderList,
     file: &Representation,
     status: StatusCode,
     range: &Range<u64>,
@@ -103,11 +104,11 @@ fn describe(
         }
     }
     if status.is_success() {
-        headers.insert(header::CONTENT_TYPE, file.content_type.clone());
-        headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+        headers.insert(Token::ContentType, file.content_type.clone());
+        headers.insert(Token::AcceptRanges, HeaderValue::from_static("bytes"));
         if let Some(encoding) = file.encoding {
             headers.insert(
-                header::CONTENT_ENCODING,
+                Token::ContentEncoding,
                 HeaderValue::from_static(encoding.as_str()),
             );
         }

@@ -17,7 +17,7 @@ impl Stage for AltSvc {
     ) -> Decision<'a> {
         if let Some(value) = &context.connection.listener.active().alt_svc {
             // An upstream's own value names a port of the upstream.
-            let _ = response.headers.try_insert(header::ALT_SVC, value.clone());
+            response.headers.insert(header::ALT_SVC, value);
         }
         Decision::Continue
     }

@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, Bytes};
-use http::HeaderMap;
+use http_head::HeaderList;
 use proxy_filters::BodyChunk;
 
 use super::stage::BodyStage;
@@ -191,7 +191,7 @@ impl<'a, S> FilteredBody<'a, S> {
 
     /// Ends a gRPC-Web body early, and returns its last data, which contains `trailers`. `None` if
     /// earlier data is still in flight, or the filters cannot end the body here.
-    pub(crate) fn end_with(&mut self, trailers: HeaderMap) -> Option<Bytes> {
+    pub(crate) fn end_with(&mut self, trailers: HeaderList) -> Option<Bytes> {
         let mut state = self.state.take().filter(|state| state.awaits_source)?;
         (state.chunk.is_last, state.chunk.trailers) = (true, Some(trailers));
         state.restart();
@@ -256,7 +256,7 @@ impl<S: BodySource> BodySource for FilteredBody<'_, S> {
         state.next.is_none() && chunk.is_last && chunk.data.is_empty() && chunk.trailers.is_none()
     }
 
-    fn take_trailers(&mut self) -> Option<HeaderMap> {
+    fn take_trailers(&mut self) -> Option<HeaderList> {
         match &mut self.state {
             None => self.source.take_trailers(),
             Some(state) => state.chunk.trailers.take(),

@@ -4,7 +4,7 @@
 
 use std::task::{Context, Poll};
 
-use http::{HeaderMap, HeaderName, header};
+use http_head::Field;
 use proxy_config::filter::FilterKind;
 use proxy_filters::{BodyChunk, BodyFilter};
 
@@ -23,22 +23,23 @@ pub(super) fn remove_forgeries(context: &mut RequestContext<'_>) -> Option<Forge
         .flat_map(|list| list.iter().map(|it| &it.kind));
     let vouching = kinds.filter(|kind| kind.vouches_for_any());
     vouching.clone().next()?;
-    for name in forged(&context.head.headers, &vouching) {
-        context.head.headers_mut().remove(name);
+    if context
+        .head
+        .headers
+        .fields()
+        .any(|field| is_forged(field, vouching.clone()))
+    {
+        context
+            .head
+            .headers_mut()
+            .retain(|field| !is_forged(field, vouching.clone()));
     }
     (context.framing != Framing::Empty).then(|| ForgedTrailers(vouching.cloned().collect()))
 }
 
-fn forged<'a>(
-    fields: &HeaderMap,
-    filters: &(impl Iterator<Item = &'a FilterKind> + Clone),
-) -> Vec<HeaderName> {
-    let is_forged = |name: &&HeaderName| {
-        filters.clone().any(|filter| filter.vouches_for(name))
-            && **name != header::HOST
-            && !is_proxy_controlled(name)
-    };
-    fields.keys().filter(is_forged).cloned().collect()
+fn is_forged<'a>(field: Field<'_>, mut filters: impl Iterator<Item = &'a FilterKind>) -> bool {
+    let name = field.name().as_str();
+    filters.any(|filter| filter.vouches_for(name)) && name != "host" && !is_proxy_controlled(name)
 }
 
 /// Removes those names from the trailers, which some servers merge into the headers.
@@ -58,9 +59,7 @@ impl BodyFilter<LocalReply> for ForgedTrailers {
         chunk: &mut BodyChunk,
     ) -> Poll<Result<(), Box<LocalReply>>> {
         if let Some(trailers) = &mut chunk.trailers {
-            for name in forged(trailers, &self.0.iter()) {
-                trailers.remove(name);
-            }
+            trailers.retain(|field| !is_forged(field, self.0.iter()));
         }
         Poll::Ready(Ok(()))
     }

@@ -100,7 +100,7 @@ impl Stage for HeaderEdits {
 }
 
 /// Whether `edit` discards whatever the client sent in the header `name`.
-fn overrides(edit: &HeaderChange, name: &HeaderName) -> bool {
+fn overrides(edit: &HeaderChange, name: &str) -> bool {
     matches!(edit, HeaderChange::Remove(_) | HeaderChange::Set(..)) && edit.name() == name
 }
 
@@ -179,7 +179,7 @@ impl<'a> Variables<'a> {
             out.extend_from_slice(self.context.target.host.as_bytes());
         } else {
             let values = self.context.head.headers.get_all(name);
-            for (index, value) in values.iter().enumerate() {
+            for (index, value) in values.enumerate() {
                 out.extend_from_slice(if index > 0 { b", " } else { b"" });
                 out.extend_from_slice(value.as_bytes());
             }

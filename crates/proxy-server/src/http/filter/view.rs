@@ -4,7 +4,8 @@ use std::cell::RefMut;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use http::{HeaderMap, HeaderName, Method, Version};
+use http::{HeaderName, Method, Version};
+use http_head::{Field, HeaderList};
 use proxy_config::compiled::{EscapedSlashes, ResourceName, Route};
 use proxy_config::{Conditions, RequestPath, RequestView, is_lookalike_of, normalize_host};
 use proxy_filters::{BodyChunk, Claims, FilterLog, InvalidEdit, Request, RequestEdit};
@@ -114,7 +115,7 @@ impl Request for RequestContext<'_> {
         }
     }
 
-    fn headers(&self) -> &HeaderMap {
+    fn headers(&self) -> &HeaderList {
         &self.head.headers
     }
 
@@ -125,18 +126,14 @@ impl Request for RequestContext<'_> {
             .then_some(self.connection.peer_ip.as_str())
     }
 
-    fn headers_mut(&mut self) -> &mut HeaderMap {
+    fn headers_mut(&mut self) -> &mut HeaderList {
         self.head.headers_mut()
     }
 
     fn remove_header(&mut self, name: &HeaderName) {
-        let names = self.head.headers.keys();
-        let found: Vec<_> = names
-            .filter(|it| is_lookalike_of(it, name))
-            .cloned()
-            .collect();
-        for name in found {
-            self.head.headers_mut().remove(name);
+        let is_named = |field: Field<'_>| is_lookalike_of(field.name().as_str(), name.as_str());
+        if self.head.headers.fields().any(is_named) {
+            self.head.headers_mut().retain(|field| !is_named(field));
         }
     }
 

@@ -6,7 +6,8 @@
 use std::io::{Cursor, Write as _};
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderValue, header};
+use http::HeaderValue;
+use http_head::{HeaderList, Token, Value};
 use proxy_balance::hash;
 use proxy_config::compiled::{Balance, Cluster, HashOn, HashPolicy, NewCookie};
 use rand::{Rng, RngExt as _};
@@ -30,9 +31,9 @@ pub(super) struct Affinity {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HashInput<'a> {
     /// The headers as the client sent them.
-    pub(super) received: &'a HeaderMap,
+    pub(super) received: &'a HeaderList,
     /// The headers after filters and header edits.
-    pub(super) forwarded: &'a HeaderMap,
+    pub(super) forwarded: &'a HeaderList,
     /// The names that header edits set, even if the value came out empty.
     pub(super) overwritten: &'a [&'a str],
     /// Includes the leading `?`; empty if there is no query.
@@ -119,7 +120,7 @@ impl HashInput<'_> {
             false => self.received,
         };
         let values = headers.get_all(name);
-        let mut values: SmallVec<[&[u8]; 4]> = values.iter().map(HeaderValue::as_bytes).collect();
+        let mut values: SmallVec<[&[u8]; 4]> = values.map(Value::as_bytes).collect();
         if name == X_FORWARDED_FOR {
             // The key must not depend on which of several proxies a client came through.
             let peer = self.peer.as_bytes();
@@ -138,7 +139,7 @@ impl HashInput<'_> {
 
     /// The unquoted value of the first cookie with this name.
     fn cookie(&self, name: &str) -> Option<&[u8]> {
-        let lists = self.received.get_all(header::COOKIE).iter();
+        let lists = self.received.get_all(Token::Cookie);
         let mut pairs = lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b';'));
         let value = pairs.find_map(|pair| {
             let pair = pair.trim_ascii();
@@ -173,13 +174,13 @@ pub(crate) fn address_key(address: IpAddr) -> u64 {
 /// the address that a trusted proxy appended.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn check_client_identity(bytes: &[u8]) {
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderList::new();
     let lines = bytes.split(|byte| *byte == b'\n');
     for value in lines.filter_map(|line| HeaderValue::from_bytes(line).ok()) {
-        headers.append(header::COOKIE, value.clone());
-        headers.append(X_FORWARDED_FOR, value);
+        headers.append(Token::Cookie, value.clone());
+        headers.append(Token::XForwardedFor, value);
     }
-    headers.append(X_FORWARDED_FOR, HeaderValue::from_static("192.0.2.7"));
+    headers.append(Token::XForwardedFor, HeaderValue::from_static("192.0.2.7"));
     let input = HashInput {
         received: &headers,
         forwarded: &headers,
@@ -197,8 +198,8 @@ pub(crate) fn check_client_identity(bytes: &[u8]) {
             removes_untrusted: true,
             appends_before_routing: true,
         };
-        let lists = headers.get_all(X_FORWARDED_FOR).iter();
-        policy.client(lists.map(HeaderValue::as_bytes))
+        let lists = headers.get_all(Token::XForwardedFor);
+        policy.client(lists.map(Value::as_bytes))
     };
     assert_eq!(client(1), Some([192, 0, 2, 7].into()));
     assert!(client(2).is_none_or(|it| it == it.to_canonical()));

@@ -218,7 +218,7 @@ impl Call<'_> {
 
     fn record_response(&self, endpoint: usize, response: &Response, sent: Instant) {
         let status = response.status.as_u16();
-        let effective = grpc::effective_status(status, &response.headers);
+        let effective = grpc::effective_status(status, &response.headers.iter().collect());
         self.upstream.record_response(endpoint, effective, sent);
         if let Some(class) = status_class(status) {
             self.upstream.counters().responses[class].increment();

@@ -1,6 +1,7 @@
 //! The headers that tell a service instance who is calling.
 
 use http::{HeaderName, HeaderValue};
+use http_head::HeaderList;
 use tls::service::Authenticated;
 
 use crate::http::request::forwarded::X_FORWARDED_CLIENT_CERT;
@@ -9,7 +10,7 @@ use crate::protocol::lookalikes::X_SKEIN_CALLER;
 
 /// The verified identity of a caller, formatted once per connection.
 #[derive(Debug)]
-pub(crate) struct CallerHeaders([(HeaderName, HeaderValue); 2]);
+pub(crate) struct CallerHeaders(HeaderList);
 
 impl CallerHeaders {
     pub(crate) fn new(identities: &Authenticated) -> Self {
@@ -21,15 +22,13 @@ impl CallerHeaders {
             let value = HeaderValue::from_str(value).expect("a verified SPIFFE id is plain ASCII");
             (HeaderName::from_static(name), value)
         };
-        Self([
+        Self(HeaderList::from_iter([
             field(X_SKEIN_CALLER, uri),
             field(X_FORWARDED_CLIENT_CERT, &xfcc),
-        ])
+        ]))
     }
 
     pub(super) fn add_to(&self, out: &mut impl FieldSink) {
-        for (name, value) in &self.0 {
-            out.forward(name, value);
-        }
+        out.forward(&self.0, |_| true);
     }
 }

@@ -3,27 +3,38 @@
 //! Errs on the side of finding one: a false match only costs connection reuse, while a missed one
 //! serves a client as another user. `ClientSession` keeps such connections private.
 
-use http::{HeaderMap, HeaderName, header};
+use http_head::{Field, HeaderList, Token, TokenSet};
 
 /// Prefixes of the schemes' names. `nego` covers Negotiate (RFC 4559) and Nego2; WinRM uses the
 /// last two.
 const SCHEMES: [&[u8]; 4] = [b"ntlm", b"nego", b"kerberos", b"credssp"];
 
 /// Whether a request carries credentials of such a scheme.
-pub(crate) fn has_credentials(request: &HeaderMap) -> bool {
-    names_scheme(request, &header::AUTHORIZATION)
-        || names_scheme(request, &header::PROXY_AUTHORIZATION)
+pub(crate) fn has_credentials(request: &HeaderList) -> bool {
+    names_scheme(
+        request,
+        const { TokenSet::of(&[Token::Authorization, Token::ProxyAuthorization]) },
+    )
 }
 
 /// Whether a response, of any status, offers or continues such a scheme.
-pub(super) fn has_challenge(response: &HeaderMap) -> bool {
-    names_scheme(response, &header::WWW_AUTHENTICATE)
-        || names_scheme(response, &header::PROXY_AUTHENTICATE)
+pub(super) fn has_challenge(response: &HeaderList) -> bool {
+    names_scheme(
+        response,
+        const { TokenSet::of(&[Token::WwwAuthenticate, Token::ProxyAuthenticate]) },
+    )
 }
 
 /// One field may list several challenges (RFC 9110, 11.6.1).
-fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
-    let values = headers.get_all(name).iter();
+#[inline]
+fn names_scheme(headers: &HeaderList, names: TokenSet) -> bool {
+    if !headers.contains_any(names) {
+        return false;
+    }
+    let values = headers
+        .fields()
+        .filter(|it| names.contains(it.token()))
+        .map(Field::value);
     let mut elements = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     elements.any(|element| {
         SCHEMES.iter().any(|scheme| {
@@ -35,6 +46,8 @@ fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use http::{HeaderName, header};
+
     use super::*;
 
     #[test]
@@ -49,8 +62,9 @@ mod tests {
             (&["Basic realm=\"ntlm\""], false),
             (&["Bearer ntlm", ""], false),
         ] {
-            let map = |name: &HeaderName| -> HeaderMap {
-                let field = |value: &&str| (name.clone(), value.parse().unwrap());
+            let map = |name: &HeaderName| -> HeaderList {
+                let field =
+                    |value: &&str| (name.clone(), value.parse::<http::HeaderValue>().unwrap());
                 values.iter().map(field).collect()
             };
             for name in [header::AUTHORIZATION, header::PROXY_AUTHORIZATION] {

@@ -3,7 +3,7 @@
 use std::io;
 use std::task::{Context, Poll};
 
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use crate::protocol::io::{BodySink, BodySource, ResponseWriter};
 use crate::protocol::message::{RequestHead, ResponseHead, Upgrade};
@@ -56,7 +56,7 @@ impl BodySink for Discard {
         Ok(())
     }
 
-    async fn finish(&mut self, _: Option<HeaderMap>) -> io::Result<()> {
+    async fn finish(&mut self, _: Option<HeaderList>) -> io::Result<()> {
         Ok(())
     }
 

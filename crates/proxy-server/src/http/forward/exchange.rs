@@ -8,7 +8,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
 use futures_util::FutureExt as _;
-use http::{StatusCode, Version, header};
+use http::{StatusCode, Version};
+use http_head::Token;
 use proxy_filters::Response;
 use tokio::time::Instant;
 
@@ -20,7 +21,8 @@ use super::retry_state::RetryState;
 use super::reuse::{UpstreamReuse, reuse_after};
 use super::span::TracedAttempt;
 use super::upload::UploadError;
-use crate::http::error_page::{self, upstream::ReplaceableBody};
+use crate::http::error_page;
+use crate::http::error_page::upstream::ReplaceableBody;
 use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::filter::hold::EarlyBody;
 use crate::http::reply::{LocalReply, ReplyReason};
@@ -166,7 +168,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         // Without a 100, the upstream may take a body that was sent anyway for the next request.
         let is_body_unexpected = self.request.forwards_expect
             && !self.has_received_continue
-            && self.request.head.headers.contains_key(header::EXPECT);
+            && self.request.head.headers.contains_key(Token::Expect);
         match is_body_unexpected {
             true => UpstreamReuse::No,
             false => reuse_after(self.client.response, framing),
@@ -309,7 +311,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         let edited = response.status;
         if edited != status && request.upgrade.is_none() {
             self.client.response.status = edited;
-            self.client.response.reason = edited.canonical_reason().unwrap_or_default().into();
+            self.client.response.reason = None;
         }
         Ok(body_filters)
     }
@@ -318,7 +320,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
     pub(super) fn add_affinity_cookie(&mut self) {
         if let Some(cookie) = &self.request.affinity.cookie {
             let headers = &mut self.client.response.headers;
-            headers.append(header::SET_COOKIE, cookie.clone());
+            headers.append(Token::SetCookie, cookie.clone());
         }
     }
 

@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderName, HeaderValue, header};
+use http_head::HeaderList;
 use proxy_config::compiled::{Balance, Cluster};
 
 use super::affinity::{Affinity, HashInput};
@@ -48,14 +49,14 @@ pub(crate) fn explain_hash_key(
 }
 
 /// `None` if a header is invalid.
-fn header_map(request: &proxy_config::HashInput<'_>) -> Option<HeaderMap> {
-    let mut headers = HeaderMap::new();
+fn header_map(request: &proxy_config::HashInput<'_>) -> Option<HeaderList> {
+    let mut headers = HeaderList::new();
     for (name, value) in request.headers {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
         let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
-        headers.try_append(name, value).ok()?;
+        headers.append(name, value);
     }
     let host = HeaderValue::from_str(request.host).ok()?;
-    headers.try_insert(header::HOST, host).ok()?;
+    headers.insert(header::HOST, host);
     Some(headers)
 }

@@ -3,17 +3,17 @@
 //! This takes one pass over the fields, directly into the output. The proxy's fields come last, so
 //! a client cannot remove them by listing them in `Connection`.
 
-use http::{Method, header};
+use http::Method;
+use http_head::Token;
 use proxy_trace::Trace;
-use smallvec::SmallVec;
 
 use super::caller_headers::CallerHeaders;
 use super::upgrade::UpgradeHandshake;
-use crate::http::request::forwarded::{X_FORWARDED_CLIENT_CERT, X_FORWARDED_FOR, X_REQUEST_ID};
+use crate::http::request::forwarded::{X_FORWARDED_CLIENT_CERT, forwarded_for};
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink;
-use crate::protocol::hop_by_hop::{accepts_trailers, is_hop_by_hop, named_by_connection};
-use crate::protocol::lookalikes::{X_SKEIN_CALLER, resembles_identity};
+use crate::protocol::hop_by_hop::{is_hop_by_hop, named_by_connection, wants_trailers};
+use crate::protocol::lookalikes::resembles_identity;
 use crate::protocol::message::{Framing, RequestHead};
 
 /// The path before a rewrite, under Envoy's name.
@@ -70,7 +70,7 @@ impl OutgoingHead<'_> {
             // a length of 0 is forwarded, since a signature may cover it.
             Framing::Empty => {
                 if matches!(head.method, Method::POST | Method::PUT | Method::PATCH)
-                    || head.headers.contains_key(header::CONTENT_LENGTH)
+                    || head.headers.contains_key(Token::ContentLength)
                 {
                     out.extend_from_slice(b"content-length: 0\r\n");
                 }
@@ -88,7 +88,7 @@ impl OutgoingHead<'_> {
         out.add_framing(self.framing);
         // On an extended CONNECT a length would limit the tunnel.
         let is_empty = self.framing == Framing::Empty && self.upgrade.is_none();
-        if is_empty && self.head.headers.contains_key(header::CONTENT_LENGTH) {
+        if is_empty && self.head.headers.contains_key(Token::ContentLength) {
             out.add_framing(Framing::Length(0));
         }
     }
@@ -96,39 +96,34 @@ impl OutgoingHead<'_> {
     /// Adds all fields except `Host`, `TE` and the framing. Returns whether the client accepts
     /// trailers.
     fn add_fields(&self, out: &mut impl FieldSink, drops_websocket_key: bool) -> bool {
-        let named = named_by_connection(&self.head.headers);
-        let mut wants_trailers = false;
+        let (headers, named) = (&self.head.headers, named_by_connection(&self.head.headers));
         // At the service port the peer is the caller's node, which is not another hop.
         let adds_peer = self.head.origin.lacks_peer() && self.caller.is_none();
-        let mut forwarded_for: SmallVec<[&[u8]; 2]> = SmallVec::new();
-        for (name, value) in &self.head.headers {
-            wants_trailers |= *name == header::TE && accepts_trailers(value.as_bytes());
-            if is_hop_by_hop(name, &named)
-                || matches!(*name, header::HOST | header::CONTENT_LENGTH)
-                || (*name == header::EXPECT && !self.forwards_expect)
-                || (*name == header::SEC_WEBSOCKET_KEY && drops_websocket_key)
-            {
-                continue;
+        let is_replaced = |name: &str| {
+            (self.caller.is_some() && resembles_identity(name))
+                || self.trace.is_some_and(|trace| trace.replaces(name))
+        };
+        let may_replace = self.caller.is_some() || self.trace.is_some();
+        out.forward(headers, |field| match field.token() {
+            _ if is_hop_by_hop(field, &named) => false,
+            Some(Token::Host | Token::ContentLength | Token::XRequestId | Token::XSkeinIsolate) => {
+                false
             }
-            match name.as_str() {
-                // An application must be able to trust it, whichever way a request reaches it.
-                X_SKEIN_CALLER => {}
-                text if self.caller.is_some() && resembles_identity(text) => {}
-                X_FORWARDED_FOR if value.is_empty() => {}
-                X_FORWARDED_FOR if adds_peer => forwarded_for.push(value.as_bytes()),
-                X_REQUEST_ID | X_SKEIN_ISOLATE => {}
-                X_ORIGINAL_PATH if self.original_target.is_some() => {}
-                text if self.trace.is_some_and(|trace| trace.replaces(text)) => {}
-                _ => out.forward(name, value),
-            }
-        }
+            // An application must be able to trust it, whichever way a request reaches it.
+            Some(Token::XSkeinCaller) => false,
+            Some(Token::Expect) => self.forwards_expect,
+            Some(Token::SecWebsocketKey) => !drops_websocket_key,
+            Some(Token::XForwardedFor) => !adds_peer && !field.value().is_empty(),
+            Some(Token::XEnvoyOriginalPath) => self.original_target.is_none(),
+            _ => !(may_replace && is_replaced(field.name().as_str())),
+        });
         if let Some(caller) = self.caller {
             caller.add_to(out);
         }
         if adds_peer {
-            out.add_list(X_FORWARDED_FOR, &forwarded_for, self.peer_ip);
+            out.add(Token::XForwardedFor, &forwarded_for(headers, self.peer_ip));
         }
-        out.add(X_REQUEST_ID, self.request_id.as_bytes());
+        out.add(Token::XRequestId, self.request_id.as_bytes());
         // Multiple fields form one list (RFC 9110, 5.3), with the nearest client last.
         if let Some(element) = self.xfcc_element {
             out.add(X_FORWARDED_CLIENT_CERT, element.as_bytes());
@@ -141,7 +136,7 @@ impl OutgoingHead<'_> {
         if let Some(trace) = self.trace {
             trace.write_headers(|name, value| out.add(name, value));
         }
-        wants_trailers
+        wants_trailers(headers)
     }
 }
 

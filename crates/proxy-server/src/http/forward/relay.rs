@@ -83,7 +83,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use http::HeaderMap;
+    use http_head::HeaderList;
     use tokio::time::Instant;
 
     use super::*;
@@ -121,7 +121,7 @@ mod tests {
             self.0 == 0
         }
 
-        fn take_trailers(&mut self) -> Option<HeaderMap> {
+        fn take_trailers(&mut self) -> Option<HeaderList> {
             None
         }
     }

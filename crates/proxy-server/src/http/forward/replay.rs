@@ -3,7 +3,7 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use crate::protocol::io::{BodySource, RequestBody};
 use crate::protocol::message::{BodyError, Step};
@@ -12,7 +12,7 @@ use crate::protocol::message::{BodyError, Step};
 #[derive(Debug, Clone, Default)]
 pub(super) struct BufferedBody {
     pub(super) data: Bytes,
-    pub(super) trailers: Option<HeaderMap>,
+    pub(super) trailers: Option<HeaderList>,
 }
 
 /// The source of an upload that already has its [`BufferedBody`]. It only watches the client.
@@ -50,7 +50,7 @@ impl<D> BodySource for ReplayBody<D> {
         true
     }
 
-    fn take_trailers(&mut self) -> Option<HeaderMap> {
+    fn take_trailers(&mut self) -> Option<HeaderList> {
         None
     }
 }

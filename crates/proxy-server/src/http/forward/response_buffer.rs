@@ -11,7 +11,8 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
-use http::{HeaderMap, header};
+use http::header;
+use http_head::HeaderList;
 
 use super::exchange::describe_body_timeout;
 use crate::http::request::context::RequestContext;
@@ -40,7 +41,7 @@ struct Queue {
     bytes: usize,
     /// The upstream's body is complete.
     is_ended: bool,
-    trailers: Option<HeaderMap>,
+    trailers: Option<HeaderList>,
     /// A write to the client is in flight.
     is_writing: bool,
     /// Whether the delivery succeeded, once it is over.
@@ -308,7 +309,7 @@ impl<S: BodySink> BodySink for Sink<'_, S> {
         }
     }
 
-    async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()> {
+    async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()> {
         match self {
             Self::Direct(sink) => sink.finish(trailers).await,
             Self::Buffered(buffer) => {

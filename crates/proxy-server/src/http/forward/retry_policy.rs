@@ -270,7 +270,10 @@ mod tests {
         ] {
             let mut response = ResponseHead::default();
             let headers = &mut response.headers;
-            headers.insert(header::RETRY_AFTER, value.parse().unwrap());
+            headers.insert(
+                header::RETRY_AFTER,
+                value.parse::<http::HeaderValue>().unwrap(),
+            );
             let found = retry_after(&policy(longest), &response);
             assert_eq!(found, wait.map(Duration::from_secs), "{value}");
         }

@@ -4,11 +4,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use http_head::Token;
 use proxy_config::compiled::{BackOff, Labels, RetryPolicy};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::headers::X_SKEIN_ISOLATE;
 use super::race::Race;
 use super::request::UpstreamRequest;
 use super::retry_policy::{
@@ -69,7 +69,7 @@ impl<'a> RetryState<'a> {
             count: 0,
             resends: 0,
             is_suspect: request.instance.is_some()
-                && request.head.headers.contains_key(X_SKEIN_ISOLATE),
+                && request.head.headers.contains_key(Token::XSkeinIsolate),
             needs_new_connection: false,
             denied: None,
             failed: SmallVec::new(),

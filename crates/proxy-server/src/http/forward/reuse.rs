@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http::{StatusCode, Version};
+use http_head::Token;
 use tokio::time::Instant;
 
 use crate::protocol::hop_by_hop::{keep_alive_timeout, wants_close};
@@ -44,9 +45,8 @@ pub(super) fn reuse_after(response: &ResponseHead, framing: Framing) -> Upstream
 /// pass for the next response. That is so if it has both framings, or is a 204 that announces a
 /// body.
 fn has_ambiguous_framing(response: &ResponseHead) -> bool {
-    use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-    let is_coded = response.headers.contains_key(TRANSFER_ENCODING);
-    let lengths = || response.headers.get_all(CONTENT_LENGTH).into_iter();
+    let is_coded = response.headers.contains_key(Token::TransferEncoding);
+    let lengths = || response.headers.get_all(Token::ContentLength);
     match response.status {
         StatusCode::NO_CONTENT => is_coded || lengths().any(|length| length != "0"),
         _ => is_coded && lengths().next().is_some(),

@@ -6,7 +6,8 @@
 
 mod handshake;
 
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header};
+use http::{HeaderValue, Method, StatusCode, Version, header};
+use http_head::{HeaderList, Token};
 use proxy_config::compiled::Route;
 use rand::Rng;
 
@@ -31,7 +32,7 @@ pub(crate) fn negotiate<'a>(
             false => Err(ReplyReason::ConnectDisabled),
         };
     }
-    let is_requested = head.headers.contains_key(header::UPGRADE)
+    let is_requested = head.headers.contains_key(Token::Upgrade)
         && head.version != Version::HTTP_10
         && head.method != Method::HEAD
         && connection_tokens(&head.headers).any(|token| token.eq_ignore_ascii_case("upgrade"));
@@ -54,8 +55,8 @@ pub(crate) fn negotiate<'a>(
 }
 
 /// The protocols in `Upgrade`, in order of preference.
-fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let values = headers.get_all(header::UPGRADE).iter();
+fn protocols(headers: &HeaderList) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(Token::Upgrade);
     values
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','))
@@ -64,8 +65,8 @@ fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 /// Whether a 101 with these headers switches to the protocol `name`. Old servers add a version, or
 /// confirm a WebSocket only by its accept value.
-fn switches_to(name: &str, headers: &HeaderMap) -> bool {
-    if !headers.contains_key(header::UPGRADE) {
+fn switches_to(name: &str, headers: &HeaderList) -> bool {
+    if !headers.contains_key(Token::Upgrade) {
         return name == WEBSOCKET && headers.contains_key(header::SEC_WEBSOCKET_ACCEPT);
     }
     protocols(headers).any(|chosen| {
@@ -145,7 +146,7 @@ impl<'a> UpgradeHandshake<'a> {
         }
         if let Some(key) = &self.key {
             let accept = response.headers.get(header::SEC_WEBSOCKET_ACCEPT);
-            if accept.is_none_or(|accept| *accept != handshake::accept_value(key.as_bytes())) {
+            if accept.is_none_or(|accept| accept != handshake::accept_value(key.as_bytes())) {
                 return malformed("missing or wrong sec-websocket-accept");
             }
         }
@@ -166,7 +167,7 @@ impl<'a> UpgradeHandshake<'a> {
         if request.version >= Version::HTTP_2 {
             response.headers.remove(header::SEC_WEBSOCKET_ACCEPT);
         } else if response.version == Version::HTTP_2
-            && let Some(key) = request.headers.get(header::SEC_WEBSOCKET_KEY)
+            && let Some(key) = request.headers.get(Token::SecWebsocketKey)
             && let Ok(accept) = HeaderValue::from_str(&handshake::accept_value(key.as_bytes()))
         {
             response

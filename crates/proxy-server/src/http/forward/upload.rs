@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 
-use http::HeaderMap;
+use http_head::HeaderList;
 use proxy_config::compiled::{Cluster, UpstreamHttp};
 use tokio::time::Instant;
 
@@ -51,7 +51,7 @@ pub(crate) struct Upload<'a, B> {
     buffer: Option<RequestBuffer<'a>>,
     retry_bytes_max: usize,
     resend_bytes_max: usize,
-    trailers: Option<HeaderMap>,
+    trailers: Option<HeaderList>,
     state: &'a UploadState,
     subscriber: Option<Rc<Cell<Option<BufferedBody>>>>,
 }
@@ -133,7 +133,7 @@ impl<'a, B: RequestBody> Upload<'a, B> {
         let reading = async { Ok(self.read_all(BufferKind::Request, bytes_max).await) };
         match read_ahead(context, client, is_untouched, reading).await? {
             // HTTP/1.1 has trailers only after chunks.
-            Ok(None) if self.trailers.as_ref().is_none_or(HeaderMap::is_empty) => {
+            Ok(None) if self.trailers.as_ref().is_none_or(HeaderList::is_empty) => {
                 context.framing = Framing::Length(self.state.received.get())
             }
             Ok(None | Some(Overflow::TooLarge)) => {}

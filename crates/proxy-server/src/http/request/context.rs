@@ -5,7 +5,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::{Version, header};
+use http::Version;
+use http_head::Token;
 use proxy_config::compiled::{Cluster, HeaderChanges, HttpListener, Listener, Protocol, Route};
 use proxy_filters::is_grpc_web_call;
 use proxy_trace::Trace;
@@ -23,7 +24,7 @@ use super::upload_state::UploadState;
 use crate::cluster::Upstream;
 use crate::context::{Routing, Worker};
 use crate::protocol::grpc;
-use crate::protocol::hop_by_hop::{ConnectionOption, named_by_connection};
+use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::message::{Framing, RequestHead};
 use crate::stats::flows::{Phase, RequestKey};
 
@@ -179,7 +180,7 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn expects_continue(&self) -> bool {
         // An HTTP/1.0 request's expectation must be ignored (RFC 9110, 10.1.1).
         self.framing != Framing::Empty && self.received.version != Version::HTTP_10 && {
-            let value = self.received.headers.get(header::EXPECT);
+            let value = self.received.headers.get(Token::Expect);
             value.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
         }
     }
@@ -198,13 +199,7 @@ impl<'a> RequestContext<'a> {
 
     /// The first call prepares the request for configured filters.
     pub(crate) fn filter_data_mut(&mut self) -> &mut FilterData {
-        self.filter_data.get_or_insert_with(|| {
-            // Copying the head drops what the upstream will not get, so that no filter relies on it.
-            if !named_by_connection(&self.head.headers).is_empty() {
-                self.head.headers_mut();
-            }
-            Box::default()
-        })
+        self.filter_data.get_or_insert_default()
     }
 
     /// Records the cluster that the request is forwarded to.

@@ -1,6 +1,8 @@
 //! The names of the headers that the proxy sets, request ids, and `X-Forwarded-Client-Cert`.
 
-use http::{HeaderMap, HeaderName};
+use std::borrow::Cow;
+
+use http_head::{HeaderList, Token};
 use proxy_config::compiled::{ForwardedClientCert, Listener};
 
 pub(crate) const X_FORWARDED_FOR: &str = "x-forwarded-for";
@@ -42,11 +44,27 @@ impl ClientCertPolicy {
     }
 }
 
+/// The elements of `X-Forwarded-For` in `headers`, and then `peer_ip`.
+#[inline]
+pub(crate) fn forwarded_for<'a>(headers: &HeaderList, peer_ip: &'a str) -> Cow<'a, [u8]> {
+    if !headers.contains_key(Token::XForwardedFor) {
+        return peer_ip.as_bytes().into();
+    }
+    let mut list = Vec::with_capacity(64);
+    for received in headers
+        .get_all(Token::XForwardedFor)
+        .filter(|it| !it.is_empty())
+    {
+        list.extend_from_slice(received.as_bytes());
+        list.extend_from_slice(b", ");
+    }
+    list.extend_from_slice(peer_ip.as_bytes());
+    list.into()
+}
+
 /// The request id that the client sent, if it is acceptable.
-pub(crate) fn incoming_request_id(headers: &HeaderMap) -> Option<&str> {
-    // A lookup by `&str` would validate the name again for each request.
-    static NAME: HeaderName = HeaderName::from_static(X_REQUEST_ID);
-    let id = headers.get(&NAME)?.to_str().ok()?;
+pub(crate) fn incoming_request_id(headers: &HeaderList) -> Option<&str> {
+    let id = headers.get(Token::XRequestId)?.to_str().ok()?;
     (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()).then_some(id)
 }
 
@@ -79,11 +97,14 @@ mod tests {
 
     #[test]
     fn incoming_request_id_is_kept_unless_too_long() {
-        let mut headers = HeaderMap::new();
+        let mut headers = HeaderList::new();
         assert_eq!(incoming_request_id(&headers), None);
-        headers.insert(X_REQUEST_ID, "abc".parse().unwrap());
+        headers.insert(Token::XRequestId, "abc");
         assert_eq!(incoming_request_id(&headers), Some("abc"));
-        headers.insert(X_REQUEST_ID, "a".repeat(129).parse().unwrap());
+        headers.insert(
+            Token::XRequestId,
+            "a".repeat(129).parse::<http::HeaderValue>().unwrap(),
+        );
         assert_eq!(incoming_request_id(&headers), None);
     }
 }

@@ -2,13 +2,18 @@
 
 use std::ops::Deref;
 
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderValue, Method};
+use http_head::{HeaderList, Token, TokenSet};
 
-use crate::protocol::hop_by_hop::connection_tokens;
+use crate::protocol::hop_by_hop::{connection_tokens, has_options};
 use crate::protocol::message::RequestHead;
 
 /// The `Connection` tokens that upgrades, keep-alive and trailers still need after an edit.
 const CONNECTION_OPTIONS: [&str; 4] = ["close", "keep-alive", "te", "upgrade"];
+
+/// The proxy reads these fields itself, and writes its own. Without them it would misread the message.
+const CONSUMED: TokenSet =
+    TokenSet::of(&[Token::Host, Token::ContentLength, Token::TransferEncoding]);
 
 /// A copy-on-write request head.
 #[derive(Debug)]
@@ -34,7 +39,7 @@ impl<'a> CowHead<'a> {
     ///
     /// The copy lacks the fields that `Connection` lists, which would otherwise be dropped later. So
     /// a header that is set here always reaches the upstream, whatever the client sent.
-    pub(crate) fn headers_mut(&mut self) -> &mut HeaderMap {
+    pub(crate) fn headers_mut(&mut self) -> &mut HeaderList {
         &mut self.copy_mut().headers
     }
 
@@ -68,21 +73,24 @@ impl Deref for CowHead<'_> {
 
 /// Removes the fields that `Connection` lists (RFC 9110, 7.6.1) and their tokens, so that the
 /// sender cannot use `Connection` to remove a field that is set afterwards.
-pub(crate) fn remove_connection_fields(headers: &mut HeaderMap) {
-    if !headers.contains_key(header::CONNECTION) {
+pub(crate) fn remove_connection_fields(headers: &mut HeaderList) {
+    if !has_options(headers) {
         return;
     }
     let (options, names): (Vec<String>, Vec<String>) = connection_tokens(headers)
         .map(str::to_ascii_lowercase)
         .partition(|token| CONNECTION_OPTIONS.contains(&&**token));
-    for name in &names {
-        headers.remove(name);
+    if names.is_empty() {
+        return;
     }
-    headers.remove(header::CONNECTION);
+    headers.retain(|field| {
+        CONSUMED.contains(field.token()) || names.iter().all(|name| field.name() != name)
+    });
+    headers.remove(Token::Connection);
     if let Ok(value) = HeaderValue::from_str(&options.join(", "))
         && !options.is_empty()
     {
-        headers.insert(header::CONNECTION, value);
+        headers.insert(Token::Connection, value);
     }
 }
 
@@ -92,20 +100,20 @@ mod tests {
 
     #[test]
     fn fields_listed_in_connection_are_removed_with_their_tokens() {
-        let mut headers = HeaderMap::new();
+        let mut headers = HeaderList::new();
         for (name, value) in [
             ("connection", "keep-alive, X-Tenant"),
             ("connection", "close,upgrade, x y"),
             ("x-tenant", "forged"),
             ("stays", "1"),
         ] {
-            headers.append(name, value.parse().unwrap());
+            headers.append(name, value.parse::<HeaderValue>().unwrap());
         }
         remove_connection_fields(&mut headers);
-        assert_eq!(headers["connection"], "keep-alive, close, upgrade");
+        assert_eq!(&headers["connection"], "keep-alive, close, upgrade");
         assert!(!headers.contains_key("x-tenant") && headers.contains_key("stays"));
-        let mut plain = HeaderMap::new();
-        plain.insert("connection", "x-a".parse().unwrap());
+        let mut plain = HeaderList::new();
+        plain.insert("connection", "x-a");
         remove_connection_fields(&mut plain);
         assert!(plain.is_empty());
     }
@@ -116,7 +124,7 @@ mod tests {
         let mut head = CowHead::new(&received);
         assert!(std::ptr::eq(&*head.fork(), &received));
 
-        head.headers_mut().insert("x-a", "1".parse().unwrap());
+        head.headers_mut().insert("x-a", "1");
         assert!(head.fork().headers.contains_key("x-a"));
         assert!(!received.headers.contains_key("x-a"));
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::HeaderMap;
+use http_head::HeaderList;
 use proxy_config::PathCondition;
 use proxy_config::access_log::LogSelection;
 use proxy_config::compiled::{Action, Route};
@@ -104,7 +104,7 @@ impl RequestRecord<'_> {
     }
 
     /// Records the headers of the upstream response that is being relayed.
-    pub(crate) fn note_response(&mut self, worker: &Worker, headers: &HeaderMap) {
+    pub(crate) fn note_response(&mut self, worker: &Worker, headers: &HeaderList) {
         self.response = worker.log.capture(headers, false);
         let is_forbidden = self.status == 403 || self.grpc_status.is_some_and(|code| code != 0);
         if is_forbidden && self.flag.is_none() && self.is_denial(headers) {
@@ -114,7 +114,7 @@ impl RequestRecord<'_> {
     }
 
     /// Whether a response from a Service is the local reply of its node to a denied call.
-    fn is_denial(&self, headers: &HeaderMap) -> bool {
+    fn is_denial(&self, headers: &HeaderList) -> bool {
         let upstream = self.upstream.as_ref();
         let status = headers.get("proxy-status");
         upstream.is_some_and(|upstream| upstream.cluster.service.is_some())

@@ -4,7 +4,8 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 
-use http::{Method, Version, header};
+use http::{Method, Version};
+use http_head::Token;
 use mesh_report::report::Failure;
 use proxy_config::compiled::Action;
 use tokio::time::Instant;
@@ -113,7 +114,7 @@ pub(crate) fn classify(record: &RequestRecord<'_>, head: &RequestHead) -> (Outco
     let is_extended_connect = || {
         head.version >= Version::HTTP_2
             && record.status == 200
-            && head.headers.contains_key(header::UPGRADE)
+            && head.headers.contains_key(Token::Upgrade)
     };
     let is_tunnel = record.status == 101 || head.method == Method::CONNECT || is_extended_connect();
     let class = OutcomeClass::of_request(RequestEnd {
@@ -146,7 +147,7 @@ fn describe(
     connection: &ConnectionInfo,
     head: &RequestHead,
 ) -> Failure {
-    let host = head.headers.get(header::HOST);
+    let host = head.headers.get(Token::Host);
     let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
     // A head that could not be read has a default method.
     let method = (!head.target().is_empty()).then(|| excerpt(head.method.as_str()));

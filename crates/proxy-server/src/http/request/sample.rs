@@ -53,7 +53,7 @@ fn classify(context: &RequestContext<'_>, key: &mut Key) {
     key.text(context.target.host);
     key.end_level();
     key.path(&context.target.path.normalized);
-    let variant = head.headers.keys_len() << 1 | usize::from(context.target.query.is_empty());
+    let variant = head.headers.len() << 1 | usize::from(context.target.query.is_empty());
     key.client(head.origin.client.unwrap_or(connection.ends.peer), variant);
 }
 

@@ -2,11 +2,12 @@
 //!
 //! Implements the precedence between the target and the `Host` header (RFC 9112, 3.2).
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
+use http::{HeaderName, Method, Version};
+use http_head::{HeaderList, Token, Value};
 use proxy_config::compiled::{EscapedSlashes, Rewrite, RewriteError, UrlRules};
 use proxy_config::{PathError, RequestPath, normalize_host};
 
-use crate::protocol::message::{HeadError, RequestHead};
+use crate::protocol::message::{HeadError, RequestHead, split_query};
 
 /// A request's destination.
 #[derive(Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl<'a> Target<'a> {
         if normalize_host(host).is_err() {
             return Err(HeadError::Malformed("the host is malformed"));
         }
-        let (path, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+        let (path, query) = split_query(rest);
         let path = match path {
             "" => RequestPath::from_normalized("/".into()),
             "*" => RequestPath::from_normalized(path.into()),
@@ -79,10 +80,10 @@ impl<'a> Target<'a> {
     pub(crate) fn rewrite(
         &'a self,
         rewrite: &'a Rewrite,
-        headers: &'a HeaderMap,
+        headers: &'a HeaderList,
     ) -> Result<Self, RewriteError> {
         let single_value = |name: &HeaderName| {
-            let mut values = headers.get_all(name).iter();
+            let mut values = headers.get_all(name);
             let only = values.next().filter(|_| values.next().is_none());
             only.and_then(|value| value.to_str().ok())
         };
@@ -122,9 +123,9 @@ pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
         return;
     }
     let mut forwarded = head.clone();
-    forwarded.target = format!("{}{}", parsed.path.full(), parsed.query).into();
-    let host = HeaderValue::from_str(parsed.host).expect("the host came from a header or a target");
-    forwarded.headers.insert(header::HOST, host);
+    forwarded.target = format!("{}{}", parsed.path.full(), parsed.query);
+    let host = Value::new(parsed.host.as_bytes()).expect("the host came from a header or a target");
+    forwarded.headers.insert(Token::Host, host);
     assert_eq!(
         Target::parse(&forwarded, rules, false).as_ref(),
         Ok(&parsed)
@@ -133,8 +134,8 @@ pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
 
 /// The `Host` header. In every HTTP version it must occur exactly once and be text.
 fn host_header(head: &RequestHead) -> Result<&str, HeadError> {
-    let mut values = head.headers.get_all(header::HOST).iter();
-    match (values.next().map(HeaderValue::to_str), values.next()) {
+    let mut values = head.headers.get_all(Token::Host);
+    match (values.next().map(Value::to_str), values.next()) {
         (Some(Ok(host)), None) => Ok(host),
         (None, _) => Err(HeadError::Malformed("the host header is missing")),
         (_, Some(_)) => Err(HeadError::Malformed("there is more than one host header")),
@@ -155,18 +156,18 @@ fn strip_scheme(target: &str, is_tls: bool) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use super::*;
 
     fn head(method: Method, target: &str, hosts: &[&str]) -> RequestHead {
         let mut head = RequestHead {
             method,
-            target: Bytes::copy_from_slice(target.as_bytes()),
+            target: target.to_owned(),
             ..RequestHead::default()
         };
         for host in hosts {
-            head.headers.append(header::HOST, host.parse().unwrap());
+            head.headers
+                .append(Token::Host, Value::new(host.as_bytes()).unwrap());
         }
         head
     }

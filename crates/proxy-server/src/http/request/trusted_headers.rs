@@ -6,7 +6,8 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::Method;
+use http_head::{HeaderList, Name, Value};
 use proxy_config::compiled::{HttpListener, Route};
 use proxy_config::{Headers, RequestView, RouteMatch, first_scheme};
 
@@ -16,7 +17,7 @@ use super::target::Target;
 /// The headers of a request, with the host of its target.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TrustedHeaders<'a> {
-    pub(super) headers: &'a HeaderMap,
+    pub(super) headers: &'a HeaderList,
     /// The host of the request target, which overrides the `Host` header (RFC 9112, 3.2.2).
     pub(super) host: &'a str,
     /// The host that is routed by instead, if the client has dialled a service.
@@ -64,7 +65,7 @@ impl<'a> TrustedHeaders<'a> {
     }
 
     /// The view of a request that filters have edited.
-    pub(crate) fn after_edits(host: &'a str, headers: &'a HeaderMap) -> Self {
+    pub(crate) fn after_edits(host: &'a str, headers: &'a HeaderList) -> Self {
         Self {
             headers,
             host,
@@ -89,16 +90,16 @@ impl Headers for TrustedHeaders<'_> {
     }
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
-        let names = self.headers.keys().map(HeaderName::as_str);
+        let names = self.headers.distinct_names().map(Name::as_str);
         let others = names.filter(|name| *name != "host");
         others.chain(["host"]).for_each(visit);
     }
 }
 
 /// All values of a header, joined by commas. Invalid UTF-8 is replaced, not dropped.
-pub(crate) fn joined_values<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
-    let text = |value: &'a HeaderValue| String::from_utf8_lossy(value.as_bytes());
-    let mut values = headers.get_all(name).iter();
+pub(crate) fn joined_values<'a>(headers: &'a HeaderList, name: &str) -> Option<Cow<'a, str>> {
+    let text = |value: Value<'a>| String::from_utf8_lossy(value.as_bytes());
+    let mut values = headers.get_all(name);
     let mut list = text(values.next()?);
     for value in values {
         list.to_mut().push_str(", ");

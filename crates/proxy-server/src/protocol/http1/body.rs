@@ -5,7 +5,7 @@
 //! the buffer are data.
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::HeaderMap;
+use http_head::HeaderList;
 
 use super::head::LineEnds;
 use super::repair::without_leading_zeros;
@@ -43,7 +43,7 @@ pub(crate) struct BodyDecoder {
     state: DecoderState,
     is_lenient: bool,
     extension_bytes: usize,
-    trailers: Option<HeaderMap>,
+    trailers: Option<HeaderList>,
 }
 
 impl BodyDecoder {
@@ -145,7 +145,7 @@ impl BodyDecoder {
     }
 
     /// Takes the trailers of a complete chunked body.
-    pub(crate) fn take_trailers(&mut self) -> Option<HeaderMap> {
+    pub(crate) fn take_trailers(&mut self) -> Option<HeaderList> {
         self.trailers.take()
     }
 

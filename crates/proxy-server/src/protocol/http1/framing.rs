@@ -4,8 +4,8 @@
 //! For requests this is stricter than the RFC: anything that two parsers could read differently is
 //! rejected.
 
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
-use http::{HeaderMap, HeaderName, Method, Version};
+use http::{Method, Version};
+use http_head::{HeaderList, Token};
 
 use super::repair::without_leading_zeros;
 use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead, parse_length};
@@ -22,8 +22,8 @@ impl Framing {
 /// The framing of a request.
 pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadError> {
     let headers = &head.headers;
-    let has_transfer_encoding = headers.contains_key(TRANSFER_ENCODING);
-    let has_length = headers.contains_key(CONTENT_LENGTH);
+    let has_transfer_encoding = headers.contains_key(Token::TransferEncoding);
+    let has_length = headers.contains_key(Token::ContentLength);
     if !has_transfer_encoding && !has_length {
         return Ok(Framing::Empty);
     }
@@ -38,7 +38,7 @@ pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadError> 
         }
         return check_request_coding(headers).map(|()| Framing::Chunked);
     }
-    let mut values = headers.get_all(CONTENT_LENGTH).iter();
+    let mut values = headers.get_all(Token::ContentLength);
     let length = values
         .next()
         .and_then(|value| parse_length(value.as_bytes()));
@@ -56,27 +56,25 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
         return Ok(Framing::Empty);
     }
     let headers = &head.headers;
-    if is_chunked(headers)? {
+    if headers.contains_key(Token::TransferEncoding) && is_chunked(headers)? {
         return Ok(Framing::Chunked);
     }
-    let mut lengths = list(headers, &CONTENT_LENGTH)
-        .map(without_leading_zeros)
-        .map(parse_length);
+    let mut known = None;
     // Some servers repeat the field; identical values are unambiguous (RFC 9112, 6.3).
-    match lengths.next() {
-        None => Ok(Framing::UntilClose),
-        Some(Some(first)) if lengths.all(|other| other == Some(first)) => {
-            Ok(Framing::from_length(first))
-        }
-        Some(_) => Err(HeadError::Malformed("content-length is malformed")),
-    }
+    list(headers, Token::ContentLength)
+        .try_for_each(|text| {
+            let length = parse_length(without_leading_zeros(text))?;
+            (*known.get_or_insert(length) == length).then_some(())
+        })
+        .ok_or(HeadError::Malformed("content-length is malformed"))?;
+    Ok(known.map_or(Framing::UntilClose, Framing::from_length))
 }
 
 /// Whether a response is chunked. Gateways repeat the header without chunking twice, and old
 /// servers send `identity`; browsers accept both.
-fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadError> {
+fn is_chunked(headers: &HeaderList) -> Result<bool, HeadError> {
     let mut chunked = false;
-    for coding in list(headers, &TRANSFER_ENCODING) {
+    for coding in list(headers, Token::TransferEncoding) {
         if coding.eq_ignore_ascii_case(b"chunked") {
             chunked = true;
         } else if !coding.is_empty() && !coding.eq_ignore_ascii_case(b"identity") {
@@ -87,15 +85,15 @@ fn is_chunked(headers: &HeaderMap) -> Result<bool, HeadError> {
 }
 
 /// The comma-separated elements of all fields of this name.
-fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-    let values = headers.get_all(name).into_iter();
+fn list(headers: &HeaderList, name: Token) -> impl Iterator<Item = &[u8]> {
+    let values = headers.get_all(name);
     let elements = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     elements.map(<[u8]>::trim_ascii)
 }
 
 /// Accepts only a single `chunked`.
-fn check_request_coding(headers: &HeaderMap) -> Result<(), HeadError> {
-    let mut values = headers.get_all(TRANSFER_ENCODING).iter();
+fn check_request_coding(headers: &HeaderList) -> Result<(), HeadError> {
+    let mut values = headers.get_all(Token::TransferEncoding);
     let first = values.next().map_or(&b""[..], |value| value.as_bytes());
     if values.next().is_some() || first.is_empty() {
         return Err(HeadError::Malformed("transfer-encoding is malformed"));
@@ -121,9 +119,9 @@ mod tests {
 
     use super::*;
 
-    fn map(fields: &[(&'static str, &str)]) -> HeaderMap {
+    fn map(fields: &[(&'static str, &str)]) -> HeaderList {
         let field = |(name, value): &(&'static str, &str)| {
-            (HeaderName::from_static(name), value.parse().unwrap())
+            (*name, value.parse::<http::HeaderValue>().unwrap())
         };
         fields.iter().map(field).collect()
     }

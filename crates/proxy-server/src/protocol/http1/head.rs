@@ -3,14 +3,16 @@
 use std::mem::MaybeUninit;
 
 use bytes::{Buf, Bytes, BytesMut};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
+use http::{Method, StatusCode, Version};
 
 use super::repair;
-use crate::protocol::hop_by_hop::connection_tokens;
+use crate::protocol::hop_by_hop::{connection_tokens, has_options};
 use crate::protocol::message::{FIELDS_MAX, HeadError, RequestHead, ResponseHead, check_target};
 
 /// The limit of tokens in a request's `Connection` fields.
 const CONNECTION_TOKENS_MAX: usize = 32;
+
+const MALFORMED_NAME: HeadError = HeadError::Malformed("a header name is malformed");
 
 /// The limits for finding a head.
 #[derive(Debug, Clone, Copy)]
@@ -30,15 +32,28 @@ pub(crate) enum LineEnds {
     Lenient,
 }
 
-/// Splits a complete head off the front of `buffer`, or returns `None` if more bytes are needed.
-///
-/// `scanned` carries the search position between calls, so that a head in many small reads costs no
-/// more than one in a single read. It must start at 0 for each head.
+/// Like [`find_head`], but splits the head off.
 pub(crate) fn take_head(
     buffer: &mut BytesMut,
     scanned: &mut usize,
     limits: HeadLimits,
 ) -> Result<Option<Bytes>, HeadError> {
+    Ok(find_head(buffer, scanned, limits)?.map(|len| buffer.split_to(len).freeze()))
+}
+
+/// The length of the complete head at the front of `buffer`, or `None` if more bytes are needed.
+///
+/// `scanned` carries the search position between calls, so that a head in many small reads costs no
+/// more than one in a single read. It must start at 0 for each head.
+#[inline]
+pub(crate) fn find_head(
+    buffer: &mut BytesMut,
+    scanned: &mut usize,
+    limits: HeadLimits,
+) -> Result<Option<usize>, HeadError> {
+    if buffer.is_empty() {
+        return Ok(None);
+    }
     if *scanned == 0 {
         // Empty lines before a message are skipped (RFC 9112, 2.2).
         let empty = buffer.iter().take_while(|b| matches!(b, b'\r' | b'\n'));
@@ -57,7 +72,7 @@ pub(crate) fn take_head(
         return Ok(None);
     }
     *scanned = 0;
-    Ok(Some(buffer.split_to(len).freeze()))
+    Ok(found)
 }
 
 /// The length of the head including its empty line, searching from `from`.
@@ -80,25 +95,18 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
 }
 
 /// [`parse_request_within`] the edge's limit of fields.
-pub(crate) fn parse_request(bytes: &Bytes, head: &mut RequestHead) -> Result<(), HeadError> {
+pub(crate) fn parse_request(bytes: &[u8], head: &mut RequestHead) -> Result<(), HeadError> {
     parse_request_within(bytes, FIELDS_MAX, head)
 }
 
-/// Parses the result of [`take_head`] into `head`, reusing its header map.
+/// Parses a complete head into `head`, reusing its memory.
 pub(crate) fn parse_request_within(
-    bytes: &Bytes,
+    bytes: &[u8],
     fields_max: usize,
     head: &mut RequestHead,
 ) -> Result<(), HeadError> {
-    let mut inline = [const { MaybeUninit::uninit() }; FIELDS_MAX];
-    let mut allocated;
-    let fields =
-        if fields_max > FIELDS_MAX && memchr::memchr_iter(b'\n', bytes).count() > FIELDS_MAX {
-            allocated = vec![MaybeUninit::uninit(); fields_max];
-            &mut allocated[..]
-        } else {
-            &mut inline[..fields_max.min(FIELDS_MAX)]
-        };
+    let (mut inline, mut allocated) = ([const { MaybeUninit::uninit() }; FIELDS_MAX], Vec::new());
+    let fields = field_slots(bytes, fields_max, &mut inline, &mut allocated);
     let mut parsed = httparse::Request::new(&mut []);
     let status = parsed
         .parse_with_uninit_headers(bytes, fields)
@@ -113,13 +121,19 @@ pub(crate) fn parse_request_within(
     check_target(target)?;
     head.method = Method::from_bytes(method.as_bytes())
         .map_err(|_| HeadError::Malformed("the method is malformed"))?;
-    head.target = bytes.slice_ref(target.as_bytes());
+    head.target.clear();
+    head.target.push_str(target);
+    head.raw.clear();
+    head.raw.extend_from_slice(bytes);
     head.version = version_of(version);
-    fill_header_map(&mut head.headers, bytes, parsed.headers)?;
+    head.headers
+        .load(bytes, parsed.headers)
+        .ok_or(MALFORMED_NAME)?;
     // Every field is compared with every token, so their number must be bounded.
-    if connection_tokens(&head.headers)
-        .nth(CONNECTION_TOKENS_MAX)
-        .is_some()
+    if has_options(&head.headers)
+        && connection_tokens(&head.headers)
+            .nth(CONNECTION_TOKENS_MAX)
+            .is_some()
     {
         return Err(HeadError::Malformed(
             "the connection header lists too many fields",
@@ -128,9 +142,9 @@ pub(crate) fn parse_request_within(
     Ok(())
 }
 
-/// Parses the result of [`take_head`] into `head`, reusing its header map.
+/// Parses a complete head into `head`, reusing its memory.
 pub(crate) fn parse_response(
-    bytes: &Bytes,
+    bytes: &[u8],
     fields_max: usize,
     head: &mut ResponseHead,
 ) -> Result<(), HeadError> {
@@ -151,21 +165,12 @@ pub(crate) fn parse_response(
 
 fn parse_response_as(
     config: &httparse::ParserConfig,
-    bytes: &Bytes,
+    bytes: &[u8],
     fields_max: usize,
     head: &mut ResponseHead,
 ) -> Result<(), HeadError> {
-    // Counting the lines keeps ordinary heads off the heap, however high the limit is.
-    let capacity = memchr::memchr_iter(b'\n', bytes).count().min(fields_max);
-    let mut inline = [const { MaybeUninit::uninit() }; FIELDS_MAX];
-    let mut allocated;
-    let fields = match inline.get_mut(..capacity) {
-        Some(few) => few,
-        None => {
-            allocated = vec![MaybeUninit::uninit(); capacity];
-            &mut allocated[..]
-        }
-    };
+    let (mut inline, mut allocated) = ([const { MaybeUninit::uninit() }; FIELDS_MAX], Vec::new());
+    let fields = field_slots(bytes, fields_max, &mut inline, &mut allocated);
     let mut parsed = httparse::Response::new(&mut []);
     let status = config
         .parse_response_with_uninit_headers(&mut parsed, bytes, fields)
@@ -178,30 +183,31 @@ fn parse_response_as(
     };
     head.status = StatusCode::from_u16(code)
         .map_err(|_| HeadError::Malformed("the status code is out of range"))?;
-    head.reason = match parsed.reason {
-        Some(reason) if !reason.is_empty() => bytes.slice_ref(reason.as_bytes()),
-        _ => Bytes::new(),
-    };
+    let reason = parsed.reason.unwrap_or_default();
+    head.reason = (Some(reason) != head.status.canonical_reason()).then(|| reason.into());
     head.version = version_of(version);
-    fill_header_map(&mut head.headers, bytes, parsed.headers)
+    head.headers
+        .load(bytes, parsed.headers)
+        .ok_or(MALFORMED_NAME)
 }
 
-/// Replaces the contents of `map` with `fields`, whose values share the head's bytes.
-pub(crate) fn fill_header_map(
-    map: &mut HeaderMap,
-    bytes: &Bytes,
-    fields: &[httparse::Header<'_>],
-) -> Result<(), HeadError> {
-    map.clear();
-    for field in fields {
-        let name = HeaderName::from_bytes(field.name.as_bytes())
-            .map_err(|_| HeadError::Malformed("a header name is malformed"))?;
-        let value = HeaderValue::from_maybe_shared(bytes.slice_ref(field.value))
-            .map_err(|_| HeadError::Malformed("a header value is malformed"))?;
-        map.try_append(name, value)
-            .map_err(|_| HeadError::TooLarge)?;
+/// Memory for the fields of `head`. Ordinary heads stay off the heap, however high the limit is.
+#[inline]
+fn field_slots<'a, T: Copy>(
+    head: &[u8],
+    fields_max: usize,
+    inline: &'a mut [MaybeUninit<T>; FIELDS_MAX],
+    allocated: &'a mut Vec<MaybeUninit<T>>,
+) -> &'a mut [MaybeUninit<T>] {
+    // A field takes at least three bytes.
+    let mut count = fields_max.min(head.len() / 3);
+    if count > FIELDS_MAX {
+        count = count.min(memchr::memchr_iter(b'\n', head).count());
     }
-    Ok(())
+    inline.get_mut(..count).unwrap_or_else(|| {
+        allocated.resize(count, MaybeUninit::uninit());
+        allocated
+    })
 }
 
 /// `httparse` accepts only these two versions.
@@ -217,7 +223,7 @@ fn head_error(error: httparse::Error, first_line: &'static str) -> HeadError {
     match error {
         httparse::Error::TooManyHeaders => HeadError::TooLarge,
         httparse::Error::Version => HeadError::Version,
-        httparse::Error::HeaderName => HeadError::Malformed("a header name is malformed"),
+        httparse::Error::HeaderName => MALFORMED_NAME,
         httparse::Error::HeaderValue => HeadError::Malformed("a header value is malformed"),
         httparse::Error::NewLine => HeadError::Malformed("a line end is malformed"),
         httparse::Error::Status | httparse::Error::Token => HeadError::Malformed(first_line),
@@ -255,7 +261,7 @@ mod tests {
             let mut head = RequestHead::default();
             parse_request(&found.unwrap(), &mut head).unwrap();
             assert_eq!(head.target(), "/a?b");
-            assert_eq!(head.headers.get_all("a").iter().count(), 2);
+            assert_eq!(head.headers.get_all("a").count(), 2);
         }
     }
 
@@ -326,7 +332,7 @@ mod tests {
         let mut head = ResponseHead::default();
         parse_response(&bytes, FIELDS_MAX, &mut head).unwrap();
         assert_eq!(
-            (head.status.as_u16(), &head.reason[..]),
+            (head.status.as_u16(), head.reason()),
             (299, &b"Odd one"[..])
         );
         assert_eq!(

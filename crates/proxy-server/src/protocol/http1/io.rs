@@ -6,15 +6,16 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
-use http::{HeaderMap, Method};
+use bytes::{Buf, Bytes};
+use http::Method;
+use http_head::HeaderList;
 use proxy_config::compiled::HttpOptions;
 
 use super::body::{BodyDecoder, write_chunk_end, write_chunk_start};
 use super::case::restore_case;
 use super::framing::response_framing;
 use super::half_close::HalfClose;
-use super::head::{HeadLimits, LineEnds, parse_response, take_head};
+use super::head::{HeadLimits, LineEnds, find_head, parse_response};
 use super::response::{write_interim, write_response, write_upgrade_response};
 use super::trailers::write_trailers;
 use crate::net::io::{ReadSize, Reader, Writer};
@@ -24,6 +25,7 @@ use crate::protocol::io::{
 };
 use crate::protocol::message::{BodyError, Framing, RequestHead, ResponseHead, Step, Upgrade};
 use crate::protocol::response::ResponseOptions;
+use crate::protocol::trailers::MessageKind;
 
 /// Bodies longer than this use large reads.
 const LARGE_BODY_BYTES: u64 = 16 * 1024;
@@ -122,7 +124,7 @@ impl BodySource for Http1BodyReader<'_> {
         self.decoder.is_end()
     }
 
-    fn take_trailers(&mut self) -> Option<HeaderMap> {
+    fn take_trailers(&mut self) -> Option<HeaderList> {
         self.decoder.take_trailers()
     }
 }
@@ -152,6 +154,7 @@ pub(crate) struct Http1BodyWriter<'a> {
     writer: &'a mut Writer,
     framing: Framing,
     accepts_trailers: bool,
+    kind: MessageKind,
     /// Whether finishing the body shuts down the write half of the connection.
     half_closes: bool,
 }
@@ -163,6 +166,7 @@ impl<'a> Http1BodyWriter<'a> {
             writer,
             framing,
             accepts_trailers: true,
+            kind: MessageKind::Request,
             half_closes: false,
         }
     }
@@ -202,10 +206,10 @@ impl BodySink for Http1BodyWriter<'_> {
         self.writer.body_bytes += bytes;
     }
 
-    async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()> {
+    async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()> {
         if self.framing == Framing::Chunked {
             let trailers = trailers.filter(|_| self.accepts_trailers);
-            write_trailers(&mut self.writer.pending, trailers.as_ref());
+            write_trailers(&mut self.writer.pending, trailers, self.kind);
         }
         self.writer.flush().await?;
         if self.half_closes {
@@ -262,6 +266,7 @@ impl ResponseWriter for Writer {
             writer: self,
             framing,
             accepts_trailers: framing == Framing::Chunked && wants_trailers(&request.headers),
+            kind: MessageKind::Response,
             half_closes: false,
         }
     }
@@ -304,11 +309,13 @@ impl ResponseReader for Http1ResponseReader<'_> {
         };
         let mut scanned = 0;
         loop {
-            let taken = take_head(&mut self.reader.buffer, &mut scanned, limits);
-            if let Some(bytes) = taken.map_err(ResponseError::Malformed)? {
-                let framing = parse_response(&bytes, self.options.max_head_fields, head)
+            let found = find_head(&mut self.reader.buffer, &mut scanned, limits);
+            if let Some(len) = found.map_err(ResponseError::Malformed)? {
+                let bytes = &self.reader.buffer[..len];
+                let framing = parse_response(bytes, self.options.max_head_fields, head)
                     .and_then(|()| response_framing(method, head));
-                head.raw = self.options.preserve_header_case.then_some(bytes);
+                head.raw = self.options.preserve_header_case.then(|| bytes.into());
+                self.reader.buffer.advance(len);
                 return framing.map_err(ResponseError::Malformed);
             }
             match self.reader.fill(ReadSize::Small).await {

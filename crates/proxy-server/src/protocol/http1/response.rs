@@ -1,6 +1,7 @@
 //! Writes HTTP/1 response heads.
 
-use http::{Method, StatusCode, header};
+use http::{Method, StatusCode};
+use http_head::Token;
 
 use crate::protocol::fields::FieldSink as _;
 use crate::protocol::hop_by_hop::ConnectionOption;
@@ -14,10 +15,10 @@ pub(super) fn write_response(
     head: &ResponseHead,
     options: ResponseOptions<'_>,
 ) {
-    write_status_line(out, head.status, &head.reason);
+    write_status_line(out, head.status, head.reason());
     let (framing, connection) = (options.framing, options.connection);
     response_fields(out, method, head, options);
-    if is_empty_body(method, head, framing) && !head.headers.contains_key(header::CONTENT_LENGTH) {
+    if is_empty_body(method, head, framing) && !head.headers.contains_key(Token::ContentLength) {
         out.add_framing(Framing::Length(0));
     }
     write_head_end(out, connection);
@@ -39,7 +40,7 @@ pub(super) fn write_upgrade_response(out: &mut Vec<u8>, head: &ResponseHead, upg
 
 /// Writes an interim (1xx) response for an HTTP/1 client.
 pub(super) fn write_interim(out: &mut Vec<u8>, head: &ResponseHead) {
-    write_status_line(out, head.status, &head.reason);
+    write_status_line(out, head.status, head.reason());
     interim_fields(out, head);
     out.extend_from_slice(b"\r\n");
 }
@@ -64,15 +65,15 @@ pub(crate) fn write_head_end(out: &mut Vec<u8>, connection: ConnectionOption) {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use http::{HeaderMap, HeaderName};
+
+    use http_head::HeaderList;
 
     use super::*;
     use crate::net::clock::WallClock;
 
-    fn map(fields: &[(&'static str, &str)]) -> HeaderMap {
+    fn map(fields: &[(&'static str, &str)]) -> HeaderList {
         let field = |(name, value): &(&'static str, &str)| {
-            (HeaderName::from_static(name), value.parse().unwrap())
+            (*name, value.parse::<http::HeaderValue>().unwrap())
         };
         fields.iter().map(field).collect()
     }
@@ -85,7 +86,7 @@ mod tests {
     ) -> String {
         let head = ResponseHead {
             status: StatusCode::from_u16(status).unwrap(),
-            reason: Bytes::from_static(b"Why"),
+            reason: Some("Why".into()),
             headers: map(fields),
             ..ResponseHead::default()
         };

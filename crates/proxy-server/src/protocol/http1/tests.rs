@@ -157,8 +157,8 @@ proptest! {
     fn arbitrary_bytes_never_panic(input in prop::collection::vec(any::<u8>(), 0..600)) {
         let _ = read_body(Framing::Chunked, &[&input]);
         if let Ok(Some((head, _))) = read_head(&[&input]) {
-            let _ = parse_request(&head.clone().into(), &mut RequestHead::default());
-            let _ = parse_response(&head.into(), FIELDS_MAX, &mut ResponseHead::default());
+            let _ = parse_request(&head, &mut RequestHead::default());
+            let _ = parse_response(&head, FIELDS_MAX, &mut ResponseHead::default());
         }
     }
 }

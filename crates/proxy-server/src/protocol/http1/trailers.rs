@@ -1,12 +1,12 @@
 //! Parses and writes the trailers of a chunked body.
 
 use bytes::{Buf, BytesMut};
-use http::HeaderMap;
+use http_head::HeaderList;
 
-use super::head::{HeadLimits, LineEnds, fill_header_map, take_head};
+use super::head::{HeadLimits, LineEnds, take_head};
 use super::repair;
 use crate::protocol::message::BodyError;
-use crate::protocol::trailers::is_allowed_trailer;
+use crate::protocol::trailers::{MessageKind, without_forbidden};
 
 pub(crate) const TRAILER_BYTES_MAX: usize = 16 * 1024;
 const TRAILER_FIELDS_MAX: usize = 32;
@@ -17,7 +17,7 @@ const RESPONSE_TRAILER_FIELDS_MAX: usize = 128;
 pub(crate) fn parse_trailers(
     buffer: &mut BytesMut,
     line_ends: LineEnds,
-) -> Result<Option<Option<HeaderMap>>, BodyError> {
+) -> Result<Option<Option<HeaderList>>, BodyError> {
     if line_ends == LineEnds::Lenient && buffer.starts_with(b"\n") {
         buffer.advance(1);
         return Ok(Some(None));
@@ -35,7 +35,7 @@ pub(crate) fn parse_trailers(
 fn parse_fields(
     buffer: &mut BytesMut,
     line_ends: LineEnds,
-) -> Result<Option<Option<HeaderMap>>, BodyError> {
+) -> Result<Option<Option<HeaderList>>, BodyError> {
     const MALFORMED: BodyError = BodyError::Malformed("the trailers are malformed");
     let limits = HeadLimits {
         bytes_max: TRAILER_BYTES_MAX,
@@ -53,24 +53,19 @@ fn parse_fields(
     let mut fields = [httparse::EMPTY_HEADER; RESPONSE_TRAILER_FIELDS_MAX];
     match httparse::parse_headers(&bytes, &mut fields[..fields_max]) {
         Ok(httparse::Status::Complete((len, fields))) if len == bytes.len() => {
-            let mut map = HeaderMap::with_capacity(fields.len());
-            fill_header_map(&mut map, &bytes, fields).map_err(|_| MALFORMED)?;
-            Ok(Some((!map.is_empty()).then_some(map)))
+            let mut trailers = HeaderList::new();
+            trailers.load(&bytes, fields).ok_or(MALFORMED)?;
+            Ok(Some((!trailers.is_empty()).then_some(trailers)))
         }
         _ => Err(MALFORMED),
     }
 }
 
 /// Writes the last chunk, the allowed trailers, and the empty line.
-pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<&HeaderMap>) {
+pub(crate) fn write_trailers(out: &mut Vec<u8>, trailers: Option<HeaderList>, kind: MessageKind) {
     out.extend_from_slice(b"0\r\n");
-    for (name, value) in trailers.into_iter().flatten() {
-        if is_allowed_trailer(name) {
-            out.extend_from_slice(name.as_str().as_bytes());
-            out.extend_from_slice(b": ");
-            out.extend_from_slice(value.as_bytes());
-            out.extend_from_slice(b"\r\n");
-        }
+    if let Some(trailers) = trailers {
+        without_forbidden(trailers, kind).write_lines(out, |_| true);
     }
     out.extend_from_slice(b"\r\n");
 }
@@ -91,7 +86,7 @@ mod tests {
             .unwrap();
         assert_eq!(&buffer[..], b"next");
         let mut out = Vec::new();
-        write_trailers(&mut out, trailers.as_ref());
+        write_trailers(&mut out, trailers, MessageKind::Request);
         assert_eq!(out, b"0\r\nx-sum: 1\r\nx_sum: 2\r\n\r\n");
     }
 
@@ -106,7 +101,7 @@ mod tests {
             assert_eq!(parse(line, LineEnds::Lenient).unwrap(), None, "{line:?}");
             let trailers = parse(&format!("{line}\r\nx-sum: 1"), LineEnds::Lenient).unwrap();
             let mut out = Vec::new();
-            write_trailers(&mut out, trailers.as_ref());
+            write_trailers(&mut out, trailers, MessageKind::Request);
             assert_eq!(out, b"0\r\nx-sum: 1\r\n\r\n", "{line:?}");
         }
         for line in ["HTTP/1.1 200 OK", "HTTP/1.1 500 Error: x", "x a: b\rc: d"] {

@@ -5,7 +5,8 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 use proxy_http2::{FieldWriter, Reason, StreamError};
 
 /// Its methods are those of [`proxy_http2::Stream`].
@@ -33,7 +34,7 @@ impl AnyStream {
     delegate! {
         fn poll_data(cx: &Context<'_>) -> Poll<Result<Option<Bytes>>>;
         fn try_data() -> Poll<Result<Option<Bytes>>>;
-        fn take_trailers() -> Option<HeaderMap>;
+        fn take_trailers() -> Option<HeaderList>;
         fn is_end_stream() -> bool;
         fn send_response(
             status: StatusCode,
@@ -41,7 +42,7 @@ impl AnyStream {
             write: impl FnOnce(&mut FieldWriter<'_>)
         ) -> Result<()>;
         fn poll_send(cx: &Context<'_>, data: &[u8], end_stream: bool) -> Poll<Result<usize>>;
-        fn finish(trailers: Option<HeaderMap>) -> Result<()>;
+        fn finish(trailers: Option<HeaderList>) -> Result<()>;
         fn reset(reason: Reason);
         fn error() -> Option<StreamError>;
         fn poll_error(cx: &Context<'_>) -> Poll<StreamError>;

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
-use http::HeaderMap;
+use http_head::HeaderList;
 use proxy_http2::StreamError;
 
 use super::any_stream::AnyStream;
@@ -120,7 +120,7 @@ impl BodySource for Http2BodyReader {
         self.data.is_empty() && (self.is_done || self.stream.is_end_stream())
     }
 
-    fn take_trailers(&mut self) -> Option<HeaderMap> {
+    fn take_trailers(&mut self) -> Option<HeaderList> {
         self.stream.take_trailers()
     }
 }

@@ -1,11 +1,10 @@
 //! Writes a body to an HTTP/2 stream, no faster than the peer's window allows.
 
 use std::future::poll_fn;
-use std::io;
-use std::mem;
 use std::task::{Context, Poll};
+use std::{io, mem};
 
-use http::HeaderMap;
+use http_head::HeaderList;
 use proxy_http2::{Reason, StreamError};
 
 use super::any_stream::AnyStream;
@@ -92,7 +91,7 @@ impl BodySink for Http2BodyWriter<'_> {
         Ok(())
     }
 
-    async fn finish(&mut self, trailers: Option<HeaderMap>) -> io::Result<()> {
+    async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()> {
         if self.keeps_open || mem::replace(&mut self.ended, true) {
             return Ok(());
         }

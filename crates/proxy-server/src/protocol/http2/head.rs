@@ -5,8 +5,8 @@
 
 use std::net::SocketAddr;
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Version, header};
+use http::{HeaderValue, Method, Version};
+use http_head::{HeaderList, Token, Value, any_byte};
 use percent_encoding::percent_decode;
 use proxy_config::compiled::HeadSize;
 use proxy_http2::{Flaw, Request};
@@ -30,11 +30,11 @@ pub(crate) fn request_head(
         target: request.path,
         version: Version::HTTP_2,
         headers: request.headers,
-        raw: Bytes::new(),
+        raw: Vec::new(),
         origin: Origin::default(),
     };
     let checked = check_target(head.target())
-        .and_then(|()| set_host(&mut head.headers, request.authority))
+        .and_then(|()| merge_hosts(&mut head.headers, request.has_authority))
         .and_then(|()| check_size(&head, max))
         .and_then(|()| request.flaw.map_or(Ok(()), |flaw| Err(flaw.into())));
     if let Err(error) = checked {
@@ -45,7 +45,7 @@ pub(crate) fn request_head(
         return (head, Err(error));
     }
     if let Some(protocol) = request.protocol {
-        add_upgrade_headers(protocol, &mut head.headers);
+        add_upgrade_headers(*protocol, &mut head.headers);
     }
     join_cookies(&mut head.headers);
     remove_lookalikes(&mut head.headers, is_proxy_controlled);
@@ -70,43 +70,45 @@ impl From<Flaw> for HeadError {
 
 /// Applies the same byte and field limits as for HTTP/1.
 fn check_size(head: &RequestHead, max: HeadSize) -> Result<(), HeadError> {
-    let fields = head.headers.iter();
-    let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
-    let bytes = bytes.sum::<usize>() + head.target.len();
-    if bytes > max.bytes || has_many_fields(&head.headers, max.fields) {
-        return Err(HeadError::TooLarge);
+    // Browsers send each cookie as a separate field. They are joined later, so they count as one
+    // field and are limited only by their size.
+    let fields = max.fields
+        + head
+            .headers
+            .get_all(Token::Cookie)
+            .count()
+            .saturating_sub(1);
+    match max.bytes.checked_sub(head.target.len()) {
+        Some(bytes) if !head.headers.exceeds(fields, bytes, ": \r\n".len()) => Ok(()),
+        _ => Err(HeadError::TooLarge),
+    }
+}
+
+/// Leaves `:authority` as the only `Host`. If both are present, they must agree (RFC 9113, 8.3.1).
+fn merge_hosts(headers: &mut HeaderList, has_authority: bool) -> Result<(), HeadError> {
+    let mut hosts = headers.get_all(Token::Host);
+    let Some(authority) = hosts.next().filter(|_| has_authority) else {
+        return Ok(());
+    };
+    let mut replacement = first_address(authority);
+    for host in hosts {
+        if !host.as_bytes().eq_ignore_ascii_case(authority.as_bytes()) {
+            return Err(HeadError::Malformed(
+                "the host header differs from :authority",
+            ));
+        }
+        replacement.get_or_insert_with(|| authority.to_http());
+    }
+    if let Some(host) = replacement {
+        headers.insert(Token::Host, host);
     }
     Ok(())
 }
 
-/// Browsers send each cookie as a separate field. They are joined later, so they count as one field
-/// and are limited only by their size.
-fn has_many_fields(headers: &HeaderMap, max: usize) -> bool {
-    let cookies = || headers.get_all(header::COOKIE).iter().count();
-    headers.len() > max && headers.len() - cookies().saturating_sub(1) > max
-}
-
-/// Copies `:authority` to `Host`. If both are present, they must agree (RFC 9113, 8.3.1).
-fn set_host(headers: &mut HeaderMap, authority: Option<HeaderValue>) -> Result<(), HeadError> {
-    let Some(authority) = authority else {
-        return Ok(());
-    };
-    let mut named = headers.get_all(header::HOST).iter();
-    if named.any(|host| !host.as_bytes().eq_ignore_ascii_case(authority.as_bytes())) {
-        return Err(HeadError::Malformed(
-            "the host header differs from :authority",
-        ));
-    }
-    let authority = first_address(&authority).unwrap_or(authority);
-    // This fails only if the map is full.
-    let named = headers.try_insert(header::HOST, authority);
-    named.map(|_| ()).map_err(|_| HeadError::TooLarge)
-}
-
 /// A gRPC client with a target such as `ipv4:10.0.0.1:80,10.0.0.2:80` sends the whole list as its
 /// authority, in some versions percent-encoded. The first address stands for it.
-fn first_address(authority: &HeaderValue) -> Option<HeaderValue> {
-    memchr::memchr2(b',', b'%', authority.as_bytes())?;
+fn first_address(authority: Value<'_>) -> Option<HeaderValue> {
+    any_byte(authority.as_bytes(), |byte| (byte == b',') | (byte == b'%')).then_some(())?;
     let list = percent_decode(authority.as_bytes()).decode_utf8().ok()?;
     let (first, _) = list.split_once(',')?;
     let is_list = list.split(',').all(|it| it.parse::<SocketAddr>().is_ok());
@@ -114,24 +116,24 @@ fn first_address(authority: &HeaderValue) -> Option<HeaderValue> {
 }
 
 /// Expresses an extended CONNECT as an HTTP/1.1 upgrade, whose method is GET (RFC 8441, 5).
-fn add_upgrade_headers(protocol: HeaderValue, headers: &mut HeaderMap) {
-    headers.insert(header::UPGRADE, protocol);
+fn add_upgrade_headers(protocol: HeaderValue, headers: &mut HeaderList) {
+    headers.insert(Token::Upgrade, protocol);
     let upgrade = HeaderValue::from_static("upgrade");
-    headers.insert(header::CONNECTION, upgrade);
+    headers.insert(Token::Connection, upgrade);
 }
 
 /// Joins multiple `Cookie` fields into one (RFC 9113, 8.2.3). Empty ones are skipped, because a
 /// final one would leave a trailing space.
-fn join_cookies(headers: &mut HeaderMap) {
-    let received = headers.get_all(header::COOKIE);
-    if received.iter().nth(1).is_none() {
+fn join_cookies(headers: &mut HeaderList) {
+    let received = headers.get_all(Token::Cookie);
+    if received.clone().nth(1).is_none() {
         return;
     }
-    let pieces = received.iter().map(HeaderValue::as_bytes);
+    let pieces = received.map(Value::as_bytes);
     let pieces: Vec<&[u8]> = pieces.filter(|piece| !piece.is_empty()).collect();
     let joined = pieces.join(&b"; "[..]);
-    if let Ok(joined) = HeaderValue::from_maybe_shared(Bytes::from(joined)) {
-        headers.insert(header::COOKIE, joined);
+    if let Some(joined) = Value::new(&joined) {
+        headers.insert(Token::Cookie, joined);
     }
 }
 
@@ -149,12 +151,15 @@ mod tests {
 
     fn request(fields: &[(&'static str, &str)]) -> Request {
         let mut request = Request {
-            authority: Some(HeaderValue::from_static("a:8")),
+            has_authority: true,
+            headers: HeaderList::from_iter([(Token::Host, "a:8")]),
             path: "/p?q".into(),
             ..Request::default()
         };
         for (name, value) in fields {
-            request.headers.append(*name, value.parse().unwrap());
+            request
+                .headers
+                .append(*name, value.parse::<HeaderValue>().unwrap());
         }
         request
     }
@@ -180,8 +185,8 @@ mod tests {
         );
         assert_eq!(framing, Ok(Framing::Empty));
         assert_eq!(head.target(), "/p?q");
-        assert_eq!(head.headers[header::HOST], "a:8");
-        let cookies: Vec<_> = head.headers.get_all(header::COOKIE).iter().collect();
+        assert_eq!(&head.headers[Token::Host], "a:8");
+        let cookies: Vec<_> = head.headers.get_all(Token::Cookie).collect();
         assert_eq!(cookies, ["a=1; b=2"]);
     }
 
@@ -217,7 +222,7 @@ mod tests {
 
     #[test]
     fn only_a_list_of_addresses_is_reduced_to_its_first() {
-        let first = |authority| first_address(&HeaderValue::from_static(authority));
+        let first = |authority: &str| first_address(Value::new(authority.as_bytes()).unwrap());
         assert_eq!(first("10.0.0.1:1,10.0.0.2:2").unwrap(), "10.0.0.1:1");
         assert_eq!(first("%5B::1%5D:1%2C%5B::1%5D:2").unwrap(), "[::1]:1");
         for other in ["a:1,b:2", "10.0.0.1:1,b:2", "10.0.0.1:1,", "10.0.0.1%3A1"] {
@@ -232,11 +237,10 @@ mod tests {
         assert!(malformed(&[("host", "a:8"), ("host", "b")]));
         let mut full = request(&[]);
         let names = (0..).map(|at| http::HeaderName::try_from(format!("a{at}")).unwrap());
-        let mut names = names.map_while(|name| {
-            let added = full.headers.try_insert(name, HeaderValue::from_static(""));
-            added.ok()
-        });
-        assert!(names.by_ref().count() > FIELDS_MAX);
+        names
+            .take(1 << 15)
+            .for_each(|name| full.headers.append(name, ""));
+        assert!(full.headers.len() > FIELDS_MAX);
         let (_, checked) = request_head(full, true, size(usize::MAX));
         assert_eq!(checked, Err(HeadError::TooLarge));
         let long = "v".repeat(1000);

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 
-use bytes::Bytes;
-use http::{HeaderMap, Method, Version, header};
+use http::{Method, Version};
+use http_head::{HeaderList, Token};
 use proxy_http2::{FieldWriter, Reason, RequestLine, Response, Stream, StreamError};
 
 use super::body_reader::Http2BodyReader;
@@ -42,10 +42,8 @@ impl Http2ResponseReader {
     }
 
     /// The size is counted as in HTTP/1.1, so that the limit means the same for both.
-    fn is_too_large(&self, headers: &HeaderMap) -> bool {
-        let fields = headers.iter();
-        let bytes = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
-        headers.len() > self.limits.fields || bytes.sum::<usize>() > self.limits.bytes
+    fn is_too_large(&self, headers: &HeaderList) -> bool {
+        headers.exceeds(self.limits.fields, self.limits.bytes, ": \r\n".len())
     }
 
     fn framing(&self, method: &Method, response: &Response) -> Framing {
@@ -64,9 +62,9 @@ impl Http2ResponseReader {
 }
 
 /// Whether a response announces trailers, or is a gRPC response, which always has them.
-fn expects_trailers(headers: &HeaderMap) -> bool {
-    let kind = headers.get(header::CONTENT_TYPE);
-    headers.contains_key(header::TRAILER)
+fn expects_trailers(headers: &HeaderList) -> bool {
+    let kind = headers.get(Token::ContentType);
+    headers.contains_key(Token::Trailer)
         || kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
@@ -83,9 +81,8 @@ impl ResponseReader for Http2ResponseReader {
             return Err(ResponseError::Malformed(HeadError::TooLarge));
         }
         let framing = self.framing(method, &response);
-        let reason = response.status.canonical_reason().unwrap_or_default();
         head.status = response.status;
-        head.reason = Bytes::from_static(reason.as_bytes());
+        head.reason = None;
         head.version = Version::HTTP_2;
         head.headers = response.headers;
         Ok(framing)

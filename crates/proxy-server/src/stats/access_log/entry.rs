@@ -3,7 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
-use http::{HeaderMap, HeaderName};
+use http::HeaderName;
+use http_head::HeaderList;
 use proxy_config::access_log::LogSelection;
 use proxy_config::compiled::{Caller, ResourceName, Route};
 use proxy_filters::FilterLog;
@@ -54,7 +55,7 @@ pub(crate) struct HttpEntry<'a> {
     /// The path and query as received, but without credentials.
     pub(crate) target: &'a str,
     /// As received.
-    pub(crate) headers: &'a HeaderMap,
+    pub(crate) headers: &'a HeaderList,
     /// The client's address, after skipping trusted proxies.
     pub(crate) client: IpAddr,
     /// Whether `x-forwarded-proto` was set by the proxy or a trusted one.
@@ -78,7 +79,7 @@ pub(crate) struct HttpEntry<'a> {
 /// What the logs show of a response head.
 #[derive(Debug)]
 pub(crate) struct ResponseInfo {
-    pub(super) headers: HeaderMap,
+    pub(super) headers: HeaderList,
     /// When it was ready to be sent.
     pub(super) at: Instant,
     /// It is a local reply.
@@ -118,11 +119,11 @@ impl<'a> Entry<'a> {
 
 impl ResponseInfo {
     /// Keeps the headers with these `names`.
-    pub(super) fn new(all: &HeaderMap, names: &[HeaderName], is_local: bool) -> Box<Self> {
-        let mut headers = HeaderMap::new();
+    pub(super) fn new(all: &HeaderList, names: &[HeaderName], is_local: bool) -> Box<Self> {
+        let mut headers = HeaderList::new();
         for name in names {
             for value in all.get_all(name) {
-                headers.append(name, value.clone());
+                headers.append(name, value);
             }
         }
         Box::new(Self {

@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
+use http::HeaderName;
 use http::header::{HOST, USER_AGENT};
-use http::{HeaderMap, HeaderName};
+use http_head::HeaderList;
 use proxy_config::access_log::{
     AddressOf, AddressPart, GrpcStatusStyle, Header, Operator, StandardField, TlsProperty,
 };
@@ -175,7 +176,7 @@ impl<'a> Entry<'a> {
     }
 
     /// The first of `names` that has a value in `headers`.
-    fn header(&self, names: &[Header], headers: &'a HeaderMap) -> Option<Value<'a>> {
+    fn header(&self, names: &[Header], headers: &'a HeaderList) -> Option<Value<'a>> {
         let http = self.http.as_ref()?;
         let value = |header: &Header| match header {
             Header::Field(field) => self.field(*field),
@@ -244,13 +245,13 @@ fn resource_name(name: &ResourceName) -> Value<'_> {
 }
 
 /// Empty if the header is absent. Bytes that are not UTF-8 become U+FFFD.
-fn first_value<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Cow<'a, str> {
+fn first_value<'a>(headers: &'a HeaderList, name: &HeaderName) -> Cow<'a, str> {
     String::from_utf8_lossy(headers.get(name).map_or(&[], |value| value.as_bytes()))
 }
 
 /// Like [`first_value`], with all values joined by commas.
-fn all_values<'a>(headers: &'a HeaderMap, name: &str) -> Cow<'a, str> {
-    let values = headers.get_all(name).iter();
+fn all_values<'a>(headers: &'a HeaderList, name: &str) -> Cow<'a, str> {
+    let values = headers.get_all(name);
     let mut values = values.map(|value| String::from_utf8_lossy(value.as_bytes()));
     let mut list = values.next().unwrap_or_default();
     for value in values {

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
+use http_head::{HeaderList, Key, Token};
 use proxy_http2::{Flaw, Reason, Request, StreamError};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{self, HeaderMap, StatusCode, Uri, header};
+use tonic::codegen::http::{self, StatusCode, Uri, header};
 
 use crate::http2::Stream;
 use crate::http2::body::{self, BodySender};
@@ -138,17 +139,22 @@ fn fail_after_panic(stream: &Stream) {
 
 /// The authority is left out, because no service uses it and not all clients send a valid one:
 /// etcdctl 3.4 sends a URL, and gRPC's C core a list of addresses.
-fn call_of(request: Request, body: RequestBody) -> Result<Call, StatusCode> {
-    if request.flaw == Some(Flaw::TooLarge) {
-        return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
+fn call_of(mut request: Request, body: RequestBody) -> Result<Call, StatusCode> {
+    if request.has_authority {
+        request.headers.remove(Token::Host);
     }
-    let uri = Uri::from_maybe_shared(request.path).map_err(|_| StatusCode::BAD_REQUEST)?;
+    let headers = request
+        .headers
+        .to_http()
+        .filter(|_| request.flaw != Some(Flaw::TooLarge));
+    let headers = headers.ok_or(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)?;
+    let uri = Uri::try_from(request.path).map_err(|_| StatusCode::BAD_REQUEST)?;
     let body = TrackedRequestBody::new(body);
     let mut call = Call::new(Body::new(body));
     *call.method_mut() = request.method;
     *call.uri_mut() = uri;
     *call.version_mut() = http::Version::HTTP_2;
-    *call.headers_mut() = request.headers;
+    *call.headers_mut() = headers;
     Ok(call)
 }
 
@@ -158,9 +164,9 @@ fn rejection(status: StatusCode) -> http::Response<Body> {
     response
 }
 
-fn count_metadata(headers: &HeaderMap) -> Option<BacklogGuard> {
+fn count_metadata(headers: &HeaderList) -> Option<BacklogGuard> {
     let sizes = headers.iter();
-    let sizes = sizes.map(|(name, value)| name.as_str().len() + value.len() + ENTRY_BYTES);
+    let sizes = sizes.map(|(name, value)| name.name_bytes().len() + value.len() + ENTRY_BYTES);
     let bytes = sizes.sum();
     (bytes > COUNTED_METADATA_BYTES).then(|| BacklogGuard::charge(bytes))?
 }

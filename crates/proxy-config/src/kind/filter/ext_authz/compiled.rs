@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
+use http_head::HeaderList;
 
 use super::headers::HeaderPatterns;
 use super::sign_in::SignIn;
@@ -28,7 +29,7 @@ pub struct ExtAuthz {
     /// The request headers that the service receives.
     pub request_headers: HeaderPatterns,
     /// Fixed headers for each check. They may be credentials.
-    pub service_headers: HeaderMap,
+    pub service_headers: HeaderList,
     /// The request headers that only the service may set.
     pub upstream_headers: HeaderPatterns,
     /// `None` if the service receives no body.

@@ -8,7 +8,7 @@ use super::*;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
 use crate::matching::conditions::PathCondition;
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 use crate::policy::retry::compiled::RetryPolicy;
 use crate::policy::upgrade::Upgrades;
@@ -66,7 +66,7 @@ fn with_view<T>(
     run: impl FnOnce(&RequestView<'_>) -> T,
 ) -> T {
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let headers: HeaderList = headers.iter().cloned().collect();
+    let headers: TextHeaders = headers.iter().cloned().collect();
     run(&RequestView {
         host: "a.test",
         path,

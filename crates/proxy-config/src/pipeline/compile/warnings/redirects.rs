@@ -16,7 +16,7 @@ use crate::kind::virtual_host::{VirtualHostSpec, may_serve};
 use crate::kind::{Kind, Spec};
 use crate::matching::RequestView;
 use crate::matching::conditions::{Conditions, PathCondition};
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::matching::value::encoded;
 use crate::pipeline::link::Linked;
 use crate::policy::redirect::{Redirect, RequestUrl};
@@ -208,7 +208,7 @@ impl<'a> Sites<'a> {
         conditions: &Conditions,
     ) -> Option<Vec<Hop<'r>>> {
         let headers = conditions.headers.iter().filter(|it| !it.invert);
-        let headers: HeaderList = headers
+        let headers: TextHeaders = headers
             .map(|it| (&it.name, it.exact().unwrap_or("x")))
             .collect();
         let range = conditions
@@ -242,7 +242,7 @@ impl<'a> Sites<'a> {
         &self,
         host: &'r Resource,
         request: Request<'r>,
-        headers: &HeaderList,
+        headers: &TextHeaders,
         client: Option<IpAddr>,
     ) -> Option<(Hop<'r>, Request<'r>)> {
         let compiled = self.linked.outputs.get::<VirtualHostSpec>(&host.name())?;

@@ -7,7 +7,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::kind::virtual_host::VirtualHostSpec;
 use crate::matching::RequestView;
-use crate::matching::headers::HeaderList;
+use crate::matching::headers::TextHeaders;
 use crate::pipeline::parse::parse_documents;
 
 const PLAIN: &str = "{kind: Listener, name: plain, bind: ':8080', protocol: http}";
@@ -252,7 +252,7 @@ proptest! {
         let (config, ids) = applied(&Validated::default(), &[&text]);
         let name = &ids.first().unwrap().name;
         let host = config.linked.outputs.get::<VirtualHostSpec>(name).unwrap();
-        let (warnings, headers) = (config.warnings(), &HeaderList::default());
+        let (warnings, headers) = (config.warnings(), &TextHeaders::default());
         for (method, path) in &requests {
             let request = RequestView { host: "a.test", path, query: "", method, headers, client: None };
             if let Some(route) = host.route(&request) {

@@ -116,8 +116,9 @@ fn cookies_get_the_clients_scope() {
         ("/", "a=1; Domain=other.test", "a=1; Domain=other.test"),
         ("/", "a=\u{ff}; Path=/\u{a0}", "a=\u{ff}; Path=/site/\u{a0}"),
     ] {
-        let twice =
-            |text| HeaderMap::from_iter([text; 2].map(|it| (SET_COOKIE, from_latin1(it).unwrap())));
+        let twice = |text| {
+            HeaderList::from_iter([text; 2].map(|it| (SET_COOKIE, from_latin1(it).unwrap())))
+        };
         let mut headers = twice(cookie);
         rewrite(prefix).apply(&mut headers, &ORIGINS);
         assert_eq!(headers, twice(expected));

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderValue, StatusCode};
+use http_head::HeaderList;
 use proxy_filters::{BodyChunk, BodyFilter, Response};
 use tokio::time::{Sleep, sleep};
 
@@ -41,7 +42,7 @@ impl Stage for TestFilter {
     fn on_request<'a>(&'a self, context: &'a mut RequestContext<'_>) -> Decision<'a> {
         if let Some(tag) = self.0.strip_prefix("tag-") {
             let headers = context.head.headers_mut();
-            headers.append("x-tag", tag.parse().unwrap());
+            headers.append("x-tag", tag.parse::<HeaderValue>().unwrap());
         }
         match &*self.0 {
             "deny" => Decision::Reply(denial()),
@@ -75,7 +76,9 @@ impl Stage for TestFilter {
         response: &'a mut Response<'_>,
     ) -> Decision<'a> {
         if let Some(tag) = self.0.strip_prefix("tag-") {
-            response.headers.append("x-tag", tag.parse().unwrap());
+            response
+                .headers
+                .append("x-tag", tag.parse::<HeaderValue>().unwrap());
         }
         match &*self.0 {
             "replace" => Decision::Reply(denial()),
@@ -99,13 +102,13 @@ impl Stage for TestFilter {
 fn denial() -> Box<LocalReply> {
     let rule = 7;
     let mut reply = LocalReply::new(StatusCode::TOO_MANY_REQUESTS);
-    reply.headers.insert("retry-after", rule.into());
+    reply.headers.insert("retry-after", HeaderValue::from(rule));
     reply.body = "slow down".into();
     reply.details = format!("denied by rule {rule}").into();
     reply
 }
 
-async fn wait_and_mark(headers: &mut HeaderMap) -> Decision<'_> {
+async fn wait_and_mark(headers: &mut HeaderList) -> Decision<'_> {
     sleep(WAIT).await;
     headers.insert("x-waited", HeaderValue::from_static("yes"));
     Decision::Continue
@@ -158,7 +161,7 @@ impl BodyFilter<LocalReply> for Reverse {
             let delay = self.delay.get_or_insert_with(|| Box::pin(sleep(WAIT)));
             ready!(delay.as_mut().poll(cx));
             let trailers = chunk.trailers.get_or_insert_default();
-            trailers.insert("x-length", self.buffer.len().into());
+            trailers.insert("x-length", HeaderValue::from(self.buffer.len()));
             chunk.data = self.buffer.drain(..).rev().collect();
         }
         Poll::Ready(Ok(()))

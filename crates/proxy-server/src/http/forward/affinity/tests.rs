@@ -7,10 +7,10 @@ use rand::rngs::SmallRng;
 
 use super::*;
 
-fn headers(fields: &[(&'static str, &str)]) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+fn headers(fields: &[(&'static str, &str)]) -> HeaderList {
+    let mut headers = HeaderList::new();
     for (name, value) in fields {
-        headers.append(*name, value.parse().unwrap());
+        headers.append(*name, value.parse::<HeaderValue>().unwrap());
     }
     headers
 }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use http::uri::{Authority, PathAndQuery};
-use http::{HeaderMap, HeaderValue, Method, Request, header};
+use http::{HeaderValue, Method, Request, header};
+use http_head::{HeaderList, Token};
 use proxy_client::{Error, USER_AGENT};
 use proxy_config::compiled::ResourceName;
 use proxy_http2::RequestLine;
@@ -20,7 +21,7 @@ pub(super) struct CallRequest {
     pub(super) body: Bytes,
     host: Authority,
     target: PathAndQuery,
-    headers: HeaderMap,
+    headers: HeaderList,
 }
 
 impl CallRequest {
@@ -44,7 +45,7 @@ impl CallRequest {
             body,
             host: host.ok_or_else(|| invalid("host"))?,
             target: target.ok_or_else(|| invalid("path"))?,
-            headers: head.headers,
+            headers: head.headers.iter().collect(),
         })
     }
 
@@ -94,16 +95,15 @@ impl CallRequest {
     }
 
     fn add_fields(&self, out: &mut impl FieldSink) {
-        for (name, value) in &self.headers {
+        out.forward(&self.headers, |field| match field.token() {
             // A call is its own first hop, so it may carry credentials for a proxy.
-            let is_dropped = is_hop_by_hop(name, &[]) && name != header::PROXY_AUTHORIZATION;
-            if !is_dropped && !matches!(*name, header::CONTENT_LENGTH | header::EXPECT) {
-                out.forward(name, value);
-            }
-        }
+            Some(Token::ProxyAuthorization) => true,
+            Some(Token::ContentLength | Token::Expect) => false,
+            _ => !is_hop_by_hop(field, &[]),
+        });
         let has_length = !self.body.is_empty()
             || matches!(self.method, Method::POST | Method::PUT | Method::PATCH)
-            || self.headers.contains_key(header::CONTENT_LENGTH);
+            || self.headers.contains_key(Token::ContentLength);
         if has_length {
             out.add_framing(Framing::Length(self.body.len() as u64));
         }
@@ -145,9 +145,9 @@ mod tests {
             [line.scheme, line.authority, line.path],
             ["https", "auth", "/a?b"]
         );
-        let mut fields = HeaderMap::new();
+        let mut fields = HeaderList::new();
         request.write_http2(&mut fields);
-        let names: Vec<_> = fields.keys().map(|name| name.as_str()).collect();
+        let names: Vec<_> = fields.distinct_names().map(|name| name.as_str()).collect();
         assert_eq!(names, ["x-a", "user-agent", "content-length", "te"]);
     }
 

@@ -5,6 +5,7 @@ use std::io;
 
 use bytes::BytesMut;
 use http::StatusCode;
+use http_head::HeaderList;
 use proxy_client::{Error, Response};
 use tokio::time::Instant;
 
@@ -167,11 +168,12 @@ impl Exchange<'_> {
                 Step::End => break,
             }
         }
+        let to_http = |fields: HeaderList| fields.to_http().ok_or(ExchangeError::TooLarge);
         let response = Response {
             status: head.status,
-            headers: head.headers,
+            headers: to_http(head.headers)?,
             body: body.freeze(),
-            trailers: source.take_trailers().unwrap_or_default(),
+            trailers: to_http(source.take_trailers().unwrap_or_default())?,
         };
         Ok(Received { response, reuse })
     }

@@ -1,14 +1,14 @@
 //! Tests of the request head that upstreams receive.
 
-use http::{HeaderMap, HeaderName};
+use http_head::HeaderList;
 use proxy_config::RequestPath;
 
 use super::*;
 
-fn map(fields: &[(&'static str, &str)]) -> HeaderMap {
-    let mut headers = HeaderMap::new();
+fn map(fields: &[(&'static str, &str)]) -> HeaderList {
+    let mut headers = HeaderList::new();
     for (name, value) in fields {
-        headers.append(HeaderName::from_static(name), value.parse().unwrap());
+        headers.append(*name, value.parse::<http::HeaderValue>().unwrap());
     }
     headers
 }
