@@ -8,4 +8,5 @@ pub(crate) mod io;
 pub(crate) mod properties;
 pub(crate) mod proxy_protocol;
 pub(crate) mod timer;
+pub(crate) mod turn;
 pub(crate) mod udp;

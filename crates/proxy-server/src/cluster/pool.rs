@@ -27,6 +27,7 @@ use super::shared::{ClusterShared, Permit};
 use crate::net::io::{Reader, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::earlier;
+use crate::net::turn;
 use crate::stats::counters::Counter;
 
 /// A worker's limit of idle connections per endpoint.
@@ -339,7 +340,7 @@ impl Endpoint {
                 .iter()
                 .rposition(|entry| entry.connection.key() == key)?;
             let mut found = idle.remove(index);
-            if found.is_usable(Instant::now(), idle_limit) {
+            if found.is_usable(turn::now(), idle_limit) {
                 found.connection.reused = true;
                 return Some(found.connection);
             }

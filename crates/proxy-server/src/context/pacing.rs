@@ -65,6 +65,13 @@ impl RequestPacer {
         let _ = self.enqueue(true).await;
     }
 
+    /// Lets the `tasks` of a batch start at once, unless others wait. Its size is limited already.
+    pub(crate) fn admit_turn(&self, tasks: usize) {
+        if self.queue.borrow().is_empty() {
+            self.credits.update(|credits| credits.max(tasks));
+        }
+    }
+
     /// Queues an HTTP/2 stream if HTTP/1 requests are waiting, so that it does not overtake them.
     pub(crate) fn queue_stream(&self) -> Option<oneshot::Receiver<()>> {
         (self.http1_queued.get() > 0).then(|| self.enqueue(false))

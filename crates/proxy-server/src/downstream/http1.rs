@@ -40,6 +40,7 @@ use crate::http::request::origin::identify_client;
 use crate::http::request::record::RequestRecord;
 use crate::net::io::{ReadSize, Reader, Stream, Writer, reunite};
 use crate::net::timer::{Elapsed, Timer, earlier};
+use crate::net::turn;
 use crate::protocol::http1::io::Http1BodyReader;
 use crate::protocol::http1::{
     HeadLimits, LineEnds, find_head, parse_request_within, request_framing,
@@ -266,7 +267,7 @@ impl Http1Connection {
         };
         let mut scanned = 0;
         let mut first_byte = None;
-        let park_at = Instant::now() + PARK_AFTER;
+        let park_at = turn::now() + PARK_AFTER;
         let timeouts = self.info.listener.timeouts(defaults);
         loop {
             let sniffed = match has_served {
@@ -337,7 +338,7 @@ impl Http1Connection {
         if self.head.version == Version::HTTP_10 && !self.head.headers.contains_key(Token::Host) {
             self.add_default_host();
         }
-        HeadEvent::Parsed(Instant::now())
+        HeadEvent::Parsed(turn::now())
     }
 
     /// HTTP/1.0 clients may omit `Host`, and load balancers' health checks do. The local address

@@ -30,6 +30,7 @@ use crate::http::inbound::peer::Peer;
 use crate::http::request::connection::ConnectionInfo;
 use crate::net::io::Stream;
 use crate::net::timer::{Elapsed, Timer, earlier};
+use crate::net::turn::Turn;
 use crate::protocol::http2::keepalive::ping_timeout;
 use crate::protocol::http2::{AnyStream, Transport, settings};
 use crate::stats::rejection::RejectReason;
@@ -357,6 +358,7 @@ where
 {
     streams.cancel_wakeup();
     transport.read(cx);
+    let _turn = Turn::start();
     let connection = &transport.connection;
     client.note_protocol_error(connection.error().map(|error| error.cause));
     let mut has_more = true;

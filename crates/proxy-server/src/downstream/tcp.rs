@@ -27,7 +27,7 @@ use crate::downstream::drain::track_drain_deadline;
 use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::downstream::report::Opening;
 use crate::downstream::sample;
-use crate::net::byte_stream::{ByteSink, ByteSource, SocketSource};
+use crate::net::byte_stream::{ByteSink, ByteSource};
 use crate::net::io::{Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Progress, Timer, earlier};
@@ -392,12 +392,12 @@ impl TcpProxy<'_> {
     ) -> RelayOutcome {
         let cluster = &upstream.cluster.key;
         let client = Peer {
-            source: &mut SocketSource::new(reader),
+            source: reader,
             sink: writer,
         };
         match link {
             Link::Socket(connection) => {
-                let source = &mut SocketSource::new(&mut connection.reader);
+                let source = &mut connection.reader;
                 let sink = &mut connection.writer;
                 self.relay(client, Peer { source, sink }, cluster, timer)
                     .await

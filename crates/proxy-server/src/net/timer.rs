@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use crate::net::turn;
+
 /// The deadline passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Elapsed;
@@ -95,7 +97,7 @@ impl Progress {
 
     /// Records progress at the current time.
     pub(crate) fn mark(&self) {
-        self.0.set(Instant::now());
+        self.0.set(turn::now());
     }
 
     /// Records progress at `now`, which saves a clock read.

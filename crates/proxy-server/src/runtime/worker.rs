@@ -3,11 +3,10 @@
 //! The loop applies the server's commands, picks up new endpoint sets, and runs periodic
 //! housekeeping. Connections are served by other tasks on the same thread.
 
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
@@ -17,6 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::cluster::ClusterUpdates;
 use crate::context::pacing::Pace;
 use crate::context::{NodeHandles, Worker};
+use crate::net::io::run_batches;
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
 use crate::runtime::liveness::Heartbeat;
@@ -75,6 +75,8 @@ impl WorkerThread {
         } = self;
         let worker = Worker::new(index, connections_max, node);
         let worker = Rc::new(worker);
+        let paced = worker.clone();
+        spawn_local(run_batches(move |tasks| paced.pacer.admit_turn(tasks)));
         let paced = worker.clone();
         spawn_local(async move { paced.pacer.run(Pace::REQUESTS).await });
         let paced = worker.clone();

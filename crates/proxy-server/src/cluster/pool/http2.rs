@@ -17,6 +17,7 @@ use crate::cluster::pool::client_session::Owner;
 use crate::cluster::pool::service_link::{Fallback, ServiceLink};
 use crate::cluster::pool::{Connection, ConnectionScope, Lifetime};
 use crate::net::io::reunite;
+use crate::net::turn;
 use crate::protocol::http2::{ResponseLimits, StreamOpener, Transport, settings};
 
 /// A connection is replaced after this many resets. Servers close one that has many, as a defence
@@ -183,7 +184,7 @@ impl Drop for StreamSlot {
         let remaining = connection.streams.get() - 1;
         connection.streams.set(remaining);
         if remaining == 0 {
-            connection.idle_since.set(Instant::now());
+            connection.idle_since.set(turn::now());
             if let Some(link) = &connection.link {
                 link.note_idle();
             }

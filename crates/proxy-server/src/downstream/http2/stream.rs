@@ -23,6 +23,7 @@ use crate::http::request::origin::identify_client;
 use crate::http::request::record::RequestRecord;
 use crate::http::{inbound, pipeline};
 use crate::net::timer::{Progress, Timer, earlier};
+use crate::net::turn;
 use crate::protocol::grpc;
 use crate::protocol::http2::head::request_head;
 use crate::protocol::http2::{AnyStream, Http2BodyReader, Http2ResponseWriter};
@@ -37,7 +38,7 @@ pub(super) async fn serve(
     request: Request,
     stream: AnyStream,
 ) -> StreamOutcome {
-    let now = Instant::now();
+    let now = turn::now();
     if !accepts_streams(&connection, now) {
         stream.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;

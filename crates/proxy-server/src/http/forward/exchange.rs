@@ -29,6 +29,7 @@ use crate::http::reply::{LocalReply, ReplyReason};
 use crate::http::request::client::Client;
 use crate::http::request::deadlines::{Timeout, within};
 use crate::http::request::record::{MAX_STREAM_DURATION_EXPIRED, RequestRecord, status_class};
+use crate::net::turn;
 use crate::protocol::grpc;
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::io::{BodySink, BodySource, ResponseError, ResponseReader, ResponseWriter};
@@ -188,7 +189,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
 
     /// Records that the exchange has ended, and returns the time.
     pub(super) fn finish(&mut self) -> Instant {
-        *self.record.ended.insert(Instant::now())
+        *self.record.ended.insert(turn::now())
     }
 
     /// Reads heads until the final one, and returns its framing. Interim responses are relayed.
@@ -489,6 +490,10 @@ fn end_grpc_call<S>(
         let frame = body.end_with(trailers.take()?)?;
         sink.send(&frame, false).now_or_never()?.ok()?;
     }
-    sink.finish(trailers).now_or_never()?.ok()?;
+    // The first poll may only join a batch of writes.
+    let mut finishing = pin!(sink.finish(trailers));
+    (0..2)
+        .find_map(|_| finishing.as_mut().now_or_never())?
+        .ok()?;
     Some(code)
 }

@@ -51,6 +51,7 @@ impl OutgoingHead<'_> {
     /// either.
     pub(super) fn write_http1(&self, out: &mut Vec<u8>) {
         let head = self.head;
+        out.reserve(512);
         out.extend_from_slice(head.method.as_str().as_bytes());
         out.push(b' ');
         out.extend_from_slice(self.target.path.full().as_bytes());

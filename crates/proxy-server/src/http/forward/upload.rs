@@ -6,7 +6,9 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::{Poll, ready};
 
 use http_head::HeaderList;
 use proxy_config::compiled::{Cluster, UpstreamHttp};
@@ -197,15 +199,32 @@ impl<'a, B: RequestBody> Upload<'a, B> {
         if let Err(error) = self.send(upstream).await {
             return error;
         }
-        self.state.is_delivered.set(true);
+        let mut finishing = pin!(upstream.finish(self.trailers.clone()));
+        let mut is_finished = false;
         poll_fn(|cx| {
-            self.release_unneeded_buffer();
-            self.body.poll_disconnect(cx)
+            let mut is_gone = false;
+            loop {
+                if !is_finished && let Poll::Ready(finished) = finishing.as_mut().poll(cx) {
+                    if finished.is_err() {
+                        return Poll::Ready(UploadError::Upstream);
+                    }
+                    is_finished = true;
+                    self.state.is_delivered.set(true);
+                }
+                // A complete request is delivered even if its client has left.
+                match (is_gone, is_finished) {
+                    (true, true) => return Poll::Ready(UploadError::Disconnected),
+                    (true, false) => return Poll::Pending,
+                    (false, _) => self.release_unneeded_buffer(),
+                }
+                ready!(self.body.poll_disconnect(cx));
+                is_gone = true;
+            }
         })
-        .await;
-        UploadError::Disconnected
+        .await
     }
 
+    /// Sends all but the end of the body.
     async fn send(&mut self, upstream: &mut impl BodySink) -> Result<(), UploadError> {
         let failed = |_: io::Error| UploadError::Upstream;
         self.state.waiting_for.set(WaitingFor::Upstream);
@@ -234,7 +253,7 @@ impl<'a, B: RequestBody> Upload<'a, B> {
         }
         self.complete();
         self.state.waiting_for.set(WaitingFor::Upstream);
-        upstream.finish(self.trailers.clone()).await.map_err(failed)
+        Ok(())
     }
 
     /// Sends the next `count` bytes. They move to the buffer before the first `await`, so that a

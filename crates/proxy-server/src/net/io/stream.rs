@@ -14,7 +14,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::tls::{Alpn, HandshakeError, RECORD_BYTES_SMALL, TlsStream};
-use super::{Reader, Writer};
 
 /// The most plaintext that one write encrypts and queues.
 const ENCRYPT_BYTES_MAX: usize = 64 * 1024;
@@ -31,6 +30,15 @@ pub(crate) struct Stream {
 pub(super) enum Transport {
     Tcp(TcpStream),
     Tls(Box<TlsStream>),
+}
+
+impl Transport {
+    pub(super) fn socket(&self) -> &TcpStream {
+        match self {
+            Self::Tcp(tcp) => tcp,
+            Self::Tls(tls) => tls.socket(),
+        }
+    }
 }
 
 impl From<TcpStream> for Stream {
@@ -92,40 +100,38 @@ impl Stream {
         self.session().is_some()
     }
 
-    /// See [`Writer::send_close_notify`].
+    /// See [`super::Writer::send_close_notify`].
     pub(crate) fn send_close_notify(&mut self) {
         if let Transport::Tls(tls) = &mut self.transport {
             tls.send_close_notify();
         }
     }
 
-    /// See [`Writer::has_unsent`].
+    /// See [`super::Writer::has_unsent`].
     pub(crate) fn has_unsent(&self) -> bool {
         super::unsent::has_unsent(self.socket())
     }
 
     pub(crate) fn socket(&self) -> &TcpStream {
-        match &self.transport {
-            Transport::Tcp(tcp) => tcp,
-            Transport::Tls(tls) => tls.socket(),
-        }
+        self.transport.socket()
     }
 
     /// Ready when data arrives or the connection closes. May also be ready spuriously.
     pub(crate) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.read_ahead.is_empty() {
+            return Poll::Ready(());
+        }
         // The next read reports any error.
         self.socket().poll_read_ready(cx).map(drop)
-    }
-
-    /// Splits the connection into buffered halves.
-    pub(crate) fn split(self) -> (Reader, Writer) {
-        super::split(self)
     }
 
     fn drain_read_ahead(&mut self, buffer: &mut ReadBuf<'_>) {
         let count = self.read_ahead.len().min(buffer.remaining());
         buffer.put_slice(&self.read_ahead[..count]);
         self.read_ahead.advance(count);
+        if self.read_ahead.is_empty() {
+            self.read_ahead = BytesMut::new();
+        }
     }
 }
 
@@ -202,43 +208,5 @@ impl AsyncWrite for Stream {
                 tls.poll_shutdown(cx)
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
-    use super::super::{ReadSize, reunite};
-    use super::*;
-
-    #[tokio::test]
-    async fn read_ahead_bytes_come_first_after_reuniting_the_halves() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let connect = TcpStream::connect(listener.local_addr().unwrap());
-        let (mut client, accepted) = tokio::try_join!(connect, listener.accept()).unwrap();
-        client.write_all(b"PRI * HTTP/2.0").await.unwrap();
-        let stream = Stream::from(accepted.0);
-        assert_eq!((stream.alpn(), stream.is_tls()), (None, false));
-        let (mut reader, mut writer) = stream.split();
-        reader.fill(ReadSize::Small).await.unwrap();
-        assert_eq!(&reader.buffer[..], b"PRI * HTTP/2.0");
-        writer.send(b"before").await.unwrap();
-        writer.flush().await.unwrap();
-
-        let mut stream = reunite(reader, writer);
-        client.write_all(b"\r\n\r\n").await.unwrap();
-        client.shutdown().await.unwrap();
-        let mut first = [0; 4];
-        stream.read_exact(&mut first).await.unwrap();
-        let mut rest = String::new();
-        stream.read_to_string(&mut rest).await.unwrap();
-        assert_eq!((&first, &*rest), (b"PRI ", "* HTTP/2.0\r\n\r\n"));
-        stream.write_all(b", after").await.unwrap();
-        stream.shutdown().await.unwrap();
-        let mut response = String::new();
-        client.read_to_string(&mut response).await.unwrap();
-        assert_eq!(response, "before, after");
     }
 }

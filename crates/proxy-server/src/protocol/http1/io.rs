@@ -29,8 +29,8 @@ use crate::protocol::trailers::MessageKind;
 
 /// Bodies longer than this use large reads.
 const LARGE_BODY_BYTES: u64 = 16 * 1024;
-/// After a read of at least this size, an adaptive reader uses a large read next.
-const LARGE_READ_BYTES: usize = 4 * 1024;
+/// So much input after a request is buffered in order to notice that its client has left.
+const PIPELINED_BYTES_MAX: usize = 64 * 1024;
 
 /// Reads a body from a connection.
 #[derive(Debug)]
@@ -38,8 +38,6 @@ pub(crate) struct Http1BodyReader<'a> {
     reader: &'a mut Reader,
     decoder: BodyDecoder,
     read_size: ReadSize,
-    /// Keeps the buffer small while little data arrives: there may be many idle tunnels.
-    is_adaptive: bool,
     /// Without it, the end of the stream cancels the request.
     half_close: Option<HalfClose>,
 }
@@ -53,7 +51,6 @@ impl<'a> Http1BodyReader<'a> {
                 Framing::Length(length) if length <= LARGE_BODY_BYTES => ReadSize::Small,
                 _ => ReadSize::Large,
             },
-            is_adaptive: false,
             half_close: None,
         }
     }
@@ -65,16 +62,7 @@ impl<'a> Http1BodyReader<'a> {
 
     fn switch_to_tunnel(&mut self) {
         self.decoder = BodyDecoder::new(Framing::UntilClose);
-        self.read_size = ReadSize::Small;
-        self.is_adaptive = true;
-    }
-
-    fn adapt_read_size(&mut self, count: usize) {
-        self.read_size = if count >= LARGE_READ_BYTES {
-            ReadSize::Large
-        } else {
-            ReadSize::Small
-        };
+        self.read_size = ReadSize::Large;
     }
 
     /// Discards the buffered part of the body. Returns whether that was all of it, so that the
@@ -93,17 +81,9 @@ impl BodySource for Http1BodyReader<'_> {
     }
 
     async fn fill(&mut self) -> Result<(), BodyError> {
-        if self.is_adaptive && self.read_size == ReadSize::Small {
-            self.reader.shrink();
-        }
         match self.reader.fill(self.read_size).await {
             Ok(0) => self.decoder.at_eof(),
-            Ok(count) => {
-                if self.is_adaptive {
-                    self.adapt_read_size(count);
-                }
-                Ok(())
-            }
+            Ok(_) => Ok(()),
             Err(_) => Err(BodyError::Truncated),
         }
     }
@@ -139,12 +119,16 @@ impl RequestBody for Http1BodyReader<'_> {
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        match &mut self.half_close {
-            Some(half_close) if self.decoder.is_end() => {
-                half_close.poll_abandoned(cx, |cx| self.reader.poll_closed(cx))
+        let is_end = self.decoder.is_end();
+        if !is_end || self.half_close.is_none() {
+            let closed = self.reader.poll_closed(cx, 0);
+            if !is_end || self.reader.buffer.is_empty() {
+                return closed;
             }
-            _ => self.reader.poll_closed(cx),
         }
+        // A client that pipelines its requests may half-close after the last one.
+        let half_close = self.half_close.get_or_insert_default();
+        half_close.poll_abandoned(cx, |cx| self.reader.poll_closed(cx, PIPELINED_BYTES_MAX))
     }
 }
 
@@ -157,6 +141,8 @@ pub(crate) struct Http1BodyWriter<'a> {
     kind: MessageKind,
     /// Whether finishing the body shuts down the write half of the connection.
     half_closes: bool,
+    /// The task polls [`BodySink::finish`] again when its response arrives, so it needs no other wake-up.
+    pub(crate) awaits_response: bool,
 }
 
 impl<'a> Http1BodyWriter<'a> {
@@ -168,6 +154,7 @@ impl<'a> Http1BodyWriter<'a> {
             accepts_trailers: true,
             kind: MessageKind::Request,
             half_closes: false,
+            awaits_response: false,
         }
     }
 }
@@ -190,8 +177,8 @@ impl BodySink for Http1BodyWriter<'_> {
         Ok(())
     }
 
-    async fn flush(&mut self) -> io::Result<()> {
-        self.writer.flush().await
+    fn flush(&mut self) -> impl Future<Output = io::Result<()>> {
+        self.writer.flush_stream(&[])
     }
 
     async fn writable_socket(&mut self) -> io::Result<Option<OwnedFd>> {
@@ -202,7 +189,6 @@ impl BodySink for Http1BodyWriter<'_> {
     }
 
     fn count_sent(&mut self, bytes: u64) {
-        self.writer.written += bytes;
         self.writer.body_bytes += bytes;
     }
 
@@ -211,11 +197,11 @@ impl BodySink for Http1BodyWriter<'_> {
             let trailers = trailers.filter(|_| self.accepts_trailers);
             write_trailers(&mut self.writer.pending, trailers, self.kind);
         }
-        self.writer.flush().await?;
-        if self.half_closes {
-            self.writer.shutdown().await?;
+        if !self.half_closes {
+            return self.writer.flush_in_batch(!self.awaits_response).await;
         }
-        Ok(())
+        self.writer.flush().await?;
+        self.writer.shutdown().await
     }
 
     fn upgrade(&mut self) {
@@ -232,6 +218,7 @@ impl BodySink for Http1BodyWriter<'_> {
 /// Writes a response head, with names in the upstream's case if its cluster preserves that.
 fn write_preserving_case(out: &mut Vec<u8>, head: &ResponseHead, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
+    out.reserve(512);
     write(out);
     if let Some(original) = &head.raw {
         restore_case(&mut out[start..], original);
@@ -268,6 +255,7 @@ impl ResponseWriter for Writer {
             accepts_trailers: framing == Framing::Chunked && wants_trailers(&request.headers),
             kind: MessageKind::Response,
             half_closes: false,
+            awaits_response: false,
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let (context, upstream) = (request.context, request.upstream);
     let endpoint = &upstream.endpoints[exchange.endpoint];
     let options = &upstream.cluster.http_options;
-    let written_before = connection.writer.written;
+    let written_before = connection.writer.written();
     let pending = &mut connection.writer.pending;
     let trace = exchange.span.map(|span| &span.trace);
     request.outgoing_head(endpoint, trace).write_http1(pending);
@@ -48,6 +48,7 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let reader = &mut connection.reader;
     let mut reader = Http1ResponseReader { reader, options };
     let mut writer = Http1BodyWriter::new(&mut connection.writer, context.framing);
+    writer.awaits_response = true;
     let mut end = {
         let uploading = pin!(upload.run(&mut writer));
         exchange.run(&mut reader, uploading).await
@@ -59,7 +60,7 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
         end = Box::pin(tunnel(exchange, &mut upload.body, &mut reader, &mut writer)).await;
     }
     let delivery = Delivery {
-        is_unsent: connection.writer.written == written_before,
+        is_unsent: connection.writer.written() == written_before,
         is_reused: connection.reused,
     };
     let is_clean = context.upload.is_delivered.get() && connection.reader.buffer.is_empty();

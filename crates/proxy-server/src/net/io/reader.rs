@@ -1,0 +1,111 @@
+//! The read half of a connection. It holds memory only while it has unconsumed bytes.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use bytes::BytesMut;
+
+use super::batch::Member;
+use super::socket::{Inbox, ReadSize};
+use super::stream::Transport;
+use super::tls::Alpn;
+
+/// The read half of a connection.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    pub(super) socket: Rc<Member>,
+    /// Bytes received but not yet consumed.
+    pub(crate) buffer: BytesMut,
+}
+
+impl Reader {
+    /// Reads once into the buffer. Returns 0 at the end of the stream.
+    pub(crate) fn fill(&mut self, size: ReadSize) -> impl Future<Output = io::Result<usize>> {
+        poll_fn(move |cx| self.poll_fill(cx, size))
+    }
+
+    fn poll_fill(&mut self, cx: &Context<'_>, size: ReadSize) -> Poll<io::Result<usize>> {
+        let is_waiting = match self.socket.inbox.take() {
+            Inbox::Filled(read) => return Poll::Ready(read.map(|bytes| self.append(bytes))),
+            Inbox::Wanted(_) => !self.socket.is_readable.get(),
+            Inbox::Unused => false,
+        };
+        let waker = self.socket.on_input().unwrap_or_else(|| cx.waker());
+        if !is_waiting
+            && let read @ Poll::Ready(_) = self.socket.poll_read(waker, &mut self.buffer, size)
+        {
+            return read;
+        }
+        if self.socket.on_input().is_some() {
+            self.socket.inbox.replace(Inbox::Wanted(size));
+            self.socket.reading_task.borrow_mut().clone_from(cx.waker());
+        }
+        self.shrink();
+        Poll::Pending
+    }
+
+    /// Returns the number of `bytes`.
+    #[inline]
+    pub(super) fn append(&mut self, mut bytes: BytesMut) -> usize {
+        let count = bytes.len();
+        match self.buffer.is_empty() {
+            true => mem::swap(&mut self.buffer, &mut bytes),
+            false => self.buffer.extend_from_slice(&bytes),
+        }
+        count
+    }
+
+    /// Ready when the peer closes or resets the connection. Bytes that arrive before that are buffered.
+    /// Once there are more than `buffered_max`, this stays pending.
+    pub(crate) fn poll_closed(&mut self, cx: &Context<'_>, buffered_max: usize) -> Poll<()> {
+        // The peer may close because it has its response, so the writer must see its success first.
+        while self.buffer.len() <= buffered_max && self.socket.outbox.borrow().is_none() {
+            if let Ok(0) | Err(_) = ready!(self.poll_fill(cx, ReadSize::Small)) {
+                return Poll::Ready(());
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Whether an idle connection is still usable: it is open and has received nothing. Makes no
+    /// system call unless the poller has seen an event.
+    pub(crate) fn is_quiet(&self) -> bool {
+        let is_quiet = match &mut *self.socket.transport.borrow_mut() {
+            Transport::Tcp(tcp) => tcp
+                .try_read(&mut [0])
+                .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock),
+            Transport::Tls(tls) => tls.is_quiet(),
+        };
+        is_quiet
+            && self.buffer.is_empty()
+            && !matches!(*self.socket.inbox.borrow(), Inbox::Filled(_))
+    }
+
+    /// The protocol negotiated by ALPN, if any.
+    pub(crate) fn alpn(&self) -> Option<Alpn> {
+        match &*self.socket.transport.borrow() {
+            Transport::Tcp(_) => None,
+            Transport::Tls(tls) => tls.alpn(),
+        }
+    }
+
+    /// The local address that the peer connected to. This is `bound`, unless that is a wildcard
+    /// address.
+    pub(crate) fn local_address(&self, bound: SocketAddr) -> SocketAddr {
+        match bound.ip().is_unspecified() {
+            true => self.socket.tcp().local_addr().unwrap_or(bound),
+            false => bound,
+        }
+    }
+
+    /// Frees the buffer if it is empty.
+    pub(crate) fn shrink(&mut self) {
+        if self.buffer.is_empty() {
+            self.buffer = BytesMut::new();
+        }
+    }
+}

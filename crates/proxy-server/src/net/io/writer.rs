@@ -1,0 +1,178 @@
+//! The write half of a connection. It joins small writes.
+
+use std::future::poll_fn;
+use std::io;
+use std::mem;
+use std::net::Shutdown;
+use std::os::fd::{AsFd, OwnedFd};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+
+use socket2::SockRef;
+use tokio::io::{AsyncWrite, Interest};
+
+use super::batch::Member;
+use super::socket::Outbox;
+use super::stream::Transport;
+use super::unsent;
+
+/// Data up to this size is appended to the pending bytes, so that one system call writes both.
+/// Larger data is written without a copy.
+const GATHER_BYTES_MAX: usize = 16 * 1024;
+
+/// Pending bytes are flushed when they reach this size.
+const PENDING_BYTES_MAX: usize = 32 * 1024;
+
+/// The write half of a connection. Dropping it discards what is unwritten.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    pub(super) socket: Rc<Member>,
+    /// Bytes not yet written. Call [`Writer::flush`] before waiting for a response to them.
+    pub(crate) pending: Vec<u8>,
+    /// The number of body bytes passed to the writer. The caller maintains it.
+    pub(crate) body_bytes: u64,
+    /// A close with unread input sends a reset. The peer should see the end of the stream before that.
+    pub(super) shuts_down_on_drop: bool,
+}
+
+impl Writer {
+    /// The number of bytes written so far. With TLS, a write counts in full once any of its records
+    /// is partly sent: a request that was certainly not sent is safe to retry.
+    pub(crate) fn written(&self) -> u64 {
+        self.socket.written.get()
+    }
+
+    /// Writes the pending bytes and `data`. Small writes may stay pending.
+    pub(crate) fn send(&mut self, mut data: &[u8]) -> impl Future<Output = io::Result<()>> {
+        let is_gathered =
+            data.len() <= GATHER_BYTES_MAX && self.pending.len() + data.len() < PENDING_BYTES_MAX;
+        poll_fn(move |cx| {
+            if !is_gathered {
+                return self.poll_write(cx, &mut data);
+            }
+            self.pending.extend_from_slice(data);
+            Poll::Ready(Ok(()))
+        })
+    }
+
+    /// Writes the pending bytes.
+    pub(crate) fn flush(&mut self) -> impl Future<Output = io::Result<()>> {
+        poll_fn(|cx| self.poll_write(cx, &mut &[][..]))
+    }
+
+    /// Writes the pending bytes and `data`, and frees the buffer: a stream's next data may be hours away.
+    pub(crate) fn flush_stream(&mut self, mut data: &[u8]) -> impl Future<Output = io::Result<()>> {
+        poll_fn(move |cx| {
+            self.poll_write(cx, &mut data)
+                .map_ok(|()| self.pending = Vec::new())
+        })
+    }
+
+    /// Like [`Writer::flush`], but together with the other writes of this turn. A second poll does not
+    /// wait for those. A task that awaits a response anyway can do without `wakes_on_success`.
+    pub(crate) fn flush_in_batch(
+        &mut self,
+        wakes_on_success: bool,
+    ) -> impl Future<Output = io::Result<()>> {
+        let mut may_wait = !self.pending.is_empty() && self.socket.outbox.borrow().is_none();
+        poll_fn(move |cx| {
+            if !(mem::take(&mut may_wait) && self.socket.schedule_write()) {
+                return self.poll_write(cx, &mut &[][..]);
+            }
+            let (bytes, task) = (mem::take(&mut self.pending), cx.waker().clone());
+            self.socket.outbox.replace(Some(Outbox {
+                bytes,
+                error: None,
+                task,
+                wakes_on_success,
+            }));
+            Poll::Pending
+        })
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, data: &mut &[u8]) -> Poll<io::Result<()>> {
+        let Some(mut outbox) = self.socket.outbox.take() else {
+            return self.socket.poll_write(cx, &mut self.pending, data);
+        };
+        outbox.bytes.append(&mut self.pending);
+        self.pending = outbox.bytes;
+        outbox.error.map_or(Ok(()), Err)?;
+        let written = self.socket.poll_write(cx, &mut self.pending, data);
+        if written.is_pending() {
+            // The reader has not watched for a close while the outbox was in use.
+            cx.waker().wake_by_ref();
+        }
+        written
+    }
+
+    /// Flushes, waits for capacity, and duplicates the socket, so that another thread can write to it.
+    /// `None` with TLS, or if there are no descriptors left.
+    pub(crate) async fn writable_socket(&mut self) -> io::Result<Option<OwnedFd>> {
+        self.flush().await?;
+        if self.socket.is_tls() {
+            return Ok(None);
+        }
+        poll_fn(|cx| {
+            let socket = self.socket.tcp();
+            // Tokio's cached readiness does not reflect the other thread's writes.
+            let duplicate = || match unsent::is_blocked(&socket) {
+                true => Err(io::ErrorKind::WouldBlock.into()),
+                false => Ok(socket.as_fd().try_clone_to_owned().ok()),
+            };
+            loop {
+                ready!(socket.poll_write_ready(cx))?;
+                if let Ok(copy) = socket.try_io(Interest::WRITABLE, duplicate) {
+                    return Poll::Ready(Ok(copy));
+                }
+            }
+        })
+        .await
+    }
+
+    /// Shuts down the write direction cleanly, with `close_notify` over TLS.
+    pub(crate) fn shutdown(&mut self) -> impl Future<Output = io::Result<()>> {
+        self.shuts_down_on_drop = false;
+        poll_fn(|cx| match &mut *self.socket.transport.borrow_mut() {
+            Transport::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
+            Transport::Tls(tls) => {
+                // Only the first call queues an alert.
+                tls.queue_close_notify();
+                tls.poll_shutdown(cx)
+            }
+        })
+    }
+
+    /// Sends `close_notify` on an idle TLS connection, if the socket takes it without blocking.
+    pub(crate) fn send_close_notify(&self) {
+        if let Transport::Tls(tls) = &mut *self.socket.transport.borrow_mut() {
+            tls.send_close_notify();
+        }
+    }
+
+    /// Whether the kernel still holds written bytes that the peer's window has not allowed it to
+    /// send.
+    pub(crate) fn has_unsent(&self) -> bool {
+        unsent::has_unsent(&self.socket.tcp())
+    }
+
+    /// Waits until the kernel has sent everything. Use it only before closing, because it slows
+    /// later writes.
+    pub(crate) async fn wait_sent(&self) {
+        poll_fn(|cx| unsent::poll_sent(&self.socket.tcp(), cx)).await;
+    }
+
+    /// Whether a close without [`Writer::shutdown`] looks like truncation to the peer.
+    pub(crate) fn needs_close_notify(&self) -> bool {
+        self.socket.is_tls()
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.socket.outbox.take();
+        if self.shuts_down_on_drop {
+            let _ = SockRef::from(&*self.socket.tcp()).shutdown(Shutdown::Write);
+        }
+    }
+}
