@@ -11,6 +11,11 @@ pub(crate) trait ByteSource {
 
     /// Discards what [`ByteSource::peek`] returned. Only this lets the peer send more.
     fn consume(&mut self);
+
+    /// The socket, if this is one.
+    fn reader(&mut self) -> Option<&mut Reader> {
+        None
+    }
 }
 
 /// The sending direction.
@@ -20,9 +25,18 @@ pub(crate) trait ByteSink {
 
     /// Ends this direction. The other one stays open.
     async fn half_close(&mut self) -> io::Result<()>;
+
+    /// The socket, if this is one.
+    fn writer(&self) -> Option<&Writer> {
+        None
+    }
 }
 
 impl ByteSource for Reader {
+    fn reader(&mut self) -> Option<&mut Reader> {
+        Some(self)
+    }
+
     async fn peek(&mut self) -> io::Result<&[u8]> {
         // Data may have arrived together with the end of a handshake.
         if self.buffer.is_empty() {
@@ -37,6 +51,10 @@ impl ByteSource for Reader {
 }
 
 impl ByteSink for Writer {
+    fn writer(&self) -> Option<&Writer> {
+        Some(self)
+    }
+
     fn write(&mut self, data: &[u8]) -> impl Future<Output = io::Result<()>> {
         self.flush_stream(data)
     }

@@ -5,6 +5,7 @@
 mod batch;
 mod reader;
 mod socket;
+mod splice;
 mod stream;
 #[cfg(test)]
 mod tests;

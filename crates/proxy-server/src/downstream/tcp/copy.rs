@@ -8,6 +8,9 @@ use tokio::time::timeout;
 use crate::net::byte_stream::{ByteSink, ByteSource};
 use crate::net::timer::Progress;
 
+/// Smaller messages are cheaper to copy than to splice.
+const SPLICE_BYTES_MIN: usize = 8 * 1024;
+
 /// The limits of [`discard`], after which a sender learns that its peer is gone.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCARD_BYTES_MAX: usize = 1 << 20;
@@ -46,7 +49,7 @@ pub(super) async fn copy(
     let write_error = |error: io::Error| CopyError::Write(error.kind());
     loop {
         let data = from.peek().await.map_err(read_error)?;
-        let count = data.len();
+        let mut count = data.len();
         if count == 0 {
             return to.half_close().await.map_err(write_error);
         }
@@ -55,5 +58,12 @@ pub(super) async fn copy(
         from.consume();
         progress.mark();
         on_copied(count as u64);
+        while count >= SPLICE_BYTES_MIN
+            && let Some((reader, writer)) = from.reader().zip(to.writer())
+        {
+            count = reader.splice(writer).await.map_err(read_error)?;
+            progress.mark();
+            on_copied(count as u64);
+        }
     }
 }

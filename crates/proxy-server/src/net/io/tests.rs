@@ -168,3 +168,34 @@ async fn read_ahead_bytes_come_first_after_reuniting_the_halves() {
     client.read_to_string(&mut response).await.unwrap();
     assert_eq!(response, "before, after");
 }
+
+#[tokio::test]
+async fn what_a_stalled_receiver_leaves_of_a_splice_reaches_no_other_connection() {
+    let mut stalled = Vec::new();
+    for byte in [1, 2] {
+        let ((mut sender, mut reader, _writer), (mut receiver, _, mut writer)) =
+            (connection().await, connection().await);
+        let message: Vec<u8> = [byte, 7, 9].repeat(8 << 20);
+        let mut moved = 0;
+        let splicing = async {
+            while reader.buffer.is_empty() {
+                moved += reader.splice(&writer).await.unwrap();
+            }
+        };
+        tokio::select! {
+            () = splicing => {}
+            _ = sender.write_all(&message) => panic!("the receiver has not read"),
+        }
+        assert!(moved > 0);
+        stalled.push(async move {
+            let mut received = vec![0; moved + reader.buffer.len()];
+            tokio::try_join!(
+                writer.flush_stream(&reader.buffer),
+                receiver.read_exact(&mut received)
+            )
+            .unwrap();
+            assert!(message.starts_with(&received));
+        });
+    }
+    futures_util::future::join_all(stalled).await;
+}
