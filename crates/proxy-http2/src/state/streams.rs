@@ -85,6 +85,11 @@ impl Streams {
     }
 
     fn position(&self, id: u32) -> Option<usize> {
+        // Ids rise by two, and streams mostly close in their order.
+        let guess = (id.checked_sub(self.open.front()?.0)? / 2) as usize;
+        if self.open.get(guess).is_some_and(|(found, _)| *found == id) {
+            return Some(guess);
+        }
         self.open.binary_search_by_key(&id, |(id, _)| *id).ok()
     }
 }
@@ -92,12 +97,14 @@ impl Streams {
 impl Index<usize> for Streams {
     type Output = StreamState;
 
+    #[inline]
     fn index(&self, key: usize) -> &StreamState {
         &self.all[key]
     }
 }
 
 impl IndexMut<usize> for Streams {
+    #[inline]
     fn index_mut(&mut self, key: usize) -> &mut StreamState {
         &mut self.all[key]
     }

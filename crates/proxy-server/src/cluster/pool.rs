@@ -72,7 +72,7 @@ pub(crate) struct Endpoint {
 
 #[derive(Debug)]
 struct Idle {
-    connection: Connection,
+    connection: Box<Connection>,
     since: Instant,
 }
 
@@ -84,7 +84,9 @@ impl Idle {
             None => idle_timeout,
             Some(_) => idle_timeout.min(PROXY_PROTOCOL_IDLE_TIMEOUT),
         };
-        now - self.since < idle_timeout
+        self.since
+            .checked_add(idle_timeout)
+            .is_none_or(|end| now < end)
             && connection.reusable_until.is_none_or(|until| now < until)
             && !connection.lifetime.is_expired_at(now)
             && !connection.is_orphan()
@@ -124,7 +126,7 @@ pub(super) struct PoolKey<'a> {
     pub(super) owner: Option<&'a Owner>,
 }
 
-/// A connection to an endpoint.
+/// A connection to an endpoint. It is boxed, because each request moves it many times.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) reader: Reader,
@@ -333,7 +335,7 @@ impl Endpoint {
     }
 
     /// The most recently used idle connection for `key` that is still usable.
-    pub(super) fn take(&self, key: PoolKey<'_>, idle_limit: Duration) -> Option<Connection> {
+    pub(super) fn take(&self, key: PoolKey<'_>, idle_limit: Duration) -> Option<Box<Connection>> {
         let mut idle = self.idle.borrow_mut();
         loop {
             let index = idle
@@ -356,7 +358,7 @@ impl Endpoint {
     }
 
     /// Returns a connection to the pool, or closes it if the pool is full.
-    pub(super) fn put(&self, mut connection: Connection, now: Instant) {
+    pub(super) fn put(&self, mut connection: Box<Connection>, now: Instant) {
         connection.reader.shrink();
         let mut idle = self.idle.borrow_mut();
         let is_private = |connection: &Connection| connection.key() != PoolKey::default();

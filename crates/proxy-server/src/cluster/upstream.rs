@@ -230,7 +230,12 @@ impl Upstream {
     /// Returns a reusable connection to the pool. Closes it instead if it has reached its lifetime,
     /// or if another worker is waiting for a connection: the limit is per node, but pools are per
     /// worker.
-    pub(crate) fn release(&self, endpoint: &Endpoint, mut connection: Connection, now: Instant) {
+    pub(crate) fn release(
+        &self,
+        endpoint: &Endpoint,
+        mut connection: Box<Connection>,
+        now: Instant,
+    ) {
         let is_expired = !connection.lifetime.finish_request(now);
         if is_expired || self.shared.starving() > self.waiting.get() {
             connection.close();

@@ -434,8 +434,8 @@ pub(crate) fn log(
     head: &RequestHead,
     record: &RequestRecord<'_>,
 ) -> Instant {
-    let ended = record.finish(connection, counters, head);
-    report(record, connection, head, ended);
+    let (ended, duration) = record.finish(connection, counters, head);
+    report(record, connection, head, ended, duration);
     trace::finish(connection, routing, head, record, ended);
     ended
 }

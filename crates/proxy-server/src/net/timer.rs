@@ -6,9 +6,10 @@
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::net::turn;
@@ -22,6 +23,8 @@ pub(crate) struct Elapsed;
 pub(crate) struct Timer {
     sleep: Pin<Box<Sleep>>,
     armed: Instant,
+    /// The task that `sleep` will wake. Polling it again for that task would change nothing.
+    task: Option<Waker>,
 }
 
 impl Timer {
@@ -31,6 +34,7 @@ impl Timer {
         Self {
             sleep: Box::pin(sleep_until(armed)),
             armed,
+            task: None,
         }
     }
 
@@ -66,7 +70,17 @@ impl Timer {
             if due < self.armed {
                 self.arm(due);
             }
-            if self.sleep.as_mut().poll(cx).is_pending() {
+            if self
+                .task
+                .as_ref()
+                .is_some_and(|task| task.will_wake(cx.waker()))
+                && !self.sleep.is_elapsed()
+            {
+                return Poll::Pending;
+            }
+            // If the task had used up its budget, the poll would not register it.
+            if pin!(unconstrained(&mut self.sleep)).poll(cx).is_pending() {
+                self.task = Some(cx.waker().clone());
                 return Poll::Pending;
             }
             // The timer fired, but the deadline may have moved since it was armed.
@@ -81,7 +95,7 @@ impl Timer {
 
     fn arm(&mut self, due: Instant) {
         self.sleep.as_mut().reset(due);
-        self.armed = due;
+        (self.armed, self.task) = (due, None);
     }
 }
 

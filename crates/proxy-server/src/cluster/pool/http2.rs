@@ -202,7 +202,7 @@ impl Http2Pool {
     pub(crate) fn start(
         &self,
         cluster: &Cluster,
-        connection: Connection,
+        connection: Box<Connection>,
         is_exclusive: bool,
     ) -> StreamSlot {
         let Connection {
@@ -215,7 +215,7 @@ impl Http2Pool {
             owner,
             link,
             ..
-        } = connection;
+        } = *connection;
         if let Some(link) = &link {
             lifetime.limit_to(link.lifetime());
         }

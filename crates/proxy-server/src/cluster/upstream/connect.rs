@@ -50,7 +50,7 @@ impl<'a> Reuse<'a> {
     }
 
     /// Takes a matching idle connection from the pool, if reuse is allowed.
-    fn take_idle(self, upstream: &Upstream, endpoint: usize) -> Option<Connection> {
+    fn take_idle(self, upstream: &Upstream, endpoint: usize) -> Option<Box<Connection>> {
         let Self::Allowed(scope) = self else {
             return None;
         };
@@ -100,7 +100,7 @@ pub(crate) async fn connect(
     reuse: Reuse<'_>,
     timer: &mut Timer,
     deadline: ConnectDeadline<'_>,
-) -> Result<Connection, ConnectError> {
+) -> Result<Box<Connection>, ConnectError> {
     if let Some(connection) = reuse.take_idle(upstream, endpoint) {
         return Ok(connection);
     }
@@ -119,10 +119,8 @@ pub(crate) async fn connect(
 }
 
 /// What a waiting request was given.
-// A short-lived return value; boxing would allocate for every request.
-#[allow(clippy::large_enum_variant)]
 enum Acquired {
-    Idle(Connection),
+    Idle(Box<Connection>),
     New(Permit),
 }
 
@@ -210,7 +208,7 @@ async fn open(
     permit: Permit,
     timer: &mut Timer,
     deadline: ConnectDeadline<'_>,
-) -> Result<Connection, ConnectError> {
+) -> Result<Box<Connection>, ConnectError> {
     let counters = upstream.counters();
     counters.connections.increment();
     let started = Instant::now();
@@ -276,9 +274,9 @@ fn new_connection(
     stream: Stream,
     link: Option<Rc<ServiceLink>>,
     access: Access,
-) -> Connection {
+) -> Box<Connection> {
     let (reader, writer) = stream.split();
-    Connection {
+    Box::new(Connection {
         reader,
         writer,
         reused: false,
@@ -294,7 +292,7 @@ fn new_connection(
         lifetime: Lifetime::new(&upstream.cluster.connections),
         _permit: permit,
         _active: OpenConnection::new(upstream.shared.clone(), upstream.worker),
-    }
+    })
 }
 
 /// Connects, sends the PROXY header and completes the TLS handshake. Sets `is_connected` once the

@@ -55,11 +55,9 @@ impl Drop for NotifyOnDrop<'_> {
 
 /// The transport for a request, after protocol negotiation.
 #[derive(Debug)]
-// A short-lived return value; boxing would allocate for every request.
-#[allow(clippy::large_enum_variant)]
 pub(crate) enum Negotiated {
     /// The endpoint chose HTTP/1.1. Only possible with `http: auto`.
-    Http1(Connection),
+    Http1(Box<Connection>),
     Http2(StreamSlot),
 }
 
@@ -188,7 +186,7 @@ pub(crate) async fn acquire_stream(
 fn negotiate(
     upstream: &Upstream,
     endpoint: usize,
-    connection: Connection,
+    connection: Box<Connection>,
     scope: ConnectionScope<'_>,
 ) -> Negotiated {
     let target = &upstream.endpoints[endpoint];

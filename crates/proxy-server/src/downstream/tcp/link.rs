@@ -25,10 +25,8 @@ const CONNECT_ATTEMPTS_MAX: usize = 3;
 
 /// An established upstream side.
 #[derive(Debug)]
-// One for each connection, in the future that serves it.
-#[allow(clippy::large_enum_variant)]
 pub(super) enum Link {
-    Socket(Connection),
+    Socket(Box<Connection>),
     Tunnel {
         tunnel: Tunnel,
         _slot: StreamSlot,

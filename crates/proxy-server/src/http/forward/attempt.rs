@@ -86,10 +86,9 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         started,
         has_received_continue: false,
     };
-    // The other transports are boxed, so that they do not enlarge the future of HTTP/1.1 requests.
     let (end, delivery) = match opened {
         Opened::Http1(connection) => over_http1(exchange, upload, connection).await,
-        Opened::Http2(slot) => Box::pin(over_http2(exchange, upload, slot)).await,
+        Opened::Http2(slot) => over_http2(exchange, upload, slot).await,
         Opened::Tcp(connection) => Box::pin(over_tcp(exchange, upload, connection)).await,
     };
     let mut result = classify(request, end, delivery, record);

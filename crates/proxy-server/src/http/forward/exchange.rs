@@ -47,12 +47,12 @@ pub(super) struct Uploading<'a, U> {
 impl<U: Future<Output = UploadError>> Uploading<'_, U> {
     /// Awaits `work` while the upload continues. Fails if the body is rejected or the client
     /// disconnects, which `poll_disconnect` may detect as well.
-    async fn alongside<F: Future>(
+    fn alongside<F: Future>(
         &mut self,
         mut work: Pin<&mut F>,
         mut poll_disconnect: impl FnMut(&mut Context<'_>) -> Poll<()>,
-    ) -> Result<F::Output, UploadError> {
-        poll_fn(|cx| {
+    ) -> impl Future<Output = Result<F::Output, UploadError>> {
+        poll_fn(move |cx| {
             if let Some(upload) = &mut self.upload
                 && let Poll::Ready(error) = upload.as_mut().poll(cx)
             {
@@ -66,7 +66,6 @@ impl<U: Future<Output = UploadError>> Uploading<'_, U> {
             }
             poll_disconnect(cx).map(|()| Err(UploadError::Disconnected))
         })
-        .await
     }
 }
 

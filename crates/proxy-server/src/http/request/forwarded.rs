@@ -70,16 +70,20 @@ pub(crate) fn incoming_request_id(headers: &HeaderList) -> Option<&str> {
 
 /// Formats random `bits` as a UUID (RFC 9562, version 4).
 pub(crate) fn new_request_id(bits: u128) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    /// The offset of each byte's two hex digits.
-    const OFFSETS: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
     let bits = bits & !(0xf << 76) & !(0x3 << 62) | 4 << 76 | 2 << 62;
-    let mut id = [b'-'; 36];
-    for (at, byte) in OFFSETS.into_iter().zip(bits.to_be_bytes()) {
-        id[at] = DIGITS[usize::from(byte >> 4)];
-        id[at + 1] = DIGITS[usize::from(byte & 15)];
+    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
+    let mut digits = [[0; 2]; 16];
+    for (pair, byte) in digits.iter_mut().zip(bits.to_be_bytes()) {
+        *pair = [byte >> 4, byte & 15];
     }
-    String::from_utf8(id.to_vec()).expect("hex digits are ASCII")
+    let (digits, mut id) = (digits.as_flattened_mut(), vec![b'-'; 36]);
+    digits.iter_mut().for_each(|it| *it = digit(*it));
+    id[..8].copy_from_slice(&digits[..8]);
+    id[9..13].copy_from_slice(&digits[8..12]);
+    id[14..18].copy_from_slice(&digits[12..16]);
+    id[19..23].copy_from_slice(&digits[16..20]);
+    id[24..].copy_from_slice(&digits[20..]);
+    String::from_utf8(id).expect("hex digits are ASCII")
 }
 
 #[cfg(test)]

@@ -173,20 +173,21 @@ impl RequestRecord<'_> {
         self.fail_with(attempt.flag, attempt.details);
     }
 
-    /// Adds the finished request to the metrics and the access logs. Returns when it ended.
+    /// Adds the finished request to the metrics and the access logs. Returns when it ended, and its duration.
     pub(crate) fn finish(
         &self,
         connection: &ConnectionInfo,
         counters: &ListenerCounters,
         head: &RequestHead,
-    ) -> Instant {
+    ) -> (Instant, Duration) {
         let ended = self.ended.unwrap_or_else(Instant::now);
-        self.count(counters, ended - self.started);
-        self.count_for_route(&connection.worker, ended - self.started);
+        let duration = ended - self.started;
+        self.count(counters, duration);
+        self.count_for_route(&connection.worker, duration);
         if connection.worker.log.is_enabled() {
             self.write_access_log(connection, head, ended);
         }
-        ended
+        (ended, duration)
     }
 
     fn count_for_route(&self, worker: &Worker, duration: Duration) {

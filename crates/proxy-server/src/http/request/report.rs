@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::time::Duration;
 
 use http::{Method, Version};
 use http_head::Token;
@@ -27,11 +28,11 @@ pub(crate) fn report(
     connection: &ConnectionInfo,
     head: &RequestHead,
     ended: Instant,
+    duration: Duration,
 ) {
     let (worker, listener) = (&connection.worker, connection.listener.active());
     let flow = flow_parts(record, &listener);
     let (class, is_tunnel) = classify(record, head);
-    let duration = ended - record.started;
     let latency = (!is_tunnel).then_some(duration);
     let counters = record
         .flow

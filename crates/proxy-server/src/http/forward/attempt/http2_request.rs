@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use http::Method;
+use http_head::any_byte;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use proxy_config::compiled::{PathChange, UpstreamHttp};
 use proxy_http2::RequestLine;
@@ -19,17 +20,24 @@ use crate::protocol::message::{Framing, Upgrade};
 /// HTTP/2 servers require a URI, so they are escaped, as is everything outside of ASCII.
 const NOT_IN_URI: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 
+#[inline]
+fn escape(text: &str) -> Cow<'_, str> {
+    let may_need_it = |byte: u8| {
+        !(b'#'..=b'~').contains(&byte) | (byte == b'<') | (byte == b'>') | (byte == b'`')
+    };
+    match any_byte(text.as_bytes(), may_need_it) {
+        true => utf8_percent_encode(text, NOT_IN_URI).into(),
+        false => text.into(),
+    }
+}
+
 /// Whether the head is so large that the endpoint at this index may close an HTTP/2 connection.
 pub(super) fn is_oversized(request: &UpstreamRequest<'_>, endpoint: usize) -> bool {
     let (context, upstream, target) = (request.context, request.upstream, request.target);
     if upstream.cluster.http == UpstreamHttp::H1 {
         return false;
     }
-    let escaped = |text| {
-        utf8_percent_encode(text, NOT_IN_URI)
-            .map(str::len)
-            .sum::<usize>()
-    };
+    let escaped = |text| escape(text).len();
     let mut bytes = request.head.method.as_str().len()
         + target.host.len()
         + escaped(target.path.full())
@@ -71,7 +79,7 @@ pub(super) fn send_head<'a>(
         upstream.cluster.service.is_some() && request.context.listener.clients.is_transparent();
     let path = match is_verbatim {
         true => Cow::from(&*path),
-        false => Cow::from(utf8_percent_encode(&path, NOT_IN_URI)),
+        false => escape(&path),
     };
     let line = RequestLine {
         method: match upgrade {

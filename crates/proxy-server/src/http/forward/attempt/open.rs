@@ -15,10 +15,10 @@ use crate::protocol::message::Upgrade;
 /// The transport of an attempt.
 #[derive(Debug)]
 pub(super) enum Opened {
-    Http1(Connection),
+    Http1(Box<Connection>),
     Http2(StreamSlot),
     /// For CONNECT to a Cluster.
-    Tcp(Connection),
+    Tcp(Box<Connection>),
 }
 
 /// An oversized request shares no HTTP/2 connection.

@@ -32,7 +32,7 @@ pub(super) struct Delivery {
 pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     exchange: &mut Exchange<'_, '_, '_, '_, W>,
     upload: &mut Upload<'_, B>,
-    mut connection: Connection,
+    mut connection: Box<Connection>,
 ) -> (ExchangeEnd, Delivery) {
     let request = exchange.request;
     let (context, upstream) = (request.context, request.upstream);
@@ -145,7 +145,7 @@ pub(super) async fn over_http2<W: ResponseWriter, B: RequestBody>(
 pub(super) async fn over_tcp<W: ResponseWriter, B: RequestBody>(
     exchange: &mut Exchange<'_, '_, '_, '_, W>,
     upload: &mut Upload<'_, B>,
-    mut connection: Connection,
+    mut connection: Box<Connection>,
 ) -> (ExchangeEnd, Delivery) {
     let upstream = exchange.request.upstream;
     upstream.record_response(exchange.endpoint, 200, exchange.started);

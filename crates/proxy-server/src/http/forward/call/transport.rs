@@ -71,7 +71,7 @@ impl Exchange<'_> {
     }
 
     /// Returns the connection to its pool afterwards if it can be reused.
-    async fn over_http1(&self, mut connection: Connection) -> Result<Response, ExchangeError> {
+    async fn over_http1(&self, mut connection: Box<Connection>) -> Result<Response, ExchangeError> {
         let upstream = self.upstream;
         self.request.write_http1(&mut connection.writer.pending);
         let mut reader = Http1ResponseReader {
