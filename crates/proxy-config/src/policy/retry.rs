@@ -169,13 +169,20 @@ impl RetrySpec {
             headers,
             back_off,
             retry_after,
-            non_idempotent: _,
+            non_idempotent,
             hedge,
         } = self;
         at.field("when").reject_if(
             *times > 0 && when.is_empty(),
             "no retry condition; add one such as connect-failure, or set `times: 0` to disable \
              retries",
+        );
+        let has_options =
+            !when.is_empty() || !is_default(back_off) || retry_after.is_some() || *non_idempotent;
+        at.field("times").warn_if(
+            *times == 0 && has_options,
+            "0 disables retries, so only `per_try_timeout` has an effect; raise it, or remove the \
+             other options",
         );
         at.field("times").in_range(Some(*times), 0..=RETRIES_MAX);
         at.field("per_try_timeout").nonzero_time(*per_try_timeout);

@@ -88,6 +88,15 @@ fn validate_http(spec: &ClusterSpec, at: Validator<'_>) {
         spec.http2 != Default::default() && spec.http == UpstreamHttp::H1,
         "the cluster uses HTTP/1.1; add `http: h2` or `http: auto`, or remove it",
     );
+    let (limits, _) = spec.limits.compile();
+    at.field("limits").field("requests").warn_if(
+        spec.http == UpstreamHttp::H1
+            && spec
+                .limits
+                .requests
+                .is_some_and(|it| it != limits.connections),
+        "does not limit HTTP/1.1 requests; set `limits.connections` instead",
+    );
     at.field("max_response_head_size")
         .head_size(spec.max_response_head_size);
     at.field("max_response_headers")

@@ -79,6 +79,29 @@ fn matching(conditions: &[&str]) -> String {
 }
 
 #[test]
+fn options_without_effect_are_reported() {
+    for (settings, expected) in [
+        ("limits: {requests: 5}", "c limits.requests"),
+        ("limits: {requests: 5, connections: 5}", ""),
+        ("limits: {requests: 5}, http: h2", ""),
+    ] {
+        let cluster = format!("{{kind: Cluster, name: c, endpoints: ['10.0.0.1:1'], {settings}}}");
+        assert_eq!(fields(&[], &[&cluster]), expected, "{settings}");
+    }
+    let cluster = "{kind: Cluster, name: c, endpoints: ['10.0.0.1:1']}";
+    for (retry, expected) in [
+        ("times: 0, when: [reset]", "v routes[0].retry.times"),
+        ("times: 0, non_idempotent: true", "v routes[0].retry.times"),
+        ("times: 0, per_try_timeout: 1s", ""),
+        ("when: [reset]", ""),
+    ] {
+        let route = format!("{{to: c, retry: {{{retry}}}}}");
+        let host = host("v", "domains: [a.test]", &route);
+        assert_eq!(fields(&[cluster], &[&host]), expected, "{retry}");
+    }
+}
+
+#[test]
 fn a_shadowed_route_is_reported_once() {
     for pair in [
         ["", "path_prefix: /api"],
