@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use proxy_balance::{Load, PickContext};
 use proxy_config::compiled::{Balance, Labels};
+use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -125,7 +126,32 @@ impl Upstream {
         avoid.extend(in_backoff.take(AVOIDED_MAX));
         let avoid = &avoid;
         let other = self.draw(rng, group, PickContext { avoid, ..context })?;
-        Some(if avoid.contains(&other) { first } else { other })
+        if avoid.contains(&other) {
+            return Some(first);
+        }
+        if !self.endpoints[other].backoff.is_active(now) {
+            return Some(other);
+        }
+        let key = context.key.unwrap_or_else(|| rng.random());
+        self.pick_reachable(group, avoid, key, now).or(Some(other))
+    }
+
+    /// Picks by `key` among the endpoints of the best priority that are not in back-off. It ignores
+    /// weights and load, but takes linear time however many are in back-off.
+    fn pick_reachable(
+        &self,
+        group: usize,
+        avoid: &[usize],
+        key: u64,
+        now: Instant,
+    ) -> Option<usize> {
+        let groups = self.groups.borrow();
+        let mut reachable: Vec<usize> = groups.group(group)?.indices().collect();
+        reachable.retain(|at| !self.endpoints[*at].backoff.is_active(now) && !avoid.contains(at));
+        let priority = |at: usize| self.cluster.endpoints[at].priority;
+        let best = priority(*reachable.first()?);
+        reachable.retain(|at| priority(*at) == best);
+        Some(reachable[key as usize % reachable.len()])
     }
 
     /// Whether `group` has an eligible endpoint besides those at `indices`.

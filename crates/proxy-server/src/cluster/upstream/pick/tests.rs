@@ -220,3 +220,20 @@ async fn stricter_connection_settings_replace_the_pool() {
         assert_eq!(retired.is_none(), is_kept, "{fields}");
     }
 }
+
+#[tokio::test]
+async fn reaches_a_standby_behind_many_refusing_endpoints() {
+    let refusing = Vec::from_iter((1..=200).map(|port| format!("'10.0.0.1:{port}'"))).join(", ");
+    let standby = "{address: '10.0.0.2:1', priority: 1}";
+    let cluster = cluster(&format!("endpoints: [{refusing}, {standby}]"));
+    let upstream = upstream(&cluster, None);
+    let mut rng = SmallRng::seed_from_u64(1);
+    // The back-offs expire if this thread stalls.
+    testkit::eventually("the standby is picked", || {
+        for endpoint in &upstream.endpoints[..200] {
+            endpoint.backoff.record(false);
+        }
+        upstream.pick(&mut rng, EndpointGroups::ALL, PickContext::default()) == Some(200)
+    })
+    .await;
+}
