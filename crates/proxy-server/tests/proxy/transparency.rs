@@ -1,5 +1,7 @@
 //! Whatever the config does not change reaches the other side as it was sent.
 
+use std::time::Duration;
+
 use testkit::eventually;
 use tokio::io::AsyncWriteExt;
 
@@ -228,4 +230,24 @@ async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_wit
     let line = proxy.log.lines().remove(0);
     assert_eq!(line["user_agent"], "a\u{fffd}\tbé\u{9b}");
     assert_eq!(line["client"], "2001:db8::1");
+}
+
+#[tokio::test]
+async fn a_disconnect_after_extra_bytes_cancels_the_request() {
+    for extra in ["\r\n", "GET /next HTTP/1.1\r\nhost: a\r\n\r\n"] {
+        let backend = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let yaml = config("timeout: 0s", "", &[backend.local_addr().unwrap()]);
+        let proxy = TestProxy::start(&yaml).await;
+        let mut client = proxy.connect().await;
+        let request = format!("GET / HTTP/1.1\r\nhost: a\r\n\r\n{extra}");
+        client.send(&request).await;
+        let mut upstream = Client::on(backend.accept().await.unwrap().0);
+        upstream.head().await.unwrap();
+        // A prompt close counts as a half-close, which cancels the request only after 30 s.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        drop(client);
+        let next = read_head(&mut upstream.stream, &mut upstream.buffer);
+        let next = tokio::time::timeout(Duration::from_secs(50), next).await;
+        assert_eq!(next, Ok(None), "{extra:?}");
+    }
 }
