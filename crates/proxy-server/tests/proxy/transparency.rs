@@ -251,3 +251,18 @@ async fn a_disconnect_after_extra_bytes_cancels_the_request() {
         assert_eq!(next, Ok(None), "{extra:?}");
     }
 }
+
+#[tokio::test]
+async fn response_trailers_keep_the_fields_that_requests_may_not_have() {
+    let response = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n\
+                    0\r\nx-request-id: 7\r\ncontent-type: a/b\r\n\r\n";
+    let backend = Backend::http(move |_| response.into()).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    let mut client = proxy.connect().await;
+    client
+        .send("GET / HTTP/1.1\r\nhost: a\r\nte: trailers\r\n\r\n")
+        .await;
+    client.head().await.unwrap();
+    // Like a head, the trailers end with an empty line.
+    assert_eq!(client.head().await.unwrap(), "0\r\nx-request-id: 7");
+}
