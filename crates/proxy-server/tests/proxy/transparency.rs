@@ -266,3 +266,52 @@ async fn response_trailers_keep_the_fields_that_requests_may_not_have() {
     // Like a head, the trailers end with an empty line.
     assert_eq!(client.head().await.unwrap(), "0\r\nx-request-id: 7");
 }
+
+#[tokio::test]
+async fn routes_do_not_see_a_header_that_connection_names() {
+    let backend = Backend::with_body("").await;
+    let route = "match: { headers: [{ name: x-a, exact: b }] }";
+    let proxy = TestProxy::start(&config(route, "", &[backend.address])).await;
+    for (named, status) in [("x-other", 200), ("X-A", 404)] {
+        let request = format!("GET / HTTP/1.1\r\nhost: a\r\nx-a: b\r\nconnection: {named}\r\n\r\n");
+        assert_eq!(send(&proxy, &request).await.status, status, "{named}");
+    }
+}
+
+#[tokio::test]
+async fn connection_cannot_remove_the_framing_of_a_body() {
+    let inner = "GET /inner HTTP/1.1\r\nhost: a\r\n\r\n";
+    let length = inner.len();
+    let sized = format!("{length}\r\n\r\n{inner}");
+    let chunked = format!("chunked\r\n\r\n{length:x}\r\n{inner}\r\n0\r\n\r\n");
+    for (name, rest) in [("content-length", sized), ("transfer-encoding", chunked)] {
+        let backend = target_echo().await;
+        let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+        let mut client = proxy.connect().await;
+        let request = format!(
+            "POST / HTTP/1.1\r\nhost: a\r\nconnection: x-forwarded-for, {name}\r\n{name}: {rest}"
+        );
+        client.send(&request).await;
+        assert_eq!(client.response().await.text(), "/", "{name}");
+        client.send("GET /next HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        assert_eq!(client.response().await.text(), "/next", "{name}");
+        let seen = backend.seen();
+        assert_eq!(seen.len(), 2, "{name}");
+        assert_eq!(seen[0].body, inner.as_bytes(), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn repeated_fields_keep_their_wire_order() {
+    const FIELDS: &str = "x-a: 3\r\nx-b: 2\r\nx-a: 1";
+    let response = format!("HTTP/1.1 200 OK\r\n{FIELDS}\r\ncontent-length: 0\r\n\r\n");
+    let backend = Backend::http(move |_| response.clone().into_bytes()).await;
+    let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
+    for removed in ["", "connection: x-c\r\nx-c: 1\r\n"] {
+        let request = format!("GET / HTTP/1.1\r\nhost: a\r\n{removed}{FIELDS}\r\n\r\n");
+        let response = send(&proxy, &request).await;
+        for head in [response.head, backend.seen().pop().unwrap().head] {
+            assert!(head.contains(FIELDS), "{head}");
+        }
+    }
+}

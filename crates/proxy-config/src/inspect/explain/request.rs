@@ -8,6 +8,16 @@ use crate::matching::headers::TextHeaders;
 use crate::policy::forwarded::ForwardingPolicy;
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
+/// The proxy keeps these fields even if `Connection` names them.
+const KEPT_FIELDS: [&str; 7] = [
+    "close",
+    "content-length",
+    "host",
+    "keep-alive",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// A request to explain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +84,17 @@ impl ExplainRequest {
             .appends_before_routing
             .then_some((FORWARDED_FOR, "unknown"));
         let own = self.headers.iter().map(|(name, value)| (&**name, &**value));
+        let own = own.filter(|(name, _)| !self.is_removed_by_connection(name));
         own.chain(peer).collect()
+    }
+
+    /// Whether the proxy removes this field before routing (RFC 9110, 7.6.1).
+    fn is_removed_by_connection(&self, field: &str) -> bool {
+        let is_field = |token: &str| token.trim().eq_ignore_ascii_case(field);
+        let headers = self.headers.iter();
+        let mut lists = headers.filter(|(name, _)| name.eq_ignore_ascii_case("connection"));
+        lists.any(|(_, list)| list.split(',').any(is_field))
+            && !KEPT_FIELDS.into_iter().any(is_field)
     }
 
     /// The client, if it is given or a trusted proxy names it.
@@ -150,6 +170,14 @@ impl ExplainRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn connection_removes_the_fields_that_it_names() {
+        let mut request = ExplainRequest::get("/").unwrap();
+        request.headers = vec![("Connection".into(), "upgrade, X-A".into())];
+        let removed = ["x-a", "x-b", "upgrade"].map(|it| request.is_removed_by_connection(it));
+        assert_eq!(removed, [true, false, false]);
+    }
 
     #[test]
     fn urls_give_port_host_and_path() {
