@@ -19,7 +19,7 @@ use rand::RngExt as _;
 use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
 
-use self::copy::{CopyError, copy, discard};
+use self::copy::{CopyError, copy, copy_from_client, discard};
 use self::link::{Dialer, Link};
 use crate::cluster::{ConnectionScope, Endpoint, Upstream};
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
@@ -425,12 +425,12 @@ impl TcpProxy<'_> {
         let (sent_all, write_error) = (Cell::new(false), Cell::new(None));
         let to_upstream = async {
             let count = |bytes| self.record.add_received(bytes);
-            match copy(client.source, upstream.sink, &progress, count).await {
+            match copy_from_client(client.source, upstream.sink, &progress, count).await {
                 Ok(()) => sent_all.set(true),
                 // The upstream has stopped reading, but may have sent an error that the client
                 // should get.
                 Err(CopyError::Write(_)) => write_error.set(Some(UpstreamTermination)),
-                Err(CopyError::Read(kind)) => return Err((DownstreamTermination, kind)),
+                Err(CopyError::Read(_)) => return Err(DownstreamTermination),
             }
             Ok(())
         };
@@ -447,8 +447,8 @@ impl TcpProxy<'_> {
                 return Ok(());
             }
             copied.map_err(|error| match error {
-                CopyError::Read(kind) => (UpstreamTermination, kind),
-                CopyError::Write(kind) => (DownstreamTermination, kind),
+                CopyError::Read(_) => UpstreamTermination,
+                CopyError::Write(_) => DownstreamTermination,
             })
         };
         let both = pin!(futures_util::future::try_join(to_upstream, to_client));
@@ -464,22 +464,18 @@ impl TcpProxy<'_> {
         let deadline = || earlier(idle_deadline(), drain_deadline.get());
         let ended = timer.until(deadline, both).await;
 
-        // A TLS close without `close_notify` is common and counts as a normal close.
-        let is_aborted = matches!(
-            ended,
-            Ok(Err((DownstreamTermination, kind))) if kind != ErrorKind::UnexpectedEof
-        );
+        let is_aborted = matches!(ended, Ok(Err(DownstreamTermination)));
         let has_passed = |end| end <= Instant::now();
         let flag = match ended {
             Ok(Ok(_)) => write_error.get(),
-            Ok(Err((flag, _))) => Some(flag),
+            Ok(Err(flag)) => Some(flag),
             Err(_) if drain_deadline.get().is_some_and(has_passed) => Some(DrainTimeout),
             Err(_) => Some(ResponseFlag::StreamIdleTimeout),
         };
         RelayOutcome {
             flag,
             is_truncated: is_aborted && !sent_all.get(),
-            is_upstream_aborted: matches!(ended, Ok(Err((UpstreamTermination, _)))),
+            is_upstream_aborted: matches!(ended, Ok(Err(UpstreamTermination))),
         }
     }
 }

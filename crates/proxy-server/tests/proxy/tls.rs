@@ -587,6 +587,15 @@ async fn a_tcp_listener_terminates_tls() {
     let read = timeout(TIMEOUT, client.stream.read_to_string(&mut response)).await;
     read.expect("a response in time").expect("a close_notify");
     assert_eq!(response, "cba");
+
+    // So does a half-close without `close_notify`.
+    let mut client = connect(ca.client(None), proxy.address("edge"), "db.example").await;
+    client.send("def").await;
+    client.stream.get_mut().0.shutdown().await.unwrap();
+    response.clear();
+    let read = timeout(TIMEOUT, client.stream.read_to_string(&mut response)).await;
+    read.expect("a response in time").expect("a close_notify");
+    assert_eq!(response, "fed");
 }
 
 /// An HTTP listener whose certificate is in a Secret.

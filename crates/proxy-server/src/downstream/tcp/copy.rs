@@ -67,3 +67,19 @@ pub(super) async fn copy(
         }
     }
 }
+
+/// Like [`copy`], but a TLS close without `close_notify`, which is common, is a half-close too.
+pub(super) async fn copy_from_client(
+    from: &mut impl ByteSource,
+    to: &mut impl ByteSink,
+    progress: &Progress,
+    on_copied: impl Fn(u64),
+) -> Result<(), CopyError> {
+    match copy(from, to, progress, on_copied).await {
+        Err(CopyError::Read(ErrorKind::UnexpectedEof)) => {
+            let closed = to.half_close().await;
+            closed.map_err(|error| CopyError::Write(error.kind()))
+        }
+        copied => copied,
+    }
+}
