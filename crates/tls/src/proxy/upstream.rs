@@ -1,13 +1,17 @@
 //! Upstream TLS: the client context of one cluster.
 //!
 //! It holds the active config and the session cache, which is discarded when the files are
-//! reloaded. It does no I/O: the caller drives each [`Session`].
+//! reloaded or an endpoint's certificate expires. It does no I/O: the caller drives each
+//! [`Session`].
 
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
 
@@ -62,7 +66,9 @@ pub(crate) struct Contents {
 
 /// The config built from the files.
 pub(crate) struct Loaded {
-    config: Arc<ClientConfig>,
+    config: Mutex<Arc<ClientConfig>>,
+    /// When the first certificate behind a cached session expires, in Unix seconds.
+    first_expiry: Arc<AtomicU64>,
     expiry: Option<Expiry>,
 }
 
@@ -113,11 +119,23 @@ impl ClientContext {
             Some(host) => ServerName::try_from(host.to_owned()).map_err(TlsError::other)?,
             None => ServerName::IpAddress(address.into()),
         };
-        let config = Arc::clone(&self.0.current().config);
+        let config = self.config_at(now());
         let alpn =
             protocol.map_or_else(|| config.alpn_protocols.clone(), |only| vec![only.to_vec()]);
         let session = Session::client(config, name, alpn)?;
         Ok(session.logging_to(self.1.clone(), address))
+    }
+
+    /// The config for a handshake at `now`. Resumption verifies nothing and yields new tickets, so
+    /// the session cache must not outlive a certificate.
+    pub(super) fn config_at(&self, now: u64) -> Arc<ClientConfig> {
+        let loaded = self.0.current();
+        let mut config = loaded.config.lock();
+        if now > loaded.first_expiry.load(Ordering::Relaxed) {
+            loaded.first_expiry.store(u64::MAX, Ordering::Relaxed);
+            Arc::make_mut(&mut *config).resumption = Resumption::default();
+        }
+        Arc::clone(&*config)
     }
 
     /// Rereads the files and applies them if they changed and are valid.
@@ -138,7 +156,11 @@ impl ClientContext {
 
 impl ClientSettings {
     /// `ca` is the content of the CA file.
-    fn verifier(&self, ca: &[u8]) -> Result<Arc<dyn ServerCertVerifier>, LoadError> {
+    fn verifier(
+        &self,
+        ca: &[u8],
+        first_expiry: &Arc<AtomicU64>,
+    ) -> Result<Arc<dyn ServerCertVerifier>, LoadError> {
         if !self.pinned_sha256.is_empty() {
             return Ok(Arc::new(PinnedVerifier::new(self.pinned_sha256.clone())));
         }
@@ -146,10 +168,8 @@ impl ClientSettings {
             Some(file) => roots(file, ca, &[Purpose::Servers])?,
             None => system_roots(&system_cas("ca"), ca)?,
         };
-        Ok(Arc::new(ServerVerifier::new(
-            roots,
-            ExpectedNames::new(&self.names),
-        )))
+        let verifier = ServerVerifier::new(roots, ExpectedNames::new(&self.names));
+        Ok(Arc::new(verifier.reporting_to(Arc::clone(first_expiry))))
     }
 }
 
@@ -176,11 +196,12 @@ impl Source for ClientSettings {
         contents: &Contents,
         _: Option<(&Contents, &Loaded)>,
     ) -> Result<Loaded, LoadError> {
+        let first_expiry = Arc::new(AtomicU64::new(u64::MAX));
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(versions(self.min_version))
             .expect("the provider supports these versions")
             .dangerous()
-            .with_custom_certificate_verifier(self.verifier(&contents.ca)?);
+            .with_custom_certificate_verifier(self.verifier(&contents.ca, &first_expiry)?);
         let (mut config, expiry) = match (&self.identity, &contents.identity) {
             (Some((chain_source, key_source)), Some((chain, key))) => {
                 let pem = CertificatePem {
@@ -205,7 +226,8 @@ impl Source for ClientSettings {
             .map(|name| name.as_bytes().to_vec())
             .collect();
         Ok(Loaded {
-            config: Arc::new(config),
+            config: Mutex::new(Arc::new(config)),
+            first_expiry,
             expiry,
         })
     }

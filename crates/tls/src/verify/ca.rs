@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -20,6 +21,7 @@ use webpki::EndEntityCert;
 
 use crate::provider::provider;
 use crate::source::{LoadError, PemSource};
+use crate::x509::validity::Validity;
 
 /// The remedy for an unusable CA bundle.
 pub(crate) const CA_HINT: &str =
@@ -205,6 +207,7 @@ pub(crate) struct ServerVerifier {
     /// If empty, the certificate must match the server name.
     expected: ExpectedNames,
     algorithms: WebPkiSupportedAlgorithms,
+    first_expiry: Option<Arc<AtomicU64>>,
 }
 
 impl fmt::Debug for ServerVerifier {
@@ -219,7 +222,14 @@ impl ServerVerifier {
             roots,
             expected,
             algorithms: provider().signature_verification_algorithms,
+            first_expiry: None,
         }
+    }
+
+    /// Lowers `first_expiry` to the Unix time at which each accepted chain expires.
+    pub(crate) fn reporting_to(mut self, first_expiry: Arc<AtomicU64>) -> Self {
+        self.first_expiry = Some(first_expiry);
+        self
     }
 }
 
@@ -247,6 +257,13 @@ impl ServerCertVerifier for ServerVerifier {
             verify_server_name(&parsed, name)?;
         } else {
             self.expected.check(leaf)?;
+        }
+        if let Some(first_expiry) = &self.first_expiry {
+            let issuers = intermediates.iter().filter_map(|it| Validity::of(it));
+            let ends = issuers.chain(Validity::of(leaf)).map(|it| it.not_after);
+            // A server may send expired certificates that its chain does not need.
+            let end = ends.filter(|end| *end >= now.as_secs()).min();
+            first_expiry.fetch_min(end.unwrap_or(0), Ordering::Relaxed);
         }
         Ok(ServerCertVerified::assertion())
     }

@@ -183,3 +183,22 @@ fn one_session_can_offer_only_http1() {
         assert_eq!(server.alpn(), Some(expected.as_bytes()));
     }
 }
+
+#[test]
+fn an_upstream_session_is_not_resumed_after_its_certificate_expires() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server_context, client_context) = pair(dir.path());
+    let is_resumed_at = |now: u64| {
+        let mut server = server_context.session().unwrap();
+        let name = ServerName::try_from("a.example").unwrap();
+        let mut client = Session::client(client_context.config_at(now), name, Vec::new()).unwrap();
+        while client.is_handshaking() || server.is_handshaking() {
+            transfer(&mut client, &mut server, 4096).unwrap();
+            transfer(&mut server, &mut client, 4096).unwrap();
+        }
+        client.is_resumed()
+    };
+    let end = CertificateParams::default().not_after.unix_timestamp();
+    let end = end.cast_unsigned();
+    assert_eq!([end, end, end + 1].map(is_resumed_at), [false, true, false]);
+}
