@@ -61,6 +61,8 @@ pub(crate) struct Endpoint {
     pub(super) http2: Http2Pool,
     /// With `http: auto`, whether the last handshake negotiated HTTP/1.1.
     pub(super) speaks_http1: Cell<bool>,
+    /// With `auto_sni`, the server name of the last successful handshake.
+    pub(super) last_sni: RefCell<Option<Box<str>>>,
     pub(crate) backoff: ConnectBackoff,
     /// How its pooled connections were dialled.
     access: Cell<Access>,
@@ -284,6 +286,7 @@ impl Endpoint {
             idle: RefCell::new(Vec::new()),
             http2: Http2Pool::default(),
             speaks_http1: Cell::new(false),
+            last_sni: RefCell::default(),
             backoff: ConnectBackoff::new(endpoint.address, backoffs),
             access: Cell::default(),
             access_version: Cell::new(None),
@@ -484,7 +487,7 @@ mod tests {
                 _permit: shared.connection_permit(&limits).unwrap(),
                 _active: OpenConnection::new(shared.clone(), 0),
             };
-            endpoint.put(connection, Instant::now());
+            endpoint.put(Box::new(connection), Instant::now());
         }
         let is_kept = |host: usize| {
             let host = host.to_string();

@@ -859,3 +859,62 @@ async fn a_grpc_health_check_uses_tls() {
         wait_for_verdict(expected, &cluster, &backend).await;
     }
 }
+
+const OK_AND_CLOSE: &[u8] = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// Sends requests for `hosts` to `backend` and to an endpoint that serves only `a.example`.
+async fn beside_a_healthy_endpoint(ca: &Authority, backend: &Backend, hosts: &[&str]) -> TestProxy {
+    let healthy = tls_upstream(ca.server(&ca.issue("healthy", &["a.example"]), false)).await;
+    let cluster = format!(
+        "tls: {{ {}, auto_sni: true }}\noutlier: {{ consecutive_5xx: 1 }}\n\
+         panic_threshold: 0\nbalance: round_robin",
+        trusting(ca)
+    );
+    let addresses = [healthy.address, backend.address];
+    let options = ProxyOptions {
+        workers: 1,
+        ..ProxyOptions::default()
+    };
+    let yaml = config("retry: { times: 0 }", &cluster, &addresses);
+    let proxy = TestProxy::start_with(options, &yaml).await;
+    for host in hosts.iter().flat_map(|host| [host; 2]) {
+        let request = format!("GET / HTTP/1.1\r\nhost: {host}.example\r\n\r\n");
+        let mut client = proxy.connect().await;
+        client.send(&request).await;
+        client.response().await;
+    }
+    proxy
+}
+
+#[tokio::test]
+async fn a_quiet_endpoint_is_not_blamed_for_a_name_that_it_lacks() {
+    let ca = Authority::new();
+    let acceptor = ca.server(&ca.issue("own", &["b.example"]), false);
+    let open = move |stream| {
+        let accept = acceptor.accept(stream);
+        async move { accept.await.ok() }
+    };
+    let quiet = Backend::http_over(open, |_| OK_AND_CLOSE.to_vec()).await;
+    beside_a_healthy_endpoint(&ca, &quiet, &["b", "a", "a", "b"]).await;
+    assert_eq!(quiet.seen().len(), 2);
+}
+
+#[tokio::test]
+async fn an_older_connection_does_not_excuse_a_failure_for_a_served_name() {
+    let ca = Authority::new();
+    let acceptor = ca.server(&ca.issue("own", &["a.example", "b.example"]), false);
+    let handshakes = AtomicUsize::new(0);
+    let open = move |stream| {
+        let is_working = handshakes.fetch_add(1, Ordering::Relaxed) < 3;
+        let accept = is_working.then(|| acceptor.accept(stream));
+        async move { accept?.await.ok() }
+    };
+    let failing = Backend::http_over(open, |seen| match seen.header("host")[0] {
+        "b.example" => ok(""),
+        _ => OK_AND_CLOSE.to_vec(),
+    })
+    .await;
+    let proxy = beside_a_healthy_endpoint(&ca, &failing, &["a", "b", "a", "a"]).await;
+    let ejected = "cluster_outlier_detection_ejections_enforced_total";
+    proxy.wait_for_metric(ejected, "", 1.0).await;
+}

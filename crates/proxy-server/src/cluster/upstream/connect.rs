@@ -83,12 +83,19 @@ impl Upstream {
     /// Whether a handshake failure may only mean that a healthy endpoint does not serve this name.
     ///
     /// Clients can invent names, so the endpoint is blamed only if another endpoint has a
-    /// connection for the name and this one has no connection at all.
-    fn may_be_sni_mismatch(&self, endpoint: usize, sni: Option<&str>) -> bool {
+    /// connection for the name, and this one has served it too or is not known to serve another.
+    /// `is_rejected` is whether the error is one that an unknown name causes.
+    fn may_be_sni_mismatch(&self, endpoint: usize, sni: Option<&str>, is_rejected: bool) -> bool {
+        if sni.is_none() {
+            return false;
+        }
+        let target = &self.endpoints[endpoint];
+        let last_sni = target.last_sni.borrow();
         let has_sni = |endpoint: &Rc<Endpoint>| endpoint.has_connection(|name| name == sni);
-        sni.is_some()
-            && (self.endpoints[endpoint].has_connection(|_| true)
-                || !self.endpoints.iter().any(has_sni))
+        let has_served = last_sni.as_deref() == sni || has_sni(target);
+        let is_working = target.has_connection(|_| true) || (is_rejected && last_sni.is_some());
+        let mut others = self.endpoints.iter().filter(|it| !Rc::ptr_eq(it, target));
+        (is_working && !has_served) || !others.any(has_sni)
     }
 }
 
@@ -227,8 +234,9 @@ async fn open(
         Ok((stream, Some(Rc::new(link))))
     };
     let record = |reached| target.backoff.record(reached);
-    let may_be_mismatch =
-        || is_connected.get() && upstream.may_be_sni_mismatch(endpoint, scope.host);
+    let may_be_mismatch = |rejected| {
+        is_connected.get() && upstream.may_be_sni_mismatch(endpoint, scope.host, rejected)
+    };
     let (stream, link) = match timer.until(due, established).await {
         Ok(Ok(established)) => established,
         Ok(Err(error @ ConnectError::NoCertificate)) => return Err(error),
@@ -238,7 +246,7 @@ async fn open(
             if is_tls {
                 counters.tls_failures.increment();
             }
-            let is_mismatch = is_tls && may_be_mismatch();
+            let is_mismatch = is_tls && may_be_mismatch(error.is_name_rejection());
             record(is_mismatch);
             return Err(match is_mismatch {
                 true => ConnectError::SniMismatch(error.into()),
@@ -246,7 +254,7 @@ async fn open(
             });
         }
         Err(_) if deadline.is_before(connect_deadline) => {
-            return Err(match may_be_mismatch() {
+            return Err(match may_be_mismatch(false) {
                 true => ConnectError::DeadlineExceeded,
                 false => ConnectError::DeadlineWhileConnecting(started),
             });
@@ -254,7 +262,7 @@ async fn open(
         Err(_) => {
             counters.connect_failures.increment();
             counters.connect_timeouts.increment();
-            if may_be_mismatch() {
+            if may_be_mismatch(false) {
                 return Err(ConnectError::SniMismatch(ConnectError::TimedOut.into()));
             }
             record(false);
@@ -262,6 +270,7 @@ async fn open(
         }
     };
     record(true);
+    target.last_sni.replace(scope.host.map(Into::into));
     Ok(new_connection(
         upstream, scope, permit, stream, link, access,
     ))

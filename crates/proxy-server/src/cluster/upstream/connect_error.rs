@@ -28,6 +28,14 @@ pub(crate) enum ConnectError {
     DeadlineWhileConnecting(Instant),
 }
 
+impl ConnectError {
+    /// Whether a healthy endpoint fails this way for a server name that it does not serve.
+    pub(super) fn is_name_rejection(&self) -> bool {
+        use TlsErrorKind::{Alert, CertificateName, UnknownName};
+        matches!(self, Self::Tls(Some(Alert | CertificateName | UnknownName)))
+    }
+}
+
 /// The caller's deadline. It is a function because it moves when a drain starts or is cancelled.
 #[derive(Clone, Copy)]
 pub(crate) struct ConnectDeadline<'a>(pub(crate) &'a dyn Fn() -> Option<Instant>);
