@@ -24,6 +24,7 @@ pub(crate) use dialer::Dialer;
 pub use dialer::claims::AddressClaim;
 pub use dialer::socket::{InstanceSocket, SocketSource};
 pub use dialer::{ClaimGuard, LocalDialer};
+pub(crate) use endpoint_set::EndpointSet;
 pub(crate) use instance_wait::{InstanceWait, Pause};
 pub use manager::ClusterUpdates;
 pub(crate) use manager::{ClusterManager, SharedClusters, UpdateLog};

@@ -97,7 +97,7 @@ impl Upstream {
         )
     }
 
-    fn from_endpoint_set(
+    pub(crate) fn from_endpoint_set(
         endpoint_set: &EndpointSet,
         version: u64,
         shared: Arc<ClusterShared>,

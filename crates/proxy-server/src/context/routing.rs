@@ -12,7 +12,7 @@ use proxy_config::compiled::{Cluster, CompiledConfig};
 use tokio::time::Instant;
 
 use crate::by_address::ByAddress;
-use crate::cluster::{SharedClusters, Upstream};
+use crate::cluster::{EndpointSet, SharedClusters, Upstream};
 use crate::context::active_listener::ActiveListener;
 use crate::net::bind::BindAddress;
 
@@ -21,15 +21,22 @@ use crate::net::bind::BindAddress;
 pub(crate) struct Snapshot {
     pub(crate) config: Arc<CompiledConfig>,
     pub(crate) clusters: SharedClusters,
+    /// The last endpoints under the previous config, for the clusters that have changed.
+    pub(crate) replaced: EndpointSets,
     /// By bound address.
     pub(crate) listeners: BTreeMap<BindAddress, ActiveListener>,
 }
+
+/// By cluster key.
+type EndpointSets = BTreeMap<Arc<str>, Arc<EndpointSet>>;
 
 /// One worker's view of a config.
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
     pub(crate) config: Arc<CompiledConfig>,
     clusters: SharedClusters,
+    /// For a draining listener, the endpoints when its drain started.
+    pinned: EndpointSets,
     worker: usize,
     /// Shared by the worker's successive configs.
     upstreams: Rc<RefCell<Upstreams>>,
@@ -144,6 +151,7 @@ impl Routing {
         Self {
             config: snapshot.config.clone(),
             clusters: snapshot.clusters.clone(),
+            pinned: EndpointSets::new(),
             worker,
             upstreams: previous.upstreams.clone(),
             drain_deadlines: previous.drain_deadlines.clone(),
@@ -152,11 +160,17 @@ impl Routing {
     }
 
     /// A copy for a draining listener, whose upstreams are not affected by later configs.
-    pub(crate) fn detached(&self) -> Self {
+    pub(crate) fn detached(&self, next: &Snapshot) -> Self {
+        let pinned = self.clusters.iter().filter_map(|(key, shared)| {
+            let replaced = next.replaced.get(key).cloned();
+            let endpoints = replaced.or_else(|| shared.endpoint_set.newest())?;
+            Some((key.clone(), endpoints))
+        });
         let used = self.upstreams.borrow().clone();
         Self {
             config: self.config.clone(),
             clusters: self.clusters.clone(),
+            pinned: pinned.collect(),
             worker: self.worker,
             upstreams: Rc::new(RefCell::new(used)),
             drain_deadlines: self.drain_deadlines.clone(),
@@ -181,7 +195,10 @@ impl Routing {
     #[cold]
     fn first_use(&self, cluster: &Arc<Cluster>) -> Option<Rc<Upstream>> {
         let shared = self.clusters.get(&cluster.key)?.clone();
-        let mut upstream = Upstream::new(shared, self.worker, None)?;
+        let mut upstream = match self.pinned.get(&cluster.key) {
+            Some(endpoints) => Upstream::from_endpoint_set(endpoints, 0, shared, self.worker, None),
+            None => Upstream::new(shared, self.worker, None)?,
+        };
         if let Some(service) = &cluster.service {
             upstream.shared.used_services.insert(&service.name);
         }

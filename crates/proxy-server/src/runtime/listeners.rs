@@ -115,7 +115,7 @@ impl Listeners {
         };
         let mut leaving = self.open.iter().filter(is_leaving).peekable();
         if leaving.peek().is_some() {
-            let kept = Rc::new(before.detached());
+            let kept = Rc::new(before.detached(&self.snapshot));
             leaving.for_each(|open| open.listener.pin_routing(&kept));
         }
     }

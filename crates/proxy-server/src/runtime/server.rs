@@ -379,7 +379,14 @@ impl ProxyServer {
         let workers = self.workers.len();
         let mut sources = self.metrics.sources();
         let before = sources.config.clone();
+        let mut replaced = BTreeMap::new();
         for change in config.clusters.changed_since(&before.clusters) {
+            if let Some(old) = change.before
+                && let Some(shared) = sources.clusters.get(&old.key)
+                && let Some(endpoints) = shared.endpoint_set.newest()
+            {
+                replaced.insert(old.key.clone(), endpoints);
+            }
             match (change.before, change.after) {
                 (None, Some(new)) => {
                     let dialer = self.local_dialer.for_cluster(&new.key);
@@ -422,6 +429,7 @@ impl ProxyServer {
         Snapshot {
             config: config.clone(),
             clusters: sources.clusters.clone(),
+            replaced,
             listeners: by_address,
         }
     }

@@ -294,3 +294,27 @@ async fn a_drain_uses_the_previous_routes_and_clusters() {
         assert_eq!(response.header("connection"), ["close"]);
     }
 }
+
+#[tokio::test]
+async fn a_drain_uses_the_previous_endpoints_of_an_unused_cluster() {
+    let ca = Authority::new();
+    let old = Backend::with_body("old").await;
+    let new = Backend::with_body("new").await;
+    let own = ca.issue("own", &["a.example"]);
+    let secure = format!("protocol: http\n{}", tls(&own, None));
+    let route = "match: { path: /web }\n  - respond: { status: 200 }";
+    let yaml = |backend: &Backend| config(route, "", &[backend.address]);
+    // The endpoints change with the listener, or in a later config.
+    for steps in [[&new, &new], [&old, &new]] {
+        let mut proxy = TestProxy::start(&yaml(&old)).await;
+        let mut client = proxy.connect().await;
+        client.send(&format!("{GET}GET /web HTTP/1.1\r\n")).await;
+        assert_eq!(client.response().await.status, 200);
+        for backend in steps {
+            let stricter = yaml(backend).replace("protocol: http\n", &secure);
+            proxy.apply(&stricter).await;
+        }
+        client.send("host: a\r\n\r\n").await;
+        assert_eq!(client.response().await.text(), "old");
+    }
+}
