@@ -320,13 +320,21 @@ struct CheckTask {
 }
 
 impl CheckTask {
+    /// The endpoint in log lines. The address of a Unix socket is only a placeholder.
+    fn label(&self) -> String {
+        match &self.probe.socket {
+            Some(path) => format!("unix:{path}"),
+            None => self.endpoint.address.to_string(),
+        }
+    }
+
     /// Runs checks until aborted. After a panic it restarts, or this endpoint's failure would go
     /// unnoticed. The pause prevents a hot loop.
     async fn run_forever(self) {
         loop {
             let run = AssertUnwindSafe(self.run()).catch_unwind();
             if run.await.is_err() {
-                let EndpointKey { cluster, address } = &self.endpoint;
+                let (cluster, address) = (&self.endpoint.cluster, self.label());
                 tracing::error!(%cluster, %address, "a health check panicked; restarting it");
                 tokio::time::sleep(self.probe.every.min(INITIAL_JITTER)).await;
             }
@@ -393,7 +401,7 @@ impl CheckTask {
             self.shared.withdraw(self);
         } else if let Some(verdict) = threshold.observe(observation) {
             self.shared.transitions.inc();
-            let EndpointKey { cluster, address } = &self.endpoint;
+            let (cluster, address) = (&self.endpoint.cluster, self.label());
             match result {
                 Ok(()) => tracing::info!(%cluster, %address, ?verdict, "health check passed"),
                 Err(error) => {

@@ -234,3 +234,17 @@ async fn a_node_that_cannot_load_its_tls_files_has_no_verdict() {
     until(&mut reports, "the withdrawal", Reports::is_empty).await;
     assert_eq!(checker.shared.transitions.get(), 1);
 }
+
+#[tokio::test]
+async fn a_unix_socket_is_logged_by_its_path() {
+    let mut task = CheckTask {
+        endpoint: key("default/a", ([127, 0, 0, 1], 1).into()),
+        probe: tcp(1),
+        dialer: Dialer::default(),
+        cancelled: Arc::default(),
+        shared: Arc::clone(&HealthChecker::new().shared),
+    };
+    assert_eq!(task.label(), "127.0.0.1:1");
+    task.probe.socket = Some("/run/a.sock".into());
+    assert_eq!(task.label(), "unix:/run/a.sock");
+}
