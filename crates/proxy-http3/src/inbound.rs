@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use h3::error::Code;
 use http::Method;
-use http_head::HeaderList;
+use http_head::{HeaderList, Token};
 use proxy_http2::{Config, Flaw, Request, Section, StreamError};
 
 use crate::config::stream_window;
@@ -46,13 +46,17 @@ impl Inbound {
         self.is_ended() && self.trailers.is_none()
     }
 
-    /// Whether the request can be served. Some clients send the FIN of a GET in a later packet, and
-    /// upstreams must not get a chunked body for that.
+    /// Whether the request can be served. Some clients send the FIN of a request without a body in
+    /// a later packet, and upstreams must not get a chunked body for that.
     pub(crate) fn has_request(&self) -> bool {
         self.request.as_ref().is_some_and(|request| {
             self.phase != Phase::Body
                 || self.data.is_some()
-                || !matches!(request.method, Method::GET | Method::HEAD)
+                || !matches!(
+                    request.method,
+                    Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS
+                )
+                || request.headers.contains_key(Token::Expect)
                 || request.content_length.is_some()
                 || request.flaw.is_some()
         })
@@ -151,4 +155,39 @@ fn decode(section: &[u8], config: &Config) -> Result<Section, Violation> {
         "a field section cannot be decoded",
     );
     Section::from_qpack(section, config).ok_or(invalid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after_head(method: Method) -> Inbound {
+        Inbound {
+            request: Some(Request {
+                method,
+                ..Request::default()
+            }),
+            phase: Phase::Body,
+            ..Inbound::default()
+        }
+    }
+
+    #[test]
+    fn a_method_that_rarely_has_a_body_waits_for_the_fin() {
+        assert!(after_head(Method::POST).has_request());
+        for method in [Method::GET, Method::HEAD, Method::DELETE, Method::OPTIONS] {
+            let mut inbound = after_head(method);
+            assert!(!inbound.has_request());
+            inbound.end().unwrap();
+            assert!(inbound.has_request());
+        }
+    }
+
+    #[test]
+    fn a_request_with_expect_does_not_wait() {
+        let mut inbound = after_head(Method::DELETE);
+        let headers = &mut inbound.request.as_mut().unwrap().headers;
+        headers.insert(Token::Expect, "100-continue");
+        assert!(inbound.has_request());
+    }
 }
