@@ -16,6 +16,7 @@ mod frame;
 pub mod fuzz;
 mod inbound;
 mod outbound;
+mod scheduler;
 mod socket;
 mod state;
 mod steering;

@@ -33,6 +33,10 @@ impl Outbound {
         }
     }
 
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.blocked.len() + self.buffer.len()
+    }
+
     pub(crate) fn add_headers(&mut self, write: impl FnOnce(&mut FieldWriter<'_>)) {
         let start = self.buffer.len();
         self.buffer.reserve(HEAD_BYTES);

@@ -15,6 +15,7 @@ use crate::control::{ControlStreams, write_settings};
 use crate::error::{Violation, to_quic};
 use crate::inbound::Inbound;
 use crate::outbound::Outbound;
+use crate::scheduler::Scheduler;
 use crate::window::WindowLoan;
 
 /// Packets are joined up to this size, so that an upload does not cost a write for each.
@@ -51,6 +52,7 @@ pub(crate) struct State {
     /// The streams to flush, with their tickets.
     writable: Vec<(u64, usize)>,
     next_ticket: u64,
+    scheduler: Scheduler,
     control_id: Option<StreamId>,
     pub(crate) control: Outbound,
     peer_control: ControlStreams,
@@ -75,6 +77,7 @@ impl State {
             loan: WindowLoan::default(),
             writable: Vec::new(),
             next_ticket: 0,
+            scheduler: Scheduler::default(),
             control_id: None,
             control,
             peer_control: ControlStreams::default(),
@@ -300,7 +303,7 @@ impl State {
         Ok(outbound)
     }
 
-    /// Passes output to QUIC, oldest first, and returns at least one byte for each stream.
+    /// Passes output to QUIC, and returns at least one byte for each stream.
     pub(crate) fn flush(&mut self) -> usize {
         if mem::take(&mut self.has_unread) {
             self.grow_window();
@@ -312,17 +315,22 @@ impl State {
         let mut count = control.map_or(0, |stream| self.control.flush(stream));
         let mut writable = mem::take(&mut self.writable);
         writable.sort_unstable();
-        for (ticket, key) in writable.drain(..) {
+        self.scheduler.run(&writable, |(ticket, key), bytes_max| {
             let stream = self.streams.get_mut(key);
-            if let Some(stream) = stream.filter(|it| it.outbound.ticket == Some(ticket)) {
-                let was_full = stream.outbound.capacity() == 0;
-                count += stream
-                    .outbound
-                    .flush(self.quic.send_stream(stream.id))
-                    .max(1);
-                if was_full && stream.outbound.ticket.is_none() {
-                    stream.wakeup.wake();
-                }
+            let stream = stream.filter(|it| it.outbound.ticket == Some(ticket));
+            let Some(stream) = stream.filter(|it| it.outbound.pending_bytes() <= bytes_max) else {
+                return 0;
+            };
+            let was_full = stream.outbound.capacity() == 0;
+            let written = stream.outbound.flush(self.quic.send_stream(stream.id));
+            if was_full && stream.outbound.ticket.is_none() {
+                stream.wakeup.wake();
+            }
+            count += written.max(1);
+            written
+        });
+        for (_, key) in writable.drain(..) {
+            if self.streams.contains(key) {
                 self.remove_if_done(key);
             }
         }
