@@ -21,7 +21,7 @@ mod used_services;
 
 pub(crate) use absence::Undelivered;
 pub(crate) use dialer::Dialer;
-pub use dialer::claims::AddressClaim;
+pub use dialer::claims::{AddressClaim, PortOwner};
 pub use dialer::socket::{InstanceSocket, SocketSource};
 pub use dialer::{ClaimGuard, LocalDialer};
 pub(crate) use endpoint_set::EndpointSet;

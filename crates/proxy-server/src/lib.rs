@@ -47,7 +47,7 @@ mod stats;
 pub use certificates::ClusterError;
 pub use certificates::managed::{Challenge, ManagedCertificates};
 pub use cluster::{
-    AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, SocketSource,
+    AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, PortOwner, SocketSource,
     UsedServices,
 };
 pub use filters::FilterError;

@@ -8,7 +8,8 @@ use proxy_config::Address;
 use proxy_config::compiled::{
     Endpoint, InstanceDetails, LocalPort, Offer, ResourceName, is_workload_ip, sole_offer,
 };
-use proxy_server::{AddressClaim, SocketSource};
+use proxy_server::{AddressClaim, PortOwner, SocketSource};
+use service_local::owner::of_listener;
 
 use crate::ids::workload_address;
 use crate::permission::LocalUser;
@@ -40,6 +41,8 @@ pub struct InstanceSpec {
     pub(crate) workload: Option<Workload>,
     /// The Unix user that runs it.
     pub(crate) user: LocalUser,
+    /// Each new connection requires that `user` holds the port.
+    pub(crate) checks_owner: bool,
     pub name: Option<Arc<str>>,
     pub labels: BTreeMap<String, String>,
     pub(crate) weight: u32,
@@ -99,6 +102,7 @@ impl InstanceSpec {
             other_ports: Vec::new(),
             workload: None,
             user,
+            checks_owner: false,
             name: None,
             labels: BTreeMap::new(),
             weight: 1,
@@ -176,6 +180,10 @@ impl InstanceSpec {
                 is_wildcard: port.bound.is_some() && self.workload.is_none(),
                 is_verified: !is_static,
                 source: self.workload.as_ref().map(|it| it.sockets.clone()),
+                owner: self.checks_owner.then_some(PortOwner {
+                    uid: self.user.uid,
+                    look_up: |address| Some(of_listener(address).ok()??.uid),
+                }),
             })
     }
 

@@ -256,6 +256,12 @@ impl Hosting<'_> {
             other_ports: other_ports.collect(),
             bound: wildcard(socket),
             workload: self.workload.clone(),
+            // Root's command may switch its user, and NAT may publish an address without a listener.
+            checks_owner: self.user.uid != 0
+                && self.workload.is_none()
+                && !ports
+                    .iter()
+                    .any(|it| matches!(it.offer.listen, Listen::Address(_))),
             is_ready,
             skips_default_probe: self.workload.is_some() || self.instance.reports_health,
             ..InstanceSpec::new(

@@ -165,6 +165,9 @@ impl Dialer {
                 "this is an instance of a Service in another namespace; route to that Service",
             )),
             (_, Some(path)) => connect_unix(path).await,
+            (Access::Direct | Access::Masked, None) if self.has_lost_port(address) => {
+                Err(nix::errno::Errno::ECONNREFUSED.into())
+            }
             (Access::Direct, None) => TcpStream::connect(address).await,
             (Access::Masked, None) => {
                 connect_masked((destination(address), address.port()).into()).await
@@ -207,6 +210,20 @@ impl Dialer {
             true => behind_nat(instance.via),
             false => instance.via,
         }
+    }
+
+    /// Whether the user of this Service's instance at `address` has stopped listening there.
+    fn has_lost_port(&self, address: SocketAddr) -> bool {
+        let owner = self.service.as_ref().and_then(|service| {
+            let state = self.local.read();
+            let claim = state.claims.at(Some(address.port())).find(|it| {
+                it.address == address
+                    && it.service.namespace == self.namespace
+                    && it.service.name == *service
+            })?;
+            claim.owner
+        });
+        owner.is_some_and(|owner| (owner.look_up)(address) != Some(owner.uid))
     }
 
     fn source(&self, address: SocketAddr) -> io::Result<Arc<dyn SocketSource>> {

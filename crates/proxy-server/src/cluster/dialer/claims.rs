@@ -31,6 +31,17 @@ pub struct AddressClaim {
     pub is_verified: bool,
     /// Set if it runs in a network namespace of its own.
     pub source: Option<Arc<dyn SocketSource>>,
+    /// Set if only one user's listener may get its calls.
+    pub owner: Option<PortOwner>,
+}
+
+/// The user of an instance's port, which another user can bind once the instance has closed it.
+#[derive(Debug, Clone, Copy)]
+pub struct PortOwner {
+    /// The instance's user.
+    pub uid: u32,
+    /// Returns the user that listens at an address, without blocking.
+    pub look_up: fn(SocketAddr) -> Option<u32>,
 }
 
 /// The port, or `None` for a Unix socket, and a serial number.

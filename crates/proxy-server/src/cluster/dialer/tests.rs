@@ -5,6 +5,7 @@ use proxy_config::compiled::workload_ip;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, UnixListener};
 
+use super::claims::PortOwner;
 use super::socket::InstanceSocket;
 use super::*;
 
@@ -19,6 +20,7 @@ fn claim(namespace: &str, address: SocketAddr) -> AddressClaim {
         is_wildcard: false,
         is_verified: true,
         source: None,
+        owner: None,
     }
 }
 
@@ -131,4 +133,21 @@ async fn a_unix_socket_is_recognized_by_its_file() {
     let denied = dialer.connect(address, Some(&path("alias"))).await;
     assert_eq!(denied.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
     dialer.connect(address, Some(&path("other"))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_port_that_another_user_has_bound_is_not_dialled() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (local, address) = (latest(), listener.local_addr().unwrap());
+    let dialer = local.for_cluster("shop/local:db");
+    for (uid, is_dialled) in [(1000, true), (1001, false)] {
+        let _guard = local.claim(AddressClaim {
+            owner: Some(PortOwner {
+                uid,
+                look_up: |_| Some(1000),
+            }),
+            ..claim("shop", address)
+        });
+        assert_eq!(dialer.connect(address, None).await.is_ok(), is_dialled);
+    }
 }
