@@ -7,6 +7,7 @@
 mod field;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod lines;
 mod list;
 mod name;
 mod scan;
@@ -14,6 +15,7 @@ mod token;
 mod value;
 
 pub use field::Field;
+pub use lines::{LineEnds, ParseError, request_line, status_line};
 pub use list::{HeaderList, Iter, ListBuilder, Values};
 pub use name::{Key, Name, NameClass, ValidName};
 pub use scan::any_byte;

@@ -1,17 +1,18 @@
 //! The list of fields, and how it is read.
 
+mod builder;
 mod convert;
 mod edit;
-mod receive;
+mod parse;
 
-use std::slice;
+use std::{mem, slice};
 
 use crate::field::{ADDED, Entry, Field, REMOVED};
-use crate::name::{Key, Name};
+use crate::name::{Key, Name, NameClass};
 use crate::token::{Token, TokenSet, bit};
 use crate::value::Value;
 
-pub use receive::ListBuilder;
+pub use builder::ListBuilder;
 
 /// The bit of `present` for [`HeaderList::may_have_unusual_names`].
 const UNUSUAL: u64 = 1 << (Token::COUNT + 1);
@@ -25,8 +26,23 @@ pub struct HeaderList {
     /// What was received, and then the lines of added fields. An edit overwrites nothing.
     buffer: Vec<u8>,
     entries: Vec<Entry>,
-    /// A bit for each token that occurs.
+    names: Names,
+}
+
+/// A bit for each token.
+#[derive(Clone, Copy, Default)]
+struct Names {
     present: u64,
+    /// It may occur more than once.
+    repeated: u64,
+}
+
+impl Names {
+    #[inline(always)]
+    fn add(&mut self, class: NameClass) {
+        self.repeated |= self.present & bit(class.token);
+        self.present |= bit(class.token) | if class.is_unusual { UNUSUAL } else { 0 };
+    }
 }
 
 impl HeaderList {
@@ -64,36 +80,47 @@ impl HeaderList {
     pub fn contains_key(&self, name: impl Key) -> bool {
         match name.token() {
             None => self.search(name.name_bytes()).is_some(),
-            token => self.present & bit(token) != 0,
+            token => self.names.present & bit(token) != 0,
         }
     }
 
     /// Whether there is a field with any of these names.
     #[inline]
     pub fn contains_any(&self, tokens: TokenSet) -> bool {
-        self.present & tokens.0 != 0
+        self.names.present & tokens.0 != 0
     }
 
     /// If this is false, every name consists of letters, digits and hyphens.
     #[inline]
     pub fn may_have_unusual_names(&self) -> bool {
-        self.present & UNUSUAL != 0
+        self.names.present & UNUSUAL != 0
     }
 
     /// The first value of this name.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, name: impl Key) -> Option<Value<'_>> {
         Some(self.field(&self.entries[self.position(&name)?]).value())
     }
 
     /// All values of this name.
-    #[inline]
+    #[inline(always)]
     pub fn get_all(&self, name: impl Key) -> Values<'_> {
-        let rest = self
-            .position(&name)
-            .map_or(&[][..], |at| &self.entries[at..]);
+        let Some(at) = self.position(&name) else {
+            return Values {
+                first: None,
+                is_first_left: false,
+                rest: [].iter(),
+            };
+        };
+        let first = self.field(&self.entries[at]);
+        let rest = if self.names.repeated & bit(first.token()) == 0 {
+            &[]
+        } else {
+            &self.entries[at + 1..]
+        };
         Values {
-            first: rest.first().map(|entry| self.field(entry)),
+            first: Some(first),
+            is_first_left: true,
             rest: rest.iter(),
         }
     }
@@ -142,7 +169,9 @@ impl HeaderList {
             }
             let line = entry.line();
             if line.start != run.end {
-                out.extend_from_slice(&self.buffer[run.clone()]);
+                if !run.is_empty() {
+                    out.extend_from_slice(&self.buffer[run.clone()]);
+                }
                 run.start = line.start;
             }
             run.end = line.end;
@@ -158,11 +187,11 @@ impl HeaderList {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn position(&self, name: &impl Key) -> Option<usize> {
         match name.token() {
             None => self.search(name.name_bytes()),
-            token if self.present & bit(token) == 0 => None,
+            token if self.names.present & bit(token) == 0 => None,
             token => self
                 .entries
                 .iter()
@@ -202,25 +231,30 @@ impl<'a> Iterator for Iter<'a> {
 #[derive(Clone)]
 pub struct Values<'a> {
     first: Option<Field<'a>>,
+    is_first_left: bool,
     rest: slice::Iter<'a, Entry>,
 }
 
 impl<'a> Iterator for Values<'a> {
     type Item = Value<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Value<'a>> {
-        next_value(self.first?, &mut self.rest)
+        match mem::take(&mut self.is_first_left) {
+            true => Some(self.first?.value()),
+            false if self.rest.len() == 0 => None,
+            false => next_value(self.first?, &mut self.rest),
+        }
     }
 }
 
 impl<'a> DoubleEndedIterator for Values<'a> {
     fn next_back(&mut self) -> Option<Value<'a>> {
-        next_value(self.first?, (&mut self.rest).rev())
+        next_value(self.first?, (&mut self.rest).rev()).or_else(|| self.next())
     }
 }
 
-#[inline]
+#[inline(never)]
 fn next_value<'a>(first: Field<'a>, entries: impl Iterator<Item = &'a Entry>) -> Option<Value<'a>> {
     let mut fields = entries.map(|entry| Field { entry, ..first });
     fields.find(|field| field.repeats(first)).map(Field::value)

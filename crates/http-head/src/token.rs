@@ -1,5 +1,7 @@
 //! The names that the proxy acts on, or that most messages have.
 
+use std::array;
+
 macro_rules! tokens {
     ($($token:ident = $name:literal,)*) => {
         /// A well-known field name.
@@ -9,6 +11,8 @@ macro_rules! tokens {
         }
 
         const NAMES: &[&str] = &[$(text($name)),*];
+
+        const ALL: &[Token] = &[$(Token::$token),*];
 
         impl Token {
             /// The token of a lower-case name.
@@ -104,6 +108,61 @@ impl Token {
     }
 }
 
+/// No token's name is longer. A name is compared as a block of this size, without a loop.
+pub(crate) const BLOCK_BYTES: usize = 32;
+
+type Block = [u8; BLOCK_BYTES];
+
+/// Ignores case. If a new token collides with another, the build fails and needs another factor.
+#[inline(always)]
+const fn hash(name: &Block, len: usize) -> usize {
+    let sample =
+        u32::from_le_bytes([name[0], name[len - 2], name[len - 1], len as u8]) | 0x0020_2020;
+    (sample.wrapping_mul(0x34ec_f2ed) >> 24) as usize
+}
+
+/// Each name, filled up with zeros.
+static BLOCKS: [Block; Token::COUNT] = {
+    let (mut blocks, mut at) = ([[0; _]; _], 0);
+    while at < Token::COUNT {
+        let block: &mut Block = &mut blocks[at];
+        block
+            .split_at_mut(NAMES[at].len())
+            .0
+            .copy_from_slice(NAMES[at].as_bytes());
+        at += 1;
+    }
+    blocks
+};
+
+static BY_HASH: [Option<Token>; 256] = {
+    let (mut tokens, mut at) = ([None; _], 0);
+    while at < Token::COUNT {
+        assert!(
+            tokens[hash(&BLOCKS[at], NAMES[at].len())]
+                .replace(ALL[at])
+                .is_none()
+        );
+        at += 1;
+    }
+    tokens
+};
+
+/// The token of the first `len` bytes, in any case. If there is one, they are made lower case. They
+/// must have no control character except tabs, because setting the case bit would disguise it.
+#[inline(always)]
+pub(crate) fn recognize(block: &mut Block, len: usize) -> Option<Token> {
+    static MASKS: [Block; 2] = [[0xff; _], [0; _]];
+    let token = BY_HASH[(2..=BLOCK_BYTES).contains(&len).then(|| hash(block, len))?]?;
+    let mask: &Block = MASKS.as_flattened()[BLOCK_BYTES - len..].first_chunk()?;
+    let lowered: Block = array::from_fn(|at| block[at] | (mask[at] & 0x20));
+    let name: Block = array::from_fn(|at| lowered[at] & mask[at]);
+    (name == BLOCKS[token as usize]).then(|| {
+        *block = lowered;
+        token
+    })
+}
+
 /// A set of tokens, in one word.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TokenSet(pub(crate) u64);
@@ -124,6 +183,12 @@ impl TokenSet {
             tokens = rest;
         }
         self
+    }
+
+    /// This set, and `token` if `condition` holds.
+    #[inline]
+    pub const fn with_if(self, condition: bool, token: Token) -> Self {
+        Self(self.0 | (condition as u64) << token as u32)
     }
 
     /// False for a name without a token.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use http::HeaderValue;
 
-use crate::scan::any_byte;
+use crate::scan::has_control;
 
 /// A borrowed value. It has no control characters except tabs.
 #[derive(Clone, Copy)]
@@ -64,12 +64,6 @@ impl<'a> Value<'a> {
         value.set_sensitive(self.is_sensitive);
         value
     }
-}
-
-fn has_control(bytes: &[u8]) -> bool {
-    any_byte(bytes, |byte| {
-        ((byte < b' ') & (byte != b'\t')) | (byte == 0x7f)
-    })
 }
 
 impl AsRef<[u8]> for Value<'_> {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use http::HeaderName;
 
-use super::{HeaderList, UNUSUAL};
+use super::{HeaderList, Names, UNUSUAL};
 use crate::field::{ADDED, Entry, Field, REMOVED, SENSITIVE};
 use crate::name::{Key, NameClass, ValidName};
 use crate::token::bit;
@@ -58,7 +58,7 @@ impl HeaderList {
     pub fn clear(&mut self) {
         self.buffer.clear();
         self.entries.clear();
-        self.present = 0;
+        self.names = Names::default();
     }
 
     /// Removes the field at this position, and the later ones of its name.
@@ -70,21 +70,25 @@ impl HeaderList {
     fn finish_removal(&mut self) {
         self.entries
             .retain(|entry| !(entry.has(ADDED) && entry.has(REMOVED)));
-        self.present = self
-            .fields()
-            .fold(self.present & UNUSUAL, |all, it| all | bit(it.token()));
+        self.names.present = self.fields().fold(self.names.present & UNUSUAL, |all, it| {
+            all | bit(it.token())
+        });
     }
 
+    #[inline(always)]
     fn append_line(&mut self, name: &[u8], class: NameClass, value: Value<'_>) {
         let line = self.write_line(name, value.bytes);
         let flags = ADDED | if value.is_sensitive { SENSITIVE } else { 0 };
         self.push(line, name.len(), class, flags);
     }
 
-    #[inline]
-    pub(super) fn write_line(&mut self, name: &[u8], value: &[u8]) -> Range<usize> {
+    #[inline(always)]
+    fn write_line(&mut self, name: &[u8], value: &[u8]) -> Range<usize> {
         let start = self.buffer.len();
-        self.buffer.reserve(name.len() + value.len() + 4);
+        // A new list starts with capacity for a few fields.
+        if start == 0 {
+            self.buffer.reserve(128);
+        }
         self.buffer.extend_from_slice(name);
         self.buffer.extend_from_slice(b": ");
         self.buffer.extend_from_slice(value);
@@ -110,7 +114,7 @@ impl HeaderList {
         };
         debug_assert!(HeaderName::from_lowercase(self.field(&entry).name().bytes).is_ok());
         debug_assert!(Value::new(self.field(&entry).value().bytes).is_some());
-        self.present |= bit(class.token) | if class.is_unusual { UNUSUAL } else { 0 };
+        self.names.add(class);
         self.entries.push(entry);
     }
 }

@@ -43,7 +43,7 @@ use crate::net::timer::{Elapsed, Timer, earlier};
 use crate::net::turn;
 use crate::protocol::http1::io::Http1BodyReader;
 use crate::protocol::http1::{
-    HeadLimits, LineEnds, find_head, parse_request_within, request_framing,
+    HeadLimits, LineEnds, parse_request_within, receive_head, request_framing,
 };
 use crate::protocol::http2::preface::Sniffed;
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
@@ -274,18 +274,22 @@ impl Http1Connection {
                 true => Sniffed::Http1,
                 false => Sniffed::from_prefix(&self.reader.buffer),
             };
+            let parse = |bytes: &[u8], _| parse_request_within(bytes, max.fields, &mut self.head);
             let found = match sniffed {
-                Sniffed::Http1 => find_head(&mut self.reader.buffer, &mut scanned, limits),
-                Sniffed::Incomplete => Ok(None),
+                Sniffed::Http1 => {
+                    receive_head(&mut self.reader.buffer, &mut scanned, limits, parse)
+                }
+                Sniffed::Incomplete => Ok(false),
                 Sniffed::Http2 => return HeadEvent::Preface,
             };
             match found {
-                Ok(Some(len)) => return self.parse_head(len, max.fields),
-                Ok(None) if first_byte.is_none() && !self.reader.buffer.is_empty() => {
+                Ok(true) => return self.accept_head(),
+                Ok(false) if first_byte.is_none() && !self.reader.buffer.is_empty() => {
                     first_byte = Some(Instant::now());
                 }
-                Ok(None) => {}
+                Ok(false) => {}
                 Err(error) => {
+                    self.head.headers.clear();
                     let error = error.refine_for_request(&self.reader.buffer, limits.bytes_max);
                     return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
                 }
@@ -327,13 +331,7 @@ impl Http1Connection {
         }
     }
 
-    fn parse_head(&mut self, len: usize, fields_max: usize) -> HeadEvent {
-        let parsed = parse_request_within(&self.reader.buffer[..len], fields_max, &mut self.head);
-        self.reader.buffer.advance(len);
-        if let Err(error) = parsed {
-            self.head.headers.clear();
-            return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
-        }
+    fn accept_head(&mut self) -> HeadEvent {
         remove_lookalikes(&mut self.head.headers, is_proxy_controlled);
         if self.head.version == Version::HTTP_10 && !self.head.headers.contains_key(Token::Host) {
             self.add_default_host();

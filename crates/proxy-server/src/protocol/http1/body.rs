@@ -5,9 +5,8 @@
 //! the buffer are data.
 
 use bytes::{Buf, Bytes, BytesMut};
-use http_head::HeaderList;
+use http_head::{HeaderList, LineEnds};
 
-use super::head::LineEnds;
 use super::repair::without_leading_zeros;
 use super::trailers::{TRAILER_BYTES_MAX, parse_trailers};
 use crate::protocol::message::{BodyError, Framing, Step};

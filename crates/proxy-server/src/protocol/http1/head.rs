@@ -4,6 +4,7 @@ use std::mem::MaybeUninit;
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Method, StatusCode, Version};
+use http_head::{LineEnds, ParseError, request_line, status_line};
 
 use super::repair;
 use crate::protocol::hop_by_hop::{connection_tokens, has_options};
@@ -11,8 +12,6 @@ use crate::protocol::message::{FIELDS_MAX, HeadError, RequestHead, ResponseHead,
 
 /// The limit of tokens in a request's `Connection` fields.
 const CONNECTION_TOKENS_MAX: usize = 32;
-
-const MALFORMED_NAME: HeadError = HeadError::Malformed("a header name is malformed");
 
 /// The limits for finding a head.
 #[derive(Debug, Clone, Copy)]
@@ -23,13 +22,30 @@ pub(crate) struct HeadLimits {
     pub(crate) line_ends: LineEnds,
 }
 
-/// Which line ends a head may have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LineEnds {
-    /// Only CR LF. For requests, which may be hostile.
-    Strict,
-    /// Also a bare LF, which old upstreams send.
-    Lenient,
+/// Removes a head from the front of `buffer` with `parse`, which is told whether its input is one complete
+/// head, and returns the length. False if more bytes are needed. `scanned` is as for [`find_head`].
+#[inline]
+pub(crate) fn receive_head(
+    buffer: &mut BytesMut,
+    scanned: &mut usize,
+    limits: HeadLimits,
+    mut parse: impl FnMut(&[u8], bool) -> Result<usize, HeadError>,
+) -> Result<bool, HeadError> {
+    if buffer.is_empty() {
+        return Ok(false);
+    }
+    // Most heads arrive whole. For the others an error means nothing until their end is known.
+    let whole =
+        (*scanned == 0).then(|| parse(&buffer[..buffer.len().min(limits.bytes_max)], false));
+    let len = match whole {
+        Some(Ok(len)) => len,
+        _ => match find_head(buffer, scanned, limits)? {
+            Some(len) => parse(&buffer[..len], true)?,
+            None => return Ok(false),
+        },
+    };
+    buffer.advance(len);
+    Ok(true)
 }
 
 /// Like [`find_head`], but splits the head off.
@@ -45,15 +61,11 @@ pub(crate) fn take_head(
 ///
 /// `scanned` carries the search position between calls, so that a head in many small reads costs no
 /// more than one in a single read. It must start at 0 for each head.
-#[inline]
-pub(crate) fn find_head(
+fn find_head(
     buffer: &mut BytesMut,
     scanned: &mut usize,
     limits: HeadLimits,
 ) -> Result<Option<usize>, HeadError> {
-    if buffer.is_empty() {
-        return Ok(None);
-    }
     if *scanned == 0 {
         // Empty lines before a message are skipped (RFC 9112, 2.2).
         let empty = buffer.iter().take_while(|b| matches!(b, b'\r' | b'\n'));
@@ -96,39 +108,29 @@ fn find_end(buffer: &[u8], from: usize, ends: LineEnds) -> Result<Option<usize>,
 
 /// [`parse_request_within`] the edge's limit of fields.
 pub(crate) fn parse_request(bytes: &[u8], head: &mut RequestHead) -> Result<(), HeadError> {
-    parse_request_within(bytes, FIELDS_MAX, head)
+    parse_request_within(bytes, FIELDS_MAX, head).map(drop)
 }
 
-/// Parses a complete head into `head`, reusing its memory.
+/// Parses the head at the start of `bytes` into `head`, reusing its memory. Returns its length.
 pub(crate) fn parse_request_within(
     bytes: &[u8],
     fields_max: usize,
     head: &mut RequestHead,
-) -> Result<(), HeadError> {
-    let (mut inline, mut allocated) = ([const { MaybeUninit::uninit() }; FIELDS_MAX], Vec::new());
-    let fields = field_slots(bytes, fields_max, &mut inline, &mut allocated);
-    let mut parsed = httparse::Request::new(&mut []);
-    let status = parsed
-        .parse_with_uninit_headers(bytes, fields)
-        .map_err(|error| head_error(error, "the request line is malformed"))?;
-    if status != httparse::Status::Complete(bytes.len()) {
-        return Err(HeadError::Malformed("the header section is malformed"));
-    }
-    let (Some(method), Some(target), Some(version)) = (parsed.method, parsed.path, parsed.version)
-    else {
-        return Err(HeadError::Malformed("the request line is malformed"));
-    };
+) -> Result<usize, HeadError> {
+    let invalid = |error| head_error(error, "the request line is malformed");
+    let mut rest = bytes;
+    let (method, target, version) = request_line(&mut rest).map_err(invalid)?;
     check_target(target)?;
-    head.method = Method::from_bytes(method.as_bytes())
-        .map_err(|_| HeadError::Malformed("the method is malformed"))?;
+    let len = bytes.len() - rest.len()
+        + head
+            .headers
+            .parse(rest, LineEnds::Strict, fields_max)
+            .map_err(invalid)?;
+    (head.method, head.version) = (method, version);
     head.target.clear();
     head.target.push_str(target);
     head.raw.clear();
-    head.raw.extend_from_slice(bytes);
-    head.version = version_of(version);
-    head.headers
-        .load(bytes, parsed.headers)
-        .ok_or(MALFORMED_NAME)?;
+    head.raw.extend_from_slice(&bytes[..len]);
     // Every field is compared with every token, so their number must be bounded.
     if has_options(&head.headers)
         && connection_tokens(&head.headers)
@@ -139,99 +141,67 @@ pub(crate) fn parse_request_within(
             "the connection header lists too many fields",
         ));
     }
-    Ok(())
+    Ok(len)
 }
 
-/// Parses a complete head into `head`, reusing its memory.
+/// Parses one complete head into `head`, and repairs it if necessary. Returns its length.
 pub(crate) fn parse_response(
     bytes: &[u8],
     fields_max: usize,
     head: &mut ResponseHead,
-) -> Result<(), HeadError> {
-    let mut config = httparse::ParserConfig::default();
-    config.allow_multiple_spaces_in_response_status_delimiters(true);
-    head.is_repaired = false;
-    match parse_response_as(&config, bytes, fields_max, head) {
+) -> Result<usize, HeadError> {
+    match parse_regular_response(bytes, fields_max, head) {
         Err(error @ (HeadError::Malformed(_) | HeadError::Version)) => {
             let repaired = repair::response_head(bytes).ok_or(error)?;
-            // A proxy removes these spaces (RFC 9112, 5.1).
-            config.allow_spaces_after_header_name_in_responses(true);
+            if parse_regular_response(&repaired, fields_max, head)? != repaired.len() {
+                return Err(error);
+            }
             head.is_repaired = true;
-            parse_response_as(&config, &repaired, fields_max, head)
+            Ok(bytes.len())
         }
         parsed => parsed,
     }
 }
 
-fn parse_response_as(
-    config: &httparse::ParserConfig,
+/// Parses the head at the start of `bytes` into `head`, reusing its memory. Returns its length.
+pub(super) fn parse_regular_response(
     bytes: &[u8],
     fields_max: usize,
     head: &mut ResponseHead,
-) -> Result<(), HeadError> {
-    let (mut inline, mut allocated) = ([const { MaybeUninit::uninit() }; FIELDS_MAX], Vec::new());
-    let fields = field_slots(bytes, fields_max, &mut inline, &mut allocated);
-    let mut parsed = httparse::Response::new(&mut []);
-    let status = config
-        .parse_response_with_uninit_headers(&mut parsed, bytes, fields)
-        .map_err(|error| head_error(error, "the status line is malformed"))?;
-    if status != httparse::Status::Complete(bytes.len()) {
-        return Err(HeadError::Malformed("the header section is malformed"));
-    }
-    let (Some(code), Some(version)) = (parsed.code, parsed.version) else {
-        return Err(HeadError::Malformed("the status line is malformed"));
+) -> Result<usize, HeadError> {
+    let invalid = |error| head_error(error, "the status line is malformed");
+    let mut rest = bytes;
+    let (version, status, reason) = status_line(&mut rest).map_err(invalid)?;
+    (head.version, head.status, head.is_repaired) = (version, status, false);
+    let text = || {
+        str::from_utf8(reason)
+            .ok()
+            .filter(|it| it.is_ascii())
+            .unwrap_or_default()
+            .into()
     };
-    head.status = StatusCode::from_u16(code)
-        .map_err(|_| HeadError::Malformed("the status code is out of range"))?;
-    let reason = parsed.reason.unwrap_or_default();
-    head.reason = (Some(reason) != head.status.canonical_reason()).then(|| reason.into());
-    head.version = version_of(version);
-    head.headers
-        .load(bytes, parsed.headers)
-        .ok_or(MALFORMED_NAME)
+    head.reason = (Some(reason) != status.canonical_reason().map(str::as_bytes)).then(text);
+    Ok(bytes.len() - rest.len()
+        + head
+            .headers
+            .parse(rest, LineEnds::Lenient, fields_max)
+            .map_err(invalid)?)
 }
 
-/// Memory for the fields of `head`. Ordinary heads stay off the heap, however high the limit is.
-#[inline]
-fn field_slots<'a, T: Copy>(
-    head: &[u8],
-    fields_max: usize,
-    inline: &'a mut [MaybeUninit<T>; FIELDS_MAX],
-    allocated: &'a mut Vec<MaybeUninit<T>>,
-) -> &'a mut [MaybeUninit<T>] {
-    // A field takes at least three bytes.
-    let mut count = fields_max.min(head.len() / 3);
-    if count > FIELDS_MAX {
-        count = count.min(memchr::memchr_iter(b'\n', head).count());
-    }
-    inline.get_mut(..count).unwrap_or_else(|| {
-        allocated.resize(count, MaybeUninit::uninit());
-        allocated
-    })
-}
-
-/// `httparse` accepts only these two versions.
-fn version_of(minor: u8) -> Version {
-    if minor == 0 {
-        Version::HTTP_10
-    } else {
-        Version::HTTP_11
-    }
-}
-
-fn head_error(error: httparse::Error, first_line: &'static str) -> HeadError {
+fn head_error(error: ParseError, first_line: &'static str) -> HeadError {
     match error {
-        httparse::Error::TooManyHeaders => HeadError::TooLarge,
-        httparse::Error::Version => HeadError::Version,
-        httparse::Error::HeaderName => MALFORMED_NAME,
-        httparse::Error::HeaderValue => HeadError::Malformed("a header value is malformed"),
-        httparse::Error::NewLine => HeadError::Malformed("a line end is malformed"),
-        httparse::Error::Status | httparse::Error::Token => HeadError::Malformed(first_line),
+        ParseError::TooManyFields => HeadError::TooLarge,
+        ParseError::Version => HeadError::Version,
+        ParseError::Name => HeadError::Malformed("a header name is malformed"),
+        ParseError::Value => HeadError::Malformed("a header value is malformed"),
+        ParseError::FirstLine => HeadError::Malformed(first_line),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use http::Version;
+
     use super::*;
     use crate::protocol::message::PATH_BYTES_MAX;
 

@@ -8,14 +8,14 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use http::Method;
-use http_head::HeaderList;
+use http_head::{HeaderList, LineEnds};
 use proxy_config::compiled::HttpOptions;
 
 use super::body::{BodyDecoder, write_chunk_end, write_chunk_start};
 use super::case::restore_case;
 use super::framing::response_framing;
 use super::half_close::HalfClose;
-use super::head::{HeadLimits, LineEnds, find_head, parse_response};
+use super::head::{HeadLimits, parse_regular_response, parse_response, receive_head};
 use super::response::{write_interim, write_response, write_upgrade_response};
 use super::trailers::write_trailers;
 use crate::net::io::{ReadSize, Reader, Writer};
@@ -297,14 +297,21 @@ impl ResponseReader for Http1ResponseReader<'_> {
         };
         let mut scanned = 0;
         loop {
-            let found = find_head(&mut self.reader.buffer, &mut scanned, limits);
-            if let Some(len) = found.map_err(ResponseError::Malformed)? {
-                let bytes = &self.reader.buffer[..len];
-                let framing = parse_response(bytes, self.options.max_head_fields, head)
-                    .and_then(|()| response_framing(method, head));
-                head.raw = self.options.preserve_header_case.then(|| bytes.into());
-                self.reader.buffer.advance(len);
-                return framing.map_err(ResponseError::Malformed);
+            let parse = |bytes: &[u8], is_complete| {
+                let len = match is_complete {
+                    true => parse_response(bytes, self.options.max_head_fields, head)?,
+                    false => parse_regular_response(bytes, self.options.max_head_fields, head)?,
+                };
+                head.raw = self
+                    .options
+                    .preserve_header_case
+                    .then(|| bytes[..len].into());
+                Ok(len)
+            };
+            if receive_head(&mut self.reader.buffer, &mut scanned, limits, parse)
+                .map_err(ResponseError::Malformed)?
+            {
+                return response_framing(method, head).map_err(ResponseError::Malformed);
             }
             match self.reader.fill(ReadSize::Small).await {
                 Ok(0) | Err(_) => return Err(ResponseError::ConnectionClosed),

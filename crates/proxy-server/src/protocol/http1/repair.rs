@@ -21,7 +21,14 @@ pub(super) fn response_head(head: &[u8]) -> Option<Bytes> {
         out.extend_from_slice(word);
     }
     out.extend_from_slice(b"\r\n");
-    out.extend(fields(rest));
+    for line in fields(rest).split_inclusive(|byte| *byte == b'\n') {
+        let (mut name, value) = line.split_at(memchr::memchr(b':', line).unwrap_or(0));
+        // A proxy removes the spaces after a name (RFC 9112, 5.1).
+        while let [rest @ .., b' ' | b'\t'] = name {
+            name = rest;
+        }
+        out.extend([name, value].concat());
+    }
     // Its sender may have meant a bare CR as the end of the line.
     (!line.trim_ascii_end().contains(&b'\r')).then(|| out.into())
 }

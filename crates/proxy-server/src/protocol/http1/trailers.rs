@@ -1,9 +1,9 @@
 //! Parses and writes the trailers of a chunked body.
 
 use bytes::{Buf, BytesMut};
-use http_head::HeaderList;
+use http_head::{HeaderList, LineEnds};
 
-use super::head::{HeadLimits, LineEnds, take_head};
+use super::head::{HeadLimits, take_head};
 use super::repair;
 use crate::protocol::message::BodyError;
 use crate::protocol::trailers::{MessageKind, without_forbidden};
@@ -50,13 +50,9 @@ fn parse_fields(
         LineEnds::Strict => (bytes, TRAILER_FIELDS_MAX),
         LineEnds::Lenient => (repair::trailers(&bytes), RESPONSE_TRAILER_FIELDS_MAX),
     };
-    let mut fields = [httparse::EMPTY_HEADER; RESPONSE_TRAILER_FIELDS_MAX];
-    match httparse::parse_headers(&bytes, &mut fields[..fields_max]) {
-        Ok(httparse::Status::Complete((len, fields))) if len == bytes.len() => {
-            let mut trailers = HeaderList::new();
-            trailers.load(&bytes, fields).ok_or(MALFORMED)?;
-            Ok(Some((!trailers.is_empty()).then_some(trailers)))
-        }
+    let mut trailers = HeaderList::new();
+    match trailers.parse(&bytes, line_ends, fields_max) {
+        Ok(len) if len == bytes.len() => Ok(Some((!trailers.is_empty()).then_some(trailers))),
         _ => Err(MALFORMED),
     }
 }
