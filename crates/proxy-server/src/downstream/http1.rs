@@ -18,7 +18,6 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Buf;
 use futures_util::FutureExt as _;
 use http::{HeaderValue, Version};
 use http_head::Token;
@@ -47,7 +46,7 @@ use crate::protocol::http1::{
 };
 use crate::protocol::http2::preface::Sniffed;
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
-use crate::protocol::message::{Origin, RequestHead, ResponseHead};
+use crate::protocol::message::{HeadError, Origin, RequestHead, ResponseHead};
 use crate::stats::counters::GaugeGuard;
 
 pub(super) use local_reply::write_local_reply;
@@ -98,6 +97,8 @@ enum HeadEvent {
     Parsed(Instant),
     /// The HTTP/2 preface is in the buffer.
     Preface,
+    /// The end of the previous response is still to be written.
+    Behind,
     /// Nothing has arrived, and the connection can be parked.
     Idle,
     Rejected(ReplyReason),
@@ -228,7 +229,15 @@ impl Http1Connection {
         loop {
             let routing = self.info.worker.routing();
             let defaults = &routing.config.defaults;
-            let started = match self.read_head(defaults, idle_since, has_served).await {
+            let event = self.read_head(defaults, idle_since, has_served).await;
+            if !self.writer.is_settled() && !self.settle().await {
+                return Next::Reset;
+            }
+            let started = match event {
+                HeadEvent::Behind => {
+                    idle_since = Instant::now();
+                    continue;
+                }
                 HeadEvent::Parsed(started) => started,
                 HeadEvent::Preface => return Next::Http2,
                 HeadEvent::Idle => return Next::Park(idle_since),
@@ -246,7 +255,11 @@ impl Http1Connection {
                 Some(to) => Box::pin(self.serve_proxy_request(to, &routing, started)).await,
             };
             if next != Next::Request {
-                return next;
+                return if next == Next::Reset || self.settle().await {
+                    next
+                } else {
+                    Next::Reset
+                };
             }
             idle_since = ended;
             has_served = true;
@@ -269,6 +282,10 @@ impl Http1Connection {
         let mut first_byte = None;
         let park_at = turn::now() + PARK_AFTER;
         let timeouts = self.info.listener.timeouts(defaults);
+        let idle_until = match has_served {
+            true => since + timeouts.idle,
+            false => since + timeouts.head,
+        };
         loop {
             let sniffed = match has_served {
                 true => Sniffed::Http1,
@@ -288,40 +305,33 @@ impl Http1Connection {
                     first_byte = Some(Instant::now());
                 }
                 Ok(false) => {}
-                Err(error) => {
-                    self.head.headers.clear();
-                    let error = error.refine_for_request(&self.reader.buffer, limits.bytes_max);
-                    return HeadEvent::Rejected(ReplyReason::InvalidHead(error));
-                }
+                Err(error) => return self.refuse_head(error, max.bytes),
             }
             let listener = &self.info.listener;
-            let idle_timeout = match has_served {
-                true => timeouts.idle,
-                false => timeouts.head,
-            };
             let deadline = || match first_byte {
                 Some(first) => Some(first + timeouts.head),
                 None => {
                     let drain = listener.drain_started();
                     let drain = drain.map(|started| started.max(since) + DRAIN_IDLE_TIMEOUT);
-                    earlier(Some(since + idle_timeout), drain)
+                    earlier(Some(idle_until), drain)
                 }
             };
             // Parking does not pay off if the idle timeout is about to expire.
             let may_park = has_served && first_byte.is_none() && !listener.is_draining();
-            let park_at = (may_park && park_at < since + idle_timeout).then_some(park_at);
-            let fill = self.reader.fill(ReadSize::Small);
+            let park_at = (may_park && park_at < idle_until).then_some(park_at);
+            let fill = poll_fn(|cx| match self.writer.is_behind() {
+                true => Poll::Ready(None),
+                false => self.reader.poll_fill(cx, ReadSize::Small).map(Some),
+            });
+            let due = || earlier(deadline(), park_at);
             let filled = match park_at.is_some() && self.info.worker.is_crowded() {
                 true => fill.now_or_never().ok_or(Elapsed),
-                false => {
-                    self.timer
-                        .until(|| earlier(deadline(), park_at), fill)
-                        .await
-                }
+                false => self.timer.until(due, fill).await,
             };
             match filled {
-                Ok(Ok(0) | Err(_)) => return HeadEvent::Closed,
-                Ok(Ok(_)) => {}
+                Ok(None) => return HeadEvent::Behind,
+                Ok(Some(Ok(0) | Err(_))) => return HeadEvent::Closed,
+                Ok(Some(Ok(_))) => {}
                 Err(_) if park_at.is_some_and(|at| deadline().is_none_or(|end| at < end)) => {
                     return HeadEvent::Idle;
                 }
@@ -329,6 +339,13 @@ impl Http1Connection {
                 Err(_) => return HeadEvent::Rejected(ReplyReason::RequestTimeout),
             }
         }
+    }
+
+    #[cold]
+    fn refuse_head(&mut self, error: HeadError, bytes_max: usize) -> HeadEvent {
+        self.head.headers.clear();
+        let error = error.refine_for_request(&self.reader.buffer, bytes_max);
+        HeadEvent::Rejected(ReplyReason::InvalidHead(error))
     }
 
     fn accept_head(&mut self) -> HeadEvent {

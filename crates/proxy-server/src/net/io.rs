@@ -20,7 +20,7 @@ use std::time::Duration;
 use socket2::SockRef;
 
 use self::batch::Member;
-use self::socket::{Inbox, Socket};
+use self::socket::Socket;
 
 pub(crate) use self::tls::{Alpn, HandshakeError};
 pub(crate) use batch::run_batches;
@@ -52,11 +52,14 @@ impl Stream {
 
 /// Joins the halves of a connection. Pending bytes must have been flushed.
 pub(crate) fn reunite(mut reader: Reader, mut writer: Writer) -> Stream {
-    debug_assert!(writer.pending.is_empty(), "pending bytes would be lost");
+    debug_assert!(
+        writer.pending.is_empty() && writer.is_settled(),
+        "pending bytes would be lost"
+    );
     writer.shuts_down_on_drop = false;
     drop(writer);
     // After an error or the end of the stream, the next read ends too.
-    if let Inbox::Filled(Ok(bytes)) = reader.socket.inbox.take() {
+    if let Some(Ok(bytes)) = reader.socket.inbox.take() {
         reader.append(bytes);
     }
     reader.shrink();

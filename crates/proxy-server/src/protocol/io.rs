@@ -75,6 +75,11 @@ pub(crate) trait BodySink {
     /// Ends the body.
     async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()>;
 
+    /// Ready once the end of a request body is written. That need not wake the task, but an error does.
+    fn poll_finished(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
     /// Treats everything that follows as tunnel data.
     fn upgrade(&mut self);
 

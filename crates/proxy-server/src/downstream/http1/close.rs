@@ -10,6 +10,8 @@ use crate::downstream::http2::{self, Http2Connection};
 use crate::downstream::linger::{LINGER, linger};
 use crate::http::request::record::RequestRecord;
 use crate::net::io::{reset, reunite};
+use crate::net::timer::earlier;
+use crate::net::turn;
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::stats::flags::ResponseFlag;
 
@@ -38,6 +40,20 @@ impl Http1Connection {
             Next::Reset => reset(self.reader, self.writer),
             Next::Linger => self.linger().await,
         }
+    }
+
+    /// Waits until the end of the last response is written. False if the client does not take it.
+    pub(super) async fn settle(&mut self) -> bool {
+        let (listener, routing) = (&self.info.listener, self.info.worker.routing());
+        let timeout = listener.timeouts(&routing.config.defaults).stream_idle;
+        let stalled = turn::now()
+            .checked_add(timeout)
+            .filter(|_| !timeout.is_zero());
+        let deadline = || earlier(stalled, listener.drain_deadline());
+        matches!(
+            self.timer.until(deadline, self.writer.settle()).await,
+            Ok(Ok(()))
+        )
     }
 
     async fn linger(mut self) {

@@ -489,10 +489,6 @@ fn end_grpc_call<S>(
         let frame = body.end_with(trailers.take()?)?;
         sink.send(&frame, false).now_or_never()?.ok()?;
     }
-    // The first poll may only join a batch of writes.
-    let mut finishing = pin!(sink.finish(trailers));
-    (0..2)
-        .find_map(|_| finishing.as_mut().now_or_never())?
-        .ok()?;
+    sink.finish(trailers).now_or_never()?.ok()?;
     Some(code)
 }

@@ -6,9 +6,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Poll, ready};
 
 use http_head::HeaderList;
 use proxy_config::compiled::{Cluster, UpstreamHttp};
@@ -199,32 +197,21 @@ impl<'a, B: RequestBody> Upload<'a, B> {
         if let Err(error) = self.send(upstream).await {
             return error;
         }
-        let mut finishing = pin!(upstream.finish(self.trailers.clone()));
-        let mut is_finished = false;
-        poll_fn(|cx| {
-            let mut is_gone = false;
-            loop {
-                if !is_finished && let Poll::Ready(finished) = finishing.as_mut().poll(cx) {
-                    if finished.is_err() {
-                        return Poll::Ready(UploadError::Upstream);
-                    }
-                    is_finished = true;
-                    self.state.is_delivered.set(true);
-                }
-                // A complete request is delivered even if its client has left.
-                match (is_gone, is_finished) {
-                    (true, true) => return Poll::Ready(UploadError::Disconnected),
-                    (true, false) => return Poll::Pending,
-                    (false, _) => self.release_unneeded_buffer(),
-                }
-                ready!(self.body.poll_disconnect(cx));
-                is_gone = true;
-            }
-        })
-        .await
+        let watching = poll_fn(|cx| {
+            self.state
+                .is_delivered
+                .set(upstream.poll_finished(cx)?.is_ready());
+            self.release_unneeded_buffer();
+            self.body.poll_disconnect(cx).map(io::Result::Ok)
+        });
+        if watching.await.is_err() {
+            return UploadError::Upstream;
+        }
+        // A complete request is delivered even if its client has left.
+        self.state.is_delivered.set(upstream.flush().await.is_ok());
+        UploadError::Disconnected
     }
 
-    /// Sends all but the end of the body.
     async fn send(&mut self, upstream: &mut impl BodySink) -> Result<(), UploadError> {
         let failed = |_: io::Error| UploadError::Upstream;
         self.state.waiting_for.set(WaitingFor::Upstream);
@@ -253,7 +240,7 @@ impl<'a, B: RequestBody> Upload<'a, B> {
         }
         self.complete();
         self.state.waiting_for.set(WaitingFor::Upstream);
-        Ok(())
+        upstream.finish(self.trailers.clone()).await.map_err(failed)
     }
 
     /// Sends the next `count` bytes. They move to the buffer before the first `await`, so that a

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
 use proxy_config::compiled::{ClientTimeouts, Route};
@@ -288,18 +288,11 @@ pub(crate) fn within<F: Future + ?Sized>(
     mut work: Pin<&mut F>,
 ) -> impl Future<Output = Result<F::Output, Timeout>> {
     poll_fn(move |cx| {
-        let mut expired = None;
-        // Work that only waits for its batch of writes completes at a second poll.
-        loop {
-            if let Poll::Ready(output) = work.as_mut().poll(cx) {
-                return Poll::Ready(Ok(output));
-            }
-            if let Some(Deadline { cause, .. }) = expired {
-                return Poll::Ready(Err(cause));
-            }
-            ready!(timer.poll_elapsed(cx, &|| deadline().map(|deadline| deadline.at)));
-            expired = deadline();
+        if let Poll::Ready(output) = work.as_mut().poll(cx) {
+            return Poll::Ready(Ok(output));
         }
+        let elapsed = timer.poll_elapsed(cx, &|| deadline().map(|deadline| deadline.at));
+        elapsed.map(|_| Err(deadline().expect("it has just elapsed").cause))
     })
 }
 

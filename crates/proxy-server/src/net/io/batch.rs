@@ -121,7 +121,6 @@ pub(crate) async fn run_batches(on_turn: impl Fn(usize)) {
     let running = poll_fn(|cx| {
         drop(turn.take());
         BATCHES.with_borrow_mut(|batches| std::mem::swap(&mut batches.writable, &mut writes));
-        let has_written = !writes.is_empty();
         for member in writes.drain(..).filter_map(|member| member.upgrade()) {
             member.empty_outbox();
         }
@@ -133,7 +132,7 @@ pub(crate) async fn run_batches(on_turn: impl Fn(usize)) {
                 .is_some_and(|waker| member.fill_inbox(waker))
         });
         let count = filled.take(READS_PER_TURN).count();
-        let is_idle = count == 0 && !has_written;
+        let is_idle = count == 0;
         BATCHES.with_borrow_mut(|batches| {
             batches.collects_writes = count > 1;
             batches.idle_task = is_idle.then(|| cx.waker().clone());

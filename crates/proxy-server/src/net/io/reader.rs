@@ -1,16 +1,15 @@
 //! The read half of a connection. It holds memory only while it has unconsumed bytes.
 
 use std::future::poll_fn;
-use std::io;
-use std::mem;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::{io, mem};
 
 use bytes::BytesMut;
 
 use super::batch::Member;
-use super::socket::{Inbox, ReadSize};
+use super::socket::ReadSize;
 use super::stream::Transport;
 use super::tls::Alpn;
 
@@ -28,23 +27,32 @@ impl Reader {
         poll_fn(move |cx| self.poll_fill(cx, size))
     }
 
-    fn poll_fill(&mut self, cx: &Context<'_>, size: ReadSize) -> Poll<io::Result<usize>> {
-        let is_waiting = match self.socket.inbox.take() {
-            Inbox::Filled(read) => return Poll::Ready(read.map(|bytes| self.append(bytes))),
-            Inbox::Wanted(_) => !self.socket.is_readable.get(),
-            Inbox::Unused => false,
-        };
-        let waker = self.socket.on_input().unwrap_or_else(|| cx.waker());
-        if !is_waiting
-            && let read @ Poll::Ready(_) = self.socket.poll_read(waker, &mut self.buffer, size)
-        {
-            return read;
+    /// The polling form of [`Reader::fill`].
+    #[inline]
+    pub(crate) fn poll_fill(
+        &mut self,
+        cx: &Context<'_>,
+        size: ReadSize,
+    ) -> Poll<io::Result<usize>> {
+        if self.socket.wanted.get() != Some(size) || self.socket.is_readable.get() {
+            if let Some(read) = self.socket.inbox.take() {
+                return Poll::Ready(read.map(|bytes| self.append(bytes)));
+            }
+            let on_input = self.socket.on_input();
+            let read = self.socket.poll_read(
+                on_input.unwrap_or_else(|| cx.waker()),
+                &mut self.buffer,
+                size,
+            );
+            self.socket
+                .wanted
+                .set((read.is_pending() && on_input.is_some()).then_some(size));
+            if read.is_ready() {
+                return read;
+            }
+            self.shrink();
         }
-        if self.socket.on_input().is_some() {
-            self.socket.inbox.replace(Inbox::Wanted(size));
-            self.socket.reading_task.borrow_mut().clone_from(cx.waker());
-        }
-        self.shrink();
+        self.socket.task.borrow_mut().clone_from(cx.waker());
         Poll::Pending
     }
 
@@ -62,8 +70,7 @@ impl Reader {
     /// Ready when the peer closes or resets the connection. Bytes that arrive before that are buffered.
     /// Once there are more than `buffered_max`, this stays pending.
     pub(crate) fn poll_closed(&mut self, cx: &Context<'_>, buffered_max: usize) -> Poll<()> {
-        // The peer may close because it has its response, so the writer must see its success first.
-        while self.buffer.len() <= buffered_max && self.socket.outbox.borrow().is_none() {
+        while self.buffer.len() <= buffered_max {
             if let Ok(0) | Err(_) = ready!(self.poll_fill(cx, ReadSize::Small)) {
                 return Poll::Ready(());
             }
@@ -80,9 +87,7 @@ impl Reader {
                 .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock),
             Transport::Tls(tls) => tls.is_quiet(),
         };
-        is_quiet
-            && self.buffer.is_empty()
-            && !matches!(*self.socket.inbox.borrow(), Inbox::Filled(_))
+        is_quiet && self.buffer.is_empty() && self.socket.inbox.borrow().is_none()
     }
 
     /// The protocol negotiated by ALPN, if any.

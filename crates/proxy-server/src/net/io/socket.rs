@@ -3,19 +3,22 @@
 use std::cell::{Cell, Ref, RefCell};
 use std::io::{self, IoSlice};
 use std::mem;
-use std::pin::pin;
+use std::mem::MaybeUninit;
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{BufMut, BytesMut};
-use tokio::io::AsyncReadExt;
+use bytes::{Bytes, BytesMut};
+use rustix::buffer::spare_capacity;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use super::stream::Transport;
 use super::tls::RECORD_BYTES_SMALL;
 
 thread_local! {
-    /// The destination of reads, so that a connection needs no buffer while it waits.
-    static SPARE: RefCell<BytesMut> = RefCell::default();
+    /// The destination of large reads, so that a connection needs no buffer while it waits.
+    static SPARE: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// How many bytes a read asks for. Nothing more is buffered until they have been taken, which provides
@@ -32,35 +35,34 @@ pub(crate) enum ReadSize {
 #[derive(Debug)]
 pub(super) struct Socket {
     pub(super) transport: RefCell<Transport>,
-    pub(super) inbox: RefCell<Inbox>,
-    pub(super) outbox: RefCell<Option<Outbox>>,
-    /// The task that waits for the inbox.
-    pub(super) reading_task: RefCell<Waker>,
+    /// The read that the task has left to a batch, and its result.
+    pub(super) wanted: Cell<Option<ReadSize>>,
+    pub(super) inbox: RefCell<Option<io::Result<BytesMut>>>,
     /// The poller has reported input since the last read.
     pub(super) is_readable: Cell<bool>,
+    /// The write that the task has left to a batch, what is unwritten of it, and why it has failed.
+    pub(super) handover: Cell<Handover>,
+    pub(super) outbox: RefCell<Vec<u8>>,
+    pub(super) write_error: RefCell<Option<io::Error>>,
+    /// Both halves belong to one task at a time.
+    pub(super) task: RefCell<Waker>,
     /// See [`super::Writer::written`].
     pub(super) written: Cell<u64>,
     /// The plaintext of the TLS records of which nothing has been sent.
     encrypted: Cell<u64>,
 }
 
-/// The read that a task has left to a batch.
-#[derive(Debug, Default)]
-pub(super) enum Inbox {
-    #[default]
-    Unused,
-    Wanted(ReadSize),
-    Filled(io::Result<BytesMut>),
-}
-
-/// The write that a task has left to a batch.
-#[derive(Debug)]
-pub(super) struct Outbox {
-    /// What is still unwritten.
-    pub(super) bytes: Vec<u8>,
-    pub(super) error: Option<io::Error>,
-    pub(super) task: Waker,
-    pub(super) wakes_on_success: bool,
+/// The state of the outbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handover {
+    /// It is empty.
+    Done,
+    /// The batch wakes the task only if its write is short or fails.
+    Queued,
+    /// The batch wakes the task in any case.
+    Awaited,
+    /// The task must continue the write, or take its error.
+    Returned,
 }
 
 impl Socket {
@@ -69,7 +71,10 @@ impl Socket {
             transport: RefCell::new(transport),
             inbox: RefCell::default(),
             outbox: RefCell::default(),
-            reading_task: RefCell::new(Waker::noop().clone()),
+            wanted: Cell::new(None),
+            handover: Cell::new(Handover::Done),
+            write_error: RefCell::default(),
+            task: RefCell::new(Waker::noop().clone()),
             is_readable: Cell::new(false),
             written: Cell::new(0),
             encrypted: Cell::new(0),
@@ -99,18 +104,12 @@ impl Socket {
             // The record buffer is shared, so reading a whole record costs no memory per connection.
             Transport::Tls(tls) => return tls.poll_fill(cx, buffer, size.max(RECORD_BYTES_SMALL)),
         };
-        SPARE.with_borrow_mut(|spare| {
-            spare.reserve(ReadSize::Large as usize);
-            // The future is stateless, so it can be recreated for each poll.
-            let count = ready!(pin!(tcp.read_buf(&mut spare.limit(size))).poll(cx))?;
-            match buffer.is_empty() {
-                true if count > ReadSize::Large as usize / 8 => mem::swap(buffer, spare),
-                true => *buffer = BytesMut::from(&spare[..]),
-                false => buffer.extend_from_slice(spare),
+        loop {
+            ready!(tcp.poll_read_ready(cx))?;
+            if let Some(read) = try_read(tcp, buffer, size) {
+                return Poll::Ready(read);
             }
-            spare.clear();
-            Poll::Ready(Ok(count))
-        })
+        }
     }
 
     /// Writes `pending` and then `data`, and removes from both what needs no further call.
@@ -125,7 +124,9 @@ impl Socket {
             Transport::Tcp(tcp) => {
                 while !pending.is_empty() || !data.is_empty() {
                     let written = match (&pending[..], *data) {
-                        (only, []) | ([], only) => tcp.try_write(only),
+                        (only, []) | ([], only) => tcp.try_io(Interest::WRITABLE, || {
+                            Ok(send(&*tcp, only, SendFlags::NOSIGNAL)?)
+                        }),
                         (first, second) => {
                             tcp.try_write_vectored(&[first, second].map(IoSlice::new))
                         }
@@ -135,7 +136,10 @@ impl Socket {
                         Ok(written) => {
                             count(written as u64);
                             *data = &data[written.saturating_sub(pending.len())..];
-                            pending.drain(..written.min(pending.len()));
+                            match written < pending.len() {
+                                true => drop(pending.drain(..written)),
+                                false => pending.clear(),
+                            }
                         }
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                             ready!(tcp.poll_write_ready(cx))?
@@ -162,29 +166,91 @@ impl Socket {
     /// Makes the read that a task waits for, and returns whether it has woken that task. Otherwise the
     /// next input wakes `on_input`.
     pub(super) fn fill_inbox(&self, on_input: &Waker) -> bool {
-        let inbox = &mut *self.inbox.borrow_mut();
+        let Some(size) = self.wanted.get() else {
+            return false;
+        };
         let mut buffer = BytesMut::new();
-        if let Inbox::Wanted(size) = *inbox
-            && let Poll::Ready(read) = self.poll_read(on_input, &mut buffer, size)
-        {
-            *inbox = Inbox::Filled(read.map(|_| buffer));
-            self.reading_task.borrow().wake_by_ref();
-            return true;
-        }
-        false
+        // The poller has reported the socket, so asking it again would be wasted.
+        let read = match &*self.transport.borrow() {
+            Transport::Tcp(tcp) => try_read(tcp, &mut buffer, size as usize),
+            Transport::Tls(_) => None,
+        };
+        let Poll::Ready(read) =
+            read.map_or_else(|| self.poll_read(on_input, &mut buffer, size), Poll::Ready)
+        else {
+            return false;
+        };
+        self.wanted.set(None);
+        *self.inbox.borrow_mut() = Some(read.map(|_| buffer));
+        self.task.borrow().wake_by_ref();
+        true
     }
 
-    /// Makes the write that a task waits for. The task itself continues a short one.
+    /// Makes the write that the task has left, unless it has taken it back.
     pub(super) fn empty_outbox(&self) {
-        if let Some(outbox @ Outbox { error: None, .. }) = &mut *self.outbox.borrow_mut() {
-            let cx = &mut Context::from_waker(&outbox.task);
-            let written = self.poll_write(cx, &mut outbox.bytes, &mut &[][..]);
-            if outbox.wakes_on_success || !matches!(written, Poll::Ready(Ok(()))) {
-                outbox.task.wake_by_ref();
+        let (Handover::Queued | Handover::Awaited) = self.handover.get() else {
+            return;
+        };
+        let cx = &mut Context::from_waker(Waker::noop());
+        let next = match self.poll_write(cx, &mut self.outbox.borrow_mut(), &mut &[][..]) {
+            Poll::Ready(Ok(())) => Handover::Done,
+            Poll::Ready(Err(error)) => {
+                self.write_error.replace(Some(error));
+                Handover::Returned
             }
-            if let Poll::Ready(Err(error)) = written {
-                outbox.error = Some(error);
-            }
+            Poll::Pending => Handover::Returned,
+        };
+        if (self.handover.replace(next), next) != (Handover::Queued, Handover::Done) {
+            self.task.borrow().wake_by_ref();
         }
     }
+}
+
+/// Appends up to `size` bytes to `buffer`. `None` if there is no input.
+#[inline(always)]
+fn try_read(tcp: &TcpStream, buffer: &mut BytesMut, size: usize) -> Option<io::Result<usize>> {
+    let mut read = None;
+    let _ = tcp.try_io(Interest::READABLE, || {
+        let received = match size <= ReadSize::Small as usize {
+            true => read_small(tcp, buffer),
+            false => read_large(tcp, buffer),
+        };
+        read = Some(received).filter(|it| *it != Err(Errno::AGAIN));
+        match received {
+            // A short read has emptied the socket, so the next one waits for the poller.
+            Ok(count) if (1..size).contains(&count) => Err(io::ErrorKind::WouldBlock.into()),
+            Err(Errno::AGAIN) => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        }
+    });
+    read.map(|read| Ok(read?))
+}
+
+fn read_small(tcp: &TcpStream, buffer: &mut BytesMut) -> Result<usize, Errno> {
+    let mut space = [MaybeUninit::uninit(); ReadSize::Small as usize];
+    let ((bytes, _), count) = recv(tcp, &mut space, RecvFlags::empty())?;
+    append(buffer, bytes);
+    Ok(count)
+}
+
+fn read_large(tcp: &TcpStream, buffer: &mut BytesMut) -> Result<usize, Errno> {
+    SPARE.with_borrow_mut(|spare| {
+        spare.reserve_exact(ReadSize::Large as usize);
+        let (count, _) = recv(tcp, spare_capacity(spare), RecvFlags::empty())?;
+        match buffer.is_empty() && count > ReadSize::Large as usize / 8 {
+            // This changes the owner of the memory, and copies nothing.
+            true => *buffer = Bytes::from(mem::take(spare)).into(),
+            false => append(buffer, spare),
+        }
+        spare.clear();
+        Ok(count)
+    })
+}
+
+#[inline(always)]
+fn append(buffer: &mut BytesMut, bytes: &[u8]) {
+    if buffer.is_empty() {
+        *buffer = BytesMut::with_capacity(bytes.len());
+    }
+    buffer.extend_from_slice(bytes);
 }

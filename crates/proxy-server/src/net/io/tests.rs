@@ -1,5 +1,6 @@
 //! Tests of the halves of a connection, with and without batches.
 
+use std::future::poll_fn;
 use std::pin::pin;
 
 use futures_util::future::{join, poll_immediate};
@@ -42,9 +43,9 @@ async fn busy_turn() {
 #[test]
 fn a_message_is_written_whole_at_the_end_of_its_turn() {
     // The larger one exceeds the socket's buffers, so its task must continue the write.
-    for (size, wakes_on_success) in [(10, true), (16 << 20, true), (16 << 20, false)] {
+    for size in [10, 16 << 20] {
         with_batches(async move {
-            let (mut peer, reader, mut writer) = connection().await;
+            let (mut peer, _reader, mut writer) = connection().await;
             let message = b"0123456789abc".repeat(size / 10);
             let receiving = spawn_local(async move {
                 let mut received = Vec::new();
@@ -52,11 +53,9 @@ fn a_message_is_written_whole_at_the_end_of_its_turn() {
             });
             busy_turn().await;
             writer.pending.clone_from(&message);
-            let is_unwritten = async { assert_eq!(reader.socket.written.get(), 0) };
-            join(writer.flush_in_batch(wakes_on_success), is_unwritten)
-                .await
-                .0
-                .unwrap();
+            poll_fn(|cx| writer.poll_hand_over(cx)).await.unwrap();
+            assert_eq!(writer.written(), 0);
+            writer.settle().await.unwrap();
             assert_eq!(writer.written(), message.len() as u64);
             drop(writer);
             assert!(receiving.await.unwrap().unwrap() == message);
@@ -71,7 +70,8 @@ fn a_failed_write_wakes_its_task_and_counts_as_unsent() {
         writer.shutdown().await.unwrap();
         busy_turn().await;
         writer.send(b"request").await.unwrap();
-        assert!(writer.flush_in_batch(false).await.is_err());
+        poll_fn(|cx| writer.poll_hand_over(cx)).await.unwrap();
+        assert!(poll_fn(|cx| writer.poll_settled(cx)).await.is_err());
         assert_eq!(writer.written(), 0);
     });
 }
@@ -82,28 +82,11 @@ fn a_request_that_is_abandoned_as_unsent_is_never_sent() {
         let (mut peer, _reader, mut writer) = connection().await;
         busy_turn().await;
         writer.send(b"request").await.unwrap();
-        assert!(poll_immediate(writer.flush_in_batch(false)).await.is_none());
+        poll_fn(|cx| writer.poll_hand_over(cx)).await.unwrap();
+
         assert_eq!(writer.written(), 0);
         drop(writer);
         assert_eq!(peer.read(&mut [0; 8]).await.unwrap(), 0);
-    });
-}
-
-#[test]
-fn a_close_after_the_response_does_not_overtake_its_success() {
-    with_batches(async {
-        let (mut peer, mut reader, mut writer) = connection().await;
-        busy_turn().await;
-        writer.send(b"response").await.unwrap();
-        let mut flushing = pin!(writer.flush_in_batch(true));
-        assert!(poll_immediate(&mut flushing).await.is_none());
-        peer.read_exact(&mut [0; 8]).await.unwrap();
-        drop(peer);
-        assert_eq!(reader.fill(ReadSize::Small).await.unwrap(), 0);
-        let mut closed = std::future::poll_fn(|cx| reader.poll_closed(cx, 0));
-        assert!(poll_immediate(&mut closed).await.is_none());
-        flushing.await.unwrap();
-        closed.await;
     });
 }
 
@@ -113,12 +96,12 @@ fn input_for_an_abandoned_read_is_kept() {
         let (mut peer, mut reader, writer) = connection().await;
         assert!(poll_immediate(reader.fill(ReadSize::Small)).await.is_none());
         peer.write_all(b"late").await.unwrap();
-        while !matches!(*reader.socket.inbox.borrow(), Inbox::Filled(_)) {
+        while reader.socket.inbox.borrow().is_none() {
             yield_now().await;
         }
         assert!(!reader.is_quiet());
         let stream = reunite(reader, writer);
-        std::future::poll_fn(|cx| stream.poll_readable(cx)).await;
+        poll_fn(|cx| stream.poll_readable(cx)).await;
         assert_eq!(stream.read_ahead, "late");
     });
 }

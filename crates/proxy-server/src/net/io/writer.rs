@@ -13,7 +13,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncWrite, Interest};
 
 use super::batch::Member;
-use super::socket::Outbox;
+use super::socket::Handover;
 use super::stream::Transport;
 use super::unsent;
 
@@ -64,46 +64,74 @@ impl Writer {
     /// Writes the pending bytes and `data`, and frees the buffer: a stream's next data may be hours away.
     pub(crate) fn flush_stream(&mut self, mut data: &[u8]) -> impl Future<Output = io::Result<()>> {
         poll_fn(move |cx| {
-            self.poll_write(cx, &mut data)
-                .map_ok(|()| self.pending = Vec::new())
+            self.poll_write(cx, &mut data).map_ok(|()| {
+                self.pending = Vec::new();
+                self.socket.outbox.take();
+            })
         })
     }
 
-    /// Like [`Writer::flush`], but together with the other writes of this turn. A second poll does not
-    /// wait for those. A task that awaits a response anyway can do without `wakes_on_success`.
-    pub(crate) fn flush_in_batch(
-        &mut self,
-        wakes_on_success: bool,
-    ) -> impl Future<Output = io::Result<()>> {
-        let mut may_wait = !self.pending.is_empty() && self.socket.outbox.borrow().is_none();
-        poll_fn(move |cx| {
-            if !(mem::take(&mut may_wait) && self.socket.schedule_write()) {
-                return self.poll_write(cx, &mut &[][..]);
+    /// Flushes, or leaves the pending bytes to the end of this turn. That write may be short or fail, so
+    /// the task must then call [`Writer::poll_settled`] whenever it runs, until that is ready.
+    #[inline]
+    pub(crate) fn poll_hand_over(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.pending.is_empty() || !self.is_settled() || !self.socket.schedule_write() {
+            return self.poll_write(cx, &mut &[][..]);
+        }
+        mem::swap(&mut self.pending, &mut self.socket.outbox.borrow_mut());
+        self.socket.task.borrow_mut().clone_from(cx.waker());
+        self.socket.handover.set(Handover::Queued);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Whether all that was handed over has been written.
+    #[inline]
+    pub(crate) fn is_settled(&self) -> bool {
+        self.socket.handover.get() == Handover::Done
+    }
+
+    /// Whether that write has been short, or has failed.
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.socket.handover.get() == Handover::Returned
+    }
+
+    /// Completes that write. If the batch succeeds, nothing wakes the task, which saves it a poll.
+    #[inline]
+    pub(crate) fn poll_settled(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.socket.handover.get() {
+            Handover::Done => Poll::Ready(Ok(())),
+            Handover::Queued | Handover::Awaited => Poll::Pending,
+            Handover::Returned => self.poll_outbox(cx),
+        }
+    }
+
+    /// Waits until that write is complete.
+    pub(crate) fn settle(&self) -> impl Future<Output = io::Result<()>> {
+        poll_fn(|cx| {
+            if self.socket.handover.get() == Handover::Queued {
+                self.socket.handover.set(Handover::Awaited);
+                self.socket.task.borrow_mut().clone_from(cx.waker());
             }
-            let (bytes, task) = (mem::take(&mut self.pending), cx.waker().clone());
-            self.socket.outbox.replace(Some(Outbox {
-                bytes,
-                error: None,
-                task,
-                wakes_on_success,
-            }));
-            Poll::Pending
+            self.poll_settled(cx)
         })
+    }
+
+    #[cold]
+    fn poll_outbox(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.handover.set(Handover::Returned);
+        self.socket.write_error.take().map_or(Ok(()), Err)?;
+        let written =
+            self.socket
+                .poll_write(cx, &mut self.socket.outbox.borrow_mut(), &mut &[][..]);
+        written.map_ok(|()| self.socket.handover.set(Handover::Done))
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, data: &mut &[u8]) -> Poll<io::Result<()>> {
-        let Some(mut outbox) = self.socket.outbox.take() else {
-            return self.socket.poll_write(cx, &mut self.pending, data);
-        };
-        outbox.bytes.append(&mut self.pending);
-        self.pending = outbox.bytes;
-        outbox.error.map_or(Ok(()), Err)?;
-        let written = self.socket.poll_write(cx, &mut self.pending, data);
-        if written.is_pending() {
-            // The reader has not watched for a close while the outbox was in use.
-            cx.waker().wake_by_ref();
+        if !self.is_settled() {
+            ready!(self.poll_outbox(cx))?;
         }
-        written
+        self.socket.poll_write(cx, &mut self.pending, data)
     }
 
     /// Flushes, waits for capacity, and duplicates the socket, so that another thread can write to it.
@@ -170,7 +198,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.socket.outbox.take();
+        self.socket.handover.set(Handover::Done);
         if self.shuts_down_on_drop {
             let _ = SockRef::from(&*self.socket.tcp()).shutdown(Shutdown::Write);
         }

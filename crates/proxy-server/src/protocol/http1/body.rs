@@ -75,6 +75,7 @@ impl BodyDecoder {
     }
 
     /// Consumes any framing at the front of `buffer`, and reports what follows.
+    #[inline]
     pub(crate) fn step(&mut self, buffer: &mut BytesMut) -> Result<Step, BodyError> {
         loop {
             let available = buffer.len() as u64;
@@ -149,6 +150,7 @@ impl BodyDecoder {
     }
 
     /// Consumes one element of chunk framing. Returns false if it is incomplete.
+    #[inline(never)]
     fn read_chunk_framing(
         &mut self,
         state: ChunkState,

@@ -59,6 +59,18 @@ pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<F
     if headers.contains_key(Token::TransferEncoding) && is_chunked(headers)? {
         return Ok(Framing::Chunked);
     }
+    let mut values = headers.get_all(Token::ContentLength);
+    match (
+        values.next().and_then(|it| parse_length(it.as_bytes())),
+        values.next(),
+    ) {
+        (Some(length), None) => Ok(Framing::from_length(length)),
+        _ => irregular_length(headers),
+    }
+}
+
+#[cold]
+fn irregular_length(headers: &HeaderList) -> Result<Framing, HeadError> {
     let mut known = None;
     // Some servers repeat the field; identical values are unambiguous (RFC 9112, 6.3).
     list(headers, Token::ContentLength)

@@ -1,9 +1,6 @@
 //! Finds and parses HTTP/1 request and response heads, and enforces their limits.
 
-use std::mem::MaybeUninit;
-
 use bytes::{Buf, Bytes, BytesMut};
-use http::{Method, StatusCode, Version};
 use http_head::{LineEnds, ParseError, request_line, status_line};
 
 use super::repair;

@@ -2,11 +2,12 @@
 //!
 //! Chooses read sizes and frames outgoing bodies.
 
+use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use http::Method;
 use http_head::{HeaderList, LineEnds};
 use proxy_config::compiled::HttpOptions;
@@ -76,6 +77,7 @@ impl<'a> Http1BodyReader<'a> {
 }
 
 impl BodySource for Http1BodyReader<'_> {
+    #[inline]
     fn step(&mut self) -> Result<Step, BodyError> {
         self.decoder.step(&mut self.reader.buffer)
     }
@@ -141,8 +143,8 @@ pub(crate) struct Http1BodyWriter<'a> {
     kind: MessageKind,
     /// Whether finishing the body shuts down the write half of the connection.
     half_closes: bool,
-    /// The task polls [`BodySink::finish`] again when its response arrives, so it needs no other wake-up.
-    pub(crate) awaits_response: bool,
+    /// The end of the body may join a batch of writes, because the task settles the writer afterwards.
+    pub(crate) hands_over: bool,
 }
 
 impl<'a> Http1BodyWriter<'a> {
@@ -154,7 +156,7 @@ impl<'a> Http1BodyWriter<'a> {
             accepts_trailers: true,
             kind: MessageKind::Request,
             half_closes: false,
-            awaits_response: false,
+            hands_over: false,
         }
     }
 }
@@ -194,19 +196,29 @@ impl BodySink for Http1BodyWriter<'_> {
 
     async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()> {
         if self.framing == Framing::Chunked {
-            let trailers = trailers.filter(|_| self.accepts_trailers);
-            write_trailers(&mut self.writer.pending, trailers, self.kind);
+            write_trailers(
+                &mut self.writer.pending,
+                trailers.filter(|_| self.accepts_trailers),
+                self.kind,
+            );
         }
-        if !self.half_closes {
-            return self.writer.flush_in_batch(!self.awaits_response).await;
+        if self.hands_over {
+            return poll_fn(|cx| self.writer.poll_hand_over(cx)).await;
         }
         self.writer.flush().await?;
-        self.writer.shutdown().await
+        if self.half_closes {
+            self.writer.shutdown().await?;
+        }
+        Ok(())
+    }
+
+    fn poll_finished(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.writer.poll_settled(cx)
     }
 
     fn upgrade(&mut self) {
         self.framing = Framing::UntilClose;
-        self.half_closes = true;
+        (self.half_closes, self.hands_over) = (true, false);
     }
 
     fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<()> {
@@ -255,7 +267,7 @@ impl ResponseWriter for Writer {
             accepts_trailers: framing == Framing::Chunked && wants_trailers(&request.headers),
             kind: MessageKind::Response,
             half_closes: false,
-            awaits_response: false,
+            hands_over: true,
         }
     }
 

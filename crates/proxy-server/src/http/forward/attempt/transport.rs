@@ -48,7 +48,7 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let reader = &mut connection.reader;
     let mut reader = Http1ResponseReader { reader, options };
     let mut writer = Http1BodyWriter::new(&mut connection.writer, context.framing);
-    writer.awaits_response = true;
+    writer.hands_over = true;
     let mut end = {
         let uploading = pin!(upload.run(&mut writer));
         exchange.run(&mut reader, uploading).await
