@@ -100,6 +100,9 @@ impl Balancer {
     ) -> Option<usize> {
         let key = context.key.filter(|_| self.balance.is_hashing());
         let (level_index, level) = eligible.level(key, context.avoid, rng)?;
+        if let [only] = **level.hosts.list() {
+            return Some(only.index);
+        }
         let uses_scheduler = match self.balance {
             Balance::RoundRobin => true,
             Balance::LeastRequest => !level.hosts.is_uniform() || self.is_ramping(load),

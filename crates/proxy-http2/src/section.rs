@@ -48,6 +48,7 @@ impl Section {
     }
 
     /// Decodes the whole block even if its stream must fail, because it changes the table.
+    #[inline(never)]
     pub(crate) fn decode(
         &mut self,
         decoder: &mut Decoder,

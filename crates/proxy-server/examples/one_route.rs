@@ -1,7 +1,8 @@
 //! A standalone proxy with one route, for profiling the request path without a store or gossip.
 //!
 //! Usage: `one_route LISTEN UPSTREAM [WORKERS [DEFAULTS]]`. With `-` as the upstream, the route
-//! responds itself. `DEFAULTS` are fields of that kind, such as `traffic_sample: false`.
+//! responds itself; `h2://ADDRESS` is reached over HTTP/2.
+//! `DEFAULTS` are fields of that kind, such as `traffic_sample: false`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,10 +17,11 @@ use proxy_server::{ProxyOptions, ProxyServer};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn config(listen: SocketAddr, upstream: &str, defaults: &str) -> Arc<CompiledConfig> {
+    let (http, upstream) = upstream.split_once("://").unwrap_or(("h1", upstream));
     let routes = match upstream {
         "-" => "[{ respond: { status: 200, body: ok } }]".to_owned(),
         _ => format!(
-            "[{{ to: upstream }}]\n---\nkind: Cluster\nname: upstream\nendpoints: [\"{upstream}\"]"
+            "[{{ to: upstream }}]\n---\nkind: Cluster\nname: upstream\nhttp: {http}\nendpoints: [\"{upstream}\"]"
         ),
     };
     let yaml = format!(

@@ -38,7 +38,16 @@ pub fn normalize_host(host: &str) -> Result<Cow<'_, str>, HostError> {
 /// Like [`normalize_host`], but also returns the port. An empty port counts as none (RFC 3986,
 /// 3.2.3).
 pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostError> {
-    let (name, port) = split_port(host)?;
+    // In most hosts this is the whole name, which then needs no second look.
+    let plain = host
+        .bytes()
+        .take_while(|byte| matches!(BYTE_CLASSES[usize::from(*byte)], ByteClass::Plain))
+        .count();
+    let (rest, port) = match plain {
+        0 => split_port(host)?,
+        _ => split_at_colon(&host[plain..])?,
+    };
+    let name = &host[..plain + rest.len()];
     let name = name.strip_suffix('.').unwrap_or(name);
     if name.is_empty() {
         return Err(HostError::Empty);
@@ -51,7 +60,7 @@ pub fn split_host(host: &str) -> Result<(Cow<'_, str>, Option<u16>), HostError> 
     }
     let literal = name.starts_with('[');
     let mut upper = false;
-    for byte in name.bytes() {
+    for byte in rest.bytes() {
         match BYTE_CLASSES[usize::from(byte)] {
             ByteClass::Plain => {}
             ByteClass::Upper => upper = true,
@@ -110,30 +119,29 @@ const BYTE_CLASSES: [ByteClass; 256] = {
 };
 
 fn split_port(host: &str) -> Result<(&str, Option<u16>), HostError> {
-    let name_end = match host.strip_prefix('[') {
-        Some(rest) => rest
-            .find(']')
-            .map(|at| at + 2)
-            .ok_or(HostError::BadCharacter)?,
-        None => host
-            .bytes()
-            .position(|byte| byte == b':')
-            .unwrap_or(host.len()),
-    };
-    let (name, port) = host.split_at(name_end);
-    let digits = match port.strip_prefix(':') {
-        Some(digits) => digits,
-        None if port.is_empty() => "",
-        None => return Err(HostError::BadPort),
-    };
-    if digits.is_empty() {
-        return Ok((name, None));
+    if !host.starts_with('[') {
+        return split_at_colon(host);
     }
-    // `parse` accepts a leading `+`, which a port must not have.
-    match digits.parse() {
-        Ok(port) if !digits.starts_with('+') => Ok((name, Some(port))),
+    let (name, rest) = host.split_at(host.find(']').ok_or(HostError::BadCharacter)? + 1);
+    match split_at_colon(rest)? {
+        ("", port) => Ok((name, port)),
         _ => Err(HostError::BadPort),
     }
+}
+
+#[inline(always)]
+fn split_at_colon(text: &str) -> Result<(&str, Option<u16>), HostError> {
+    let Some(at) = text.bytes().position(|byte| byte == b':') else {
+        return Ok((text, None));
+    };
+    let (digits, mut port) = (&text.as_bytes()[at + 1..], 0);
+    for digit in digits {
+        port = port * 10 + u32::from(digit.wrapping_sub(b'0'));
+        if !digit.is_ascii_digit() || port > u32::from(u16::MAX) {
+            return Err(HostError::BadPort);
+        }
+    }
+    Ok((&text[..at], (!digits.is_empty()).then_some(port as u16)))
 }
 
 /// One entry of a virtual host's `domains`: a host pattern with an optional port.

@@ -48,6 +48,7 @@ impl From<EscapedSlashes> for UrlRules {
 impl UrlRules {
     /// These rules with the setting of a virtual host, if it has one.
     #[must_use]
+    #[inline]
     pub fn with_escaped_slashes(self, setting: Option<EscapedSlashes>) -> Self {
         Self {
             escaped_slashes: setting.unwrap_or(self.escaped_slashes),
@@ -59,6 +60,7 @@ impl UrlRules {
     ///
     /// # Errors
     /// It is not ASCII, and the rules are strict.
+    #[inline]
     pub fn check_characters(self, target: &str) -> Result<(), PathError> {
         match self.lenient || target.is_ascii() {
             true => Ok(()),

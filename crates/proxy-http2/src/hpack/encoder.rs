@@ -23,7 +23,7 @@ const SHARED_SLOTS: usize = 32;
 const SLOTS: usize = OWN_SLOTS + SHARED_SLOTS;
 
 /// For each slot, its first index in the static table or 0, and how many values it has there.
-static STATIC_RUNS: [(u8, u8); SLOTS] = {
+const STATIC_RUNS: [(u8, u8); SLOTS] = {
     let (mut runs, mut index) = ([(0, 0); SLOTS], STATIC.len());
     while index > 0 {
         let (name, value) = STATIC[index - 1];
@@ -103,6 +103,21 @@ impl Encoder {
             encoder: Some(self),
             out,
         }
+    }
+
+    /// The index of the field if it is the usual one of its slot, as most are.
+    #[inline(always)]
+    fn latest(&self, slot: usize, value: &[u8]) -> Option<usize> {
+        if slot >= Token::COUNT {
+            let (first, values) = *STATIC_RUNS[..OWN_SLOTS].get(slot)?;
+            if values > 0 && STATIC[usize::from(first) - 1].1.as_bytes() == value {
+                return Some(first.into());
+            }
+        }
+        let age = usize::from(self.newest.wrapping_sub(self.newest_of[slot]));
+        let (entry, bytes) = self.table.get(age)?;
+        (usize::from(entry.slot) == slot && bytes.get(entry.name_len.into()..) == Some(value))
+            .then_some(FIRST_DYNAMIC + age)
     }
 
     /// The index of the field. Otherwise the error is that of its name, or 0.
@@ -188,7 +203,7 @@ impl<'a> FieldWriter<'a> {
     }
 
     /// Adds a pseudo-header.
-    #[inline]
+    #[inline(always)]
     pub fn add_pseudo(&mut self, name: &'static str, value: &str) {
         // A query may hold credentials.
         self.encode(
@@ -200,7 +215,7 @@ impl<'a> FieldWriter<'a> {
     }
 
     /// Adds a received field, unless HTTP/2 forbids it.
-    #[inline]
+    #[inline(always)]
     pub fn forward(&mut self, name: impl ValidName, value: impl ValidValue) {
         let (token, value) = (name.token(), value.as_value());
         if token == Some(Token::Cookie) {
@@ -250,7 +265,19 @@ impl<'a> FieldWriter<'a> {
         }
     }
 
+    #[inline(always)]
     fn encode_public(&mut self, slot: usize, name: &[u8], value: &[u8]) {
+        match self
+            .encoder
+            .as_ref()
+            .and_then(|encoder| encoder.latest(slot, value))
+        {
+            Some(index) => integer::encode(self.out, 0x80, 7, index),
+            None => self.encode_changed(slot, name, value),
+        }
+    }
+
+    fn encode_changed(&mut self, slot: usize, name: &[u8], value: &[u8]) {
         // Some peers end the connection for padding (RFC 9113, 8.2.1), which a filter may add.
         let value = value.trim_ascii();
         let Some(encoder) = &mut self.encoder else {

@@ -102,12 +102,13 @@ impl Field {
     /// An entry of a static table.
     pub(super) fn from_text(name: &str, value: &str) -> (Self, Box<[u8]>) {
         let mut line = format!("{name}: {value}").into_bytes();
-        let field = Self::finish(Kind::of(name.as_bytes()), name.len(), &mut line, 0);
+        let field = Self::finish(Kind::of(name.as_bytes()), name.len(), &mut line, 0, false);
         (field, line.into())
     }
 
     /// Removes the strings of a literal field from `input`, and appends its line to `out`. Unless it
     /// is `named` after a stored field, the length of its name starts in the lowest `name_bits`.
+    #[inline(always)]
     pub(super) fn literal(
         named: Option<Stored<'_>>,
         name_bits: u32,
@@ -128,16 +129,22 @@ impl Field {
             }
         };
         let name_len = out.len() - start - 2;
-        string(input, 7, out)?;
-        Some(Self::finish(kind, name_len, out, start))
+        let is_printable = string(input, 7, out)?;
+        Some(Self::finish(kind, name_len, out, start, is_printable))
     }
 
     /// Checks the line from `start` on, and ends it.
     #[inline(always)]
-    fn finish(kind: Kind, name_len: usize, out: &mut Vec<u8>, start: usize) -> Self {
+    fn finish(
+        kind: Kind,
+        name_len: usize,
+        out: &mut Vec<u8>,
+        start: usize,
+        is_printable: bool,
+    ) -> Self {
         let (name, value) = out[start..].split_at(name_len + 2);
         let size = name_len + value.len() + FIELD_OVERHEAD;
-        let mut defect = defect(kind, name, value);
+        let mut defect = defect(kind, name, value, is_printable);
         if let (Kind::Regular(_), [b' ' | b'\t', ..] | [.., b' ' | b'\t']) = (kind, value) {
             trim(out, start + name_len + 2);
             defect = defect.or(Some(Defect::PaddedValue));
@@ -153,9 +160,10 @@ impl Field {
     }
 }
 
-/// Moves a string from `input` to `out` (RFC 7541, 5.2). Its length starts in the lowest `bits`.
+/// Moves a string from `input` to `out` (RFC 7541, 5.2). Its length starts in the lowest `bits`. The
+/// result is true if it is known to have no control characters.
 #[inline(always)]
-fn string(input: &mut &[u8], bits: u32, out: &mut Vec<u8>) -> Option<()> {
+fn string(input: &mut &[u8], bits: u32, out: &mut Vec<u8>) -> Option<bool> {
     let is_huffman = input.first()? & (1 << bits) != 0;
     let length = integer::decode(input, bits)?;
     let bytes = input.split_off(..length)?;
@@ -163,13 +171,15 @@ fn string(input: &mut &[u8], bits: u32, out: &mut Vec<u8>) -> Option<()> {
         return huffman::decode(bytes, out);
     }
     out.extend_from_slice(bytes);
-    Some(())
+    Some(false)
 }
 
 #[inline(always)]
-fn defect(kind: Kind, name: &[u8], value: &[u8]) -> Option<Defect> {
+fn defect(kind: Kind, name: &[u8], value: &[u8], is_printable: bool) -> Option<Defect> {
     match kind {
-        Kind::Regular(_) if Value::new(value).is_none() => Some(Defect::InvalidValue),
+        Kind::Regular(_) if !is_printable && Value::new(value).is_none() => {
+            Some(Defect::InvalidValue)
+        }
         Kind::Regular(class) if is_connection_specific(class.token, value) => {
             Some(Defect::ConnectionSpecific)
         }

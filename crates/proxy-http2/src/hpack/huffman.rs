@@ -55,7 +55,7 @@ impl Code {
             short: [Pair {
                 symbols: [0; 2],
                 count: 0,
-                bits: u8::MAX,
+                bits: 0,
             }; _],
             codes: [0; _],
             sorted: [0; _],
@@ -105,9 +105,9 @@ impl Code {
         let (singles, mut index) = (self.short, 0);
         while index < singles.len() {
             let first = singles[index];
-            let second = singles[index.wrapping_shl(first.bits as u32) % singles.len()];
-            let bits = first.bits.saturating_add(second.bits);
-            if bits as usize <= SHORT_BITS {
+            let second = singles[(index << first.bits) % singles.len()];
+            let bits = first.bits + second.bits;
+            if second.count > 0 && bits as usize <= SHORT_BITS {
                 self.short[index] = Pair {
                     symbols: [first.symbols[0], second.symbols[0]],
                     count: 2,
@@ -152,48 +152,43 @@ pub(super) fn encode(input: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Appends the decoded `input` to `out`. `None` if it is invalid.
-pub(super) fn decode(input: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let mut position = 0;
+/// Appends the decoded `input` to `out`, or returns `None` if it is invalid. The result is true if all
+/// codes were short, which those of control characters are not.
+pub(super) fn decode(input: &[u8], out: &mut Vec<u8>) -> Option<bool> {
+    let (mut position, mut is_printable) = (0, true);
+    let mut symbols = [0; 16];
+    let mut window = window_at(input, 0)?;
     loop {
-        let (mut window, left) = (window_at(input, position), input.len() * 8 - position);
-        if left < 8 && window == u64::MAX {
-            return Some(());
-        }
-        // A code has at least five bits, so the symbols of one window fit.
-        let (mut symbols, mut count) = ([0; 17], 0);
-        let usable = left.min(WINDOW_BITS) as u8;
-        let mut unused = usable;
-        loop {
+        // A window has at least 57 bits of input. At a long code or the padding, a lookup does nothing.
+        let mut count = 0;
+        for _ in 0..4 {
             let pair = &CODE.short[(window >> (64 - SHORT_BITS)) as usize];
-            let Some(rest) = unused.checked_sub(pair.bits) else {
-                break;
-            };
-            symbols[count % 16..][..2].copy_from_slice(&pair.symbols);
-            (count, window, unused) = (count + usize::from(pair.count), window << pair.bits, rest);
+            symbols[count % 8..][..2].copy_from_slice(&pair.symbols);
+            (count, window) = (count + usize::from(pair.count), window << pair.bits);
+            position += usize::from(pair.bits);
         }
-        if count == 0 {
+        if count == 0 && !input.is_empty() {
             // The end-of-string symbol must not occur.
-            let is_long = CODE.short[(window >> (64 - SHORT_BITS)) as usize].count == 0;
-            symbols[0] = u8::try_from(is_long.then(|| CODE.long_symbol(window))??).ok()?;
-            (count, unused) = (1, unused.checked_sub(LENGTHS[usize::from(symbols[0])])?);
+            symbols[0] = u8::try_from(CODE.long_symbol(window)?).ok()?;
+            position += usize::from(LENGTHS[usize::from(symbols[0])]);
+            (count, is_printable) = (1, false);
         }
         // A copy of a fixed size takes one instruction.
         let length = out.len() + count;
-        out.extend_from_slice(&symbols[..16]);
+        out.extend_from_slice(&symbols[..8]);
         out.truncate(length);
-        position += usize::from(usable - unused);
+        window = window_at(input, position)?;
+        if window == u64::MAX {
+            return ((input.len() * 8).checked_sub(position)? < 8).then_some(is_printable);
+        }
     }
 }
 
-/// How many bits of a window are input, wherever in a byte it starts.
-const WINDOW_BITS: usize = 57;
-
 /// The input from this bit on, followed by ones. No short code consists of ones, so valid padding is
 /// never decoded as a symbol.
-#[inline]
-fn window_at(input: &[u8], position: usize) -> u64 {
-    let rest = &input[position / 8..];
+#[inline(always)]
+fn window_at(input: &[u8], position: usize) -> Option<u64> {
+    let rest = input.get(position / 8..)?;
     let inverted = match (rest.first_chunk(), input.last_chunk()) {
         (Some(word), _) => !u64::from_be_bytes(*word),
         (None, Some(last)) => {
@@ -203,5 +198,5 @@ fn window_at(input: &[u8], position: usize) -> u64 {
             .iter()
             .rfold(0, |word, byte| word >> 8 | u64::from(!byte) << 56),
     };
-    !(inverted << (position % 8))
+    Some(!(inverted << (position % 8)))
 }

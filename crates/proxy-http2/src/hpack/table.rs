@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 pub(super) const TABLE_BYTES: usize = 4096;
 
 /// The fields with the indices 1 to 61 (RFC 7541, appendix A).
-pub(super) static STATIC: [(&str, &str); 61] = [
+pub(super) const STATIC: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
     (":method", "POST"),

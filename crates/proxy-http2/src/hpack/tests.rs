@@ -25,7 +25,7 @@ fn encode(encoder: &mut Encoder, fields: &[(&str, &str)]) -> Vec<u8> {
 fn huffman_padding_is_less_than_a_byte_of_ones() {
     let decoded = |input: &[u8]| {
         let mut out = Vec::new();
-        huffman::decode(input, &mut out).map(|()| out)
+        huffman::decode(input, &mut out).map(|_| out)
     };
     // The code of `a` is 00011.
     assert_eq!(decoded(&[0b0001_1111]).unwrap(), b"a");
@@ -33,6 +33,15 @@ fn huffman_padding_is_less_than_a_byte_of_ones() {
     assert_eq!(decoded(&[0b0001_1110]), None);
     assert_eq!(decoded(&[0b0001_1111, 0xff]), None);
     assert_eq!(decoded(&[0xff; 4]), None, "the end-of-string symbol");
+}
+
+#[test]
+fn no_control_character_passes_for_printable() {
+    for byte in (0..=u8::MAX).filter(u8::is_ascii_control) {
+        let mut encoded = Vec::new();
+        huffman::encode(&[b'a', byte, b'a'], &mut encoded);
+        assert_eq!(huffman::decode(&encoded, &mut Vec::new()), Some(false));
+    }
 }
 
 #[test]
@@ -124,7 +133,7 @@ proptest! {
         let (mut encoded, mut decoded) = (Vec::new(), Vec::new());
         huffman::encode(&input, &mut encoded);
         prop_assert_eq!(encoded.len(), huffman::encoded_len(&input));
-        prop_assert_eq!(huffman::decode(&encoded, &mut decoded), Some(()));
+        prop_assert!(huffman::decode(&encoded, &mut decoded).is_some());
         prop_assert_eq!(decoded, input);
     }
 

@@ -224,13 +224,21 @@ impl State {
         self.close_if_drained();
     }
 
+    #[inline]
     pub(crate) fn drop_handle(&mut self, key: usize) {
         let stream = &mut self.streams[key];
         stream.handles -= 1;
-        if stream.handles > 0 {
-            return;
+        if stream.handles == 0 {
+            self.drop_last_handle(key);
         }
-        self.growth.set_stream_loan(&mut stream.inbound.loan, 0);
+    }
+
+    fn drop_last_handle(&mut self, key: usize) {
+        let stream = &mut self.streams[key];
+        let has_loan = stream.inbound.loan > 0;
+        if has_loan {
+            self.growth.set_stream_loan(&mut stream.inbound.loan, 0);
+        }
         let unreleased = std::mem::take(&mut stream.inbound.unreleased);
         if stream.is_open {
             stream.inbound.discard();
@@ -239,6 +247,8 @@ impl State {
         } else {
             self.streams.all.remove(key);
         }
-        self.release_connection(unreleased);
+        if has_loan || unreleased > 0 {
+            self.release_connection(unreleased);
+        }
     }
 }

@@ -178,16 +178,17 @@ impl WorkerListener {
     }
 
     /// The downstream timeouts.
+    #[inline(always)]
     pub(crate) fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
-        match &self.active().config.protocol {
+        match &self.active.borrow().config.protocol {
             Protocol::Http(http) => http.clients.timeouts(defaults),
-            _ => ClientSettings::default().timeouts(defaults),
+            _ => default_timeouts(defaults),
         }
     }
 
     /// The limits of a request head.
     pub(crate) fn head_size(&self, defaults: &Defaults) -> HeadSize {
-        match &self.active().config.protocol {
+        match &self.active.borrow().config.protocol {
             Protocol::Http(http) => http.clients.head_size(defaults),
             _ => ClientSettings::default().head_size(defaults),
         }
@@ -195,7 +196,7 @@ impl WorkerListener {
 
     /// The PING keepalive settings for HTTP/2 clients, if enabled.
     pub(crate) fn keepalive(&self) -> Option<ConnectionKeepalive> {
-        match &self.active().config.protocol {
+        match &self.active.borrow().config.protocol {
             Protocol::Http(http) => http.clients.keepalive,
             _ => None,
         }
@@ -205,4 +206,9 @@ impl WorkerListener {
     pub(crate) fn is_draining(&self) -> bool {
         self.drain_started.get().is_some()
     }
+}
+
+#[cold]
+fn default_timeouts(defaults: &Defaults) -> ClientTimeouts {
+    ClientSettings::default().timeouts(defaults)
 }

@@ -22,7 +22,7 @@ impl ConnectionOption {
     /// What the client asks for in `request`.
     pub(crate) fn requested_by(request: &RequestHead) -> Self {
         match request.version {
-            Version::HTTP_10 if wants_keep_alive(&request.headers) => Self::KeepAliveHttp10,
+            Version::HTTP_10 if has_token(&request.headers, "keep-alive") => Self::KeepAliveHttp10,
             Version::HTTP_10 => Self::Close,
             _ if wants_close(&request.headers) => Self::Close,
             _ => Self::KeepAlive,
@@ -50,7 +50,7 @@ pub(crate) fn is_hop_by_hop(field: Field<'_>, named: &[&str]) -> bool {
 }
 
 /// The field names that `Connection` lists, without the usual options.
-#[inline]
+#[inline(always)]
 pub(crate) fn named_by_connection(headers: &HeaderList) -> Vec<&str> {
     let is_name =
         |it: &&str| !it.eq_ignore_ascii_case("close") && !it.eq_ignore_ascii_case("keep-alive");
@@ -67,7 +67,7 @@ pub(crate) fn connection_tokens(headers: &HeaderList) -> impl Iterator<Item = &s
 }
 
 /// Whether `Connection` has any value but the common `keep-alive`.
-#[inline]
+#[inline(always)]
 pub(crate) fn has_options(headers: &HeaderList) -> bool {
     headers
         .get_all(Token::Connection)
@@ -80,14 +80,14 @@ fn tokens(value: Value<'_>) -> impl Iterator<Item = &str> {
 }
 
 /// Whether the sender closes the connection after this message.
+#[inline(always)]
 pub(crate) fn wants_close(headers: &HeaderList) -> bool {
-    has_options(headers)
-        && connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("close"))
+    has_options(headers) && has_token(headers, "close")
 }
 
-/// Whether an HTTP/1.0 sender asks to keep the connection.
-fn wants_keep_alive(headers: &HeaderList) -> bool {
-    connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("keep-alive"))
+#[inline(never)]
+fn has_token(headers: &HeaderList, wanted: &str) -> bool {
+    connection_tokens(headers).any(|token| token.eq_ignore_ascii_case(wanted))
 }
 
 /// How long the sender keeps an idle connection open, by `Keep-Alive: timeout=SECONDS`.
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn connection_is_a_list_of_tokens() {
         let headers = map(&[("connection", "Keep-Alive, x-a"), ("connection", " CLOSE ")]);
-        assert!(wants_close(&headers) && wants_keep_alive(&headers));
+        assert!(wants_close(&headers) && has_token(&headers, "keep-alive"));
         assert_eq!(connection_tokens(&headers).count(), 3);
         assert!(!wants_close(&map(&[("connection", "closed")])));
     }

@@ -141,6 +141,7 @@ impl ClientSettings {
     }
 
     /// The effective timeouts.
+    #[inline]
     pub fn timeouts(&self, defaults: &Defaults) -> ClientTimeouts {
         ClientTimeouts {
             head: self.head_timeout.unwrap_or(defaults.head_timeout),
@@ -191,6 +192,7 @@ impl ClientSettings {
     }
 
     /// Which URLs this listener accepts.
+    #[inline]
     pub fn url_rules(&self, defaults: &Defaults) -> UrlRules {
         UrlRules {
             escaped_slashes: self.escaped_slashes(defaults),

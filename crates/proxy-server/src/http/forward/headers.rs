@@ -4,7 +4,7 @@
 //! a client cannot remove them by listing them in `Connection`.
 
 use http::Method;
-use http_head::Token;
+use http_head::{Token, TokenSet};
 use proxy_trace::Trace;
 
 use super::caller_headers::CallerHeaders;
@@ -12,7 +12,7 @@ use super::upgrade::UpgradeHandshake;
 use crate::http::request::forwarded::{X_FORWARDED_CLIENT_CERT, forwarded_for};
 use crate::http::request::target::Target;
 use crate::protocol::fields::FieldSink;
-use crate::protocol::hop_by_hop::{is_hop_by_hop, named_by_connection, wants_trailers};
+use crate::protocol::hop_by_hop::{HOP_BY_HOP, is_hop_by_hop, named_by_connection, wants_trailers};
 use crate::protocol::lookalikes::resembles_identity;
 use crate::protocol::message::{Framing, RequestHead};
 
@@ -21,6 +21,16 @@ const X_ORIGINAL_PATH: &str = "x-envoy-original-path";
 /// Asks an instance's node to keep a retried call off its shared HTTP/2 connections. Only the
 /// caller's node sets it, and it is never forwarded.
 pub(super) const X_SKEIN_ISOLATE: &str = "x-skein-isolate";
+
+/// The proxy writes these itself, if at all. An application must be able to trust `x-skein-caller`,
+/// whichever way a request reaches it.
+const NOT_FORWARDED: TokenSet = HOP_BY_HOP.with(&[
+    Token::Host,
+    Token::ContentLength,
+    Token::XRequestId,
+    Token::XSkeinIsolate,
+    Token::XSkeinCaller,
+]);
 
 /// A request head and everything that the proxy adds to it.
 #[derive(Debug)]
@@ -104,19 +114,19 @@ impl OutgoingHead<'_> {
             (self.caller.is_some() && resembles_identity(name))
                 || self.trace.is_some_and(|trace| trace.replaces(name))
         };
-        let may_replace = self.caller.is_some() || self.trace.is_some();
+        let omitted = NOT_FORWARDED
+            .with_if(!self.forwards_expect, Token::Expect)
+            .with_if(drops_websocket_key, Token::SecWebsocketKey)
+            .with_if(adds_peer, Token::XForwardedFor)
+            .with_if(self.original_target.is_some(), Token::XEnvoyOriginalPath);
+        let omits_others = self.caller.is_some() || self.trace.is_some() || !named.is_empty();
         out.forward(headers, |field| match field.token() {
-            _ if is_hop_by_hop(field, &named) => false,
-            Some(Token::Host | Token::ContentLength | Token::XRequestId | Token::XSkeinIsolate) => {
-                false
+            token if omitted.contains(token) => false,
+            Some(Token::XForwardedFor) if field.value().is_empty() => false,
+            _ => {
+                !omits_others
+                    || !(is_hop_by_hop(field, &named) || is_replaced(field.name().as_str()))
             }
-            // An application must be able to trust it, whichever way a request reaches it.
-            Some(Token::XSkeinCaller) => false,
-            Some(Token::Expect) => self.forwards_expect,
-            Some(Token::SecWebsocketKey) => !drops_websocket_key,
-            Some(Token::XForwardedFor) => !adds_peer && !field.value().is_empty(),
-            Some(Token::XEnvoyOriginalPath) => self.original_target.is_none(),
-            _ => !(may_replace && is_replaced(field.name().as_str())),
         });
         if let Some(caller) = self.caller {
             caller.add_to(out);

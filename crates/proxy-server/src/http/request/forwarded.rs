@@ -70,19 +70,22 @@ pub(crate) fn incoming_request_id(headers: &HeaderList) -> Option<&str> {
 
 /// Formats random `bits` as a UUID (RFC 9562, version 4).
 pub(crate) fn new_request_id(bits: u128) -> String {
-    let bits = bits & !(0xf << 76) & !(0x3 << 62) | 4 << 76 | 2 << 62;
-    let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
-    let mut digits = [[0; 2]; 16];
-    for (pair, byte) in digits.iter_mut().zip(bits.to_be_bytes()) {
-        *pair = [byte >> 4, byte & 15];
-    }
-    let (digits, mut id) = (digits.as_flattened_mut(), vec![b'-'; 36]);
-    digits.iter_mut().for_each(|it| *it = digit(*it));
-    id[..8].copy_from_slice(&digits[..8]);
-    id[9..13].copy_from_slice(&digits[8..12]);
-    id[14..18].copy_from_slice(&digits[12..16]);
-    id[19..23].copy_from_slice(&digits[16..20]);
-    id[24..].copy_from_slice(&digits[20..]);
+    const ONES: u64 = u64::MAX / 0xff;
+    // The low half of each byte becomes a hex digit. The order of random digits does not matter.
+    let digits = |bits: u128| {
+        let values = bits as u64 & (ONES * 15);
+        let is_letter = (values + ONES * 6) >> 4 & ONES;
+        (values + ONES * u64::from(b'0') + is_letter * u64::from(b'a' - b'0' - 10)).to_le_bytes()
+    };
+    let [second, third] = [digits(bits >> 4), digits(bits >> 64 & !0xc | 8)];
+    let mut id = vec![b'-'; 36];
+    id[..8].copy_from_slice(&digits(bits));
+    id[9..13].copy_from_slice(&second[..4]);
+    id[14..18].copy_from_slice(&second[4..]);
+    id[19..23].copy_from_slice(&third[..4]);
+    id[24..28].copy_from_slice(&third[4..]);
+    id[28..].copy_from_slice(&digits(bits >> 68));
+    id[14] = b'4';
     String::from_utf8(id).expect("hex digits are ASCII")
 }
 

@@ -38,9 +38,19 @@ pub(crate) fn identify_client(
     let certificate = ClientCertPolicy::new(&active.config, connection.certificate.is_some());
     headers.retain(|field| match field.token() {
         Some(Token::XForwardedClientCert) => certificate.trusts_received(),
-        _ => {
+        Some(
+            Token::XForwardedFor
+            | Token::XForwardedProto
+            | Token::XSkeinCaller
+            | Token::XEnvoyOriginalPath,
+        )
+        | None => {
             let name = field.name().as_str();
             !policy.removes(name, is_trusted) && !resembles_identity(name)
+        }
+        Some(other) => {
+            debug_assert!(!policy.removes(other.as_str(), false));
+            true
         }
     });
     // The upstream does not get these fields, so neither routes nor filters may rely on them.

@@ -65,6 +65,9 @@ impl ResponseReader for WatchedReader<'_> {
         method: &Method,
         head: &mut ResponseHead,
     ) -> Result<Framing, ResponseError> {
+        if self.request.upstream.cluster.service.is_none() {
+            return self.reader.read_head(method, head).await;
+        }
         let fallback = || fallback(self.request, self.endpoint, self.retries_reset);
         tokio::select! {
             biased;
