@@ -9,8 +9,6 @@ use crate::value::Value;
 pub(crate) const SENSITIVE: u8 = 1;
 /// It was not received.
 pub(crate) const ADDED: u8 = 2;
-/// It was received, and is no longer part of the message.
-pub(crate) const REMOVED: u8 = 4;
 
 /// A line that consists of a lower-case name, a colon, a space, a value, and CR LF.
 #[derive(Debug, Clone, Copy)]
@@ -68,11 +66,10 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// Whether it is in the message, and has the same name as `other`.
+    /// Whether it has the same name as `other`.
     #[inline]
     pub(crate) fn repeats(self, other: Self) -> bool {
         self.token() == other.token()
-            && !self.entry.has(REMOVED)
             && (self.token().is_some() || self.name().bytes == other.name().bytes)
     }
 }

@@ -5,9 +5,10 @@ mod convert;
 mod edit;
 mod parse;
 
+use std::collections::BTreeSet;
 use std::{mem, slice};
 
-use crate::field::{ADDED, Entry, Field, REMOVED};
+use crate::field::{ADDED, Entry, Field};
 use crate::name::{Key, Name, NameClass};
 use crate::token::{Token, TokenSet, bit};
 use crate::value::Value;
@@ -27,7 +28,13 @@ pub struct HeaderList {
     buffer: Vec<u8>,
     entries: Vec<Entry>,
     names: Names,
+    /// Set at the first removal.
+    original: Option<Box<Original>>,
 }
+
+/// The entries before any was removed. It is boxed to keep the list small.
+#[derive(Clone)]
+struct Original(Vec<Entry>);
 
 /// A bit for each token.
 #[derive(Clone, Copy, Default)]
@@ -55,13 +62,13 @@ impl HeaderList {
     /// The number of fields.
     #[inline]
     pub fn len(&self) -> usize {
-        self.fields().count()
+        self.entries.len()
     }
 
     /// Whether there are none.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.fields().next().is_none()
+        self.entries.is_empty()
     }
 
     /// Whether there are more than `fields`, or they take more than `bytes` if each counts for its
@@ -69,8 +76,8 @@ impl HeaderList {
     #[inline]
     pub fn exceeds(&self, fields: usize, bytes: usize, overhead: usize) -> bool {
         let size = |field: Field<'_>| field.entry.line().len() - ": \r\n".len() + overhead;
-        // The buffer and the entries are upper bounds.
-        (self.entries.len() > fields && self.len() > fields)
+        // The buffer is an upper bound.
+        self.len() > fields
             || (self.buffer.len() + self.entries.len() * overhead > bytes
                 && self.fields().map(size).sum::<usize>() > bytes)
     }
@@ -128,13 +135,13 @@ impl HeaderList {
     /// Each field.
     #[inline]
     pub fn fields(&self) -> impl Iterator<Item = Field<'_>> + Clone {
-        let entries = self.entries.iter().filter(|entry| !entry.has(REMOVED));
-        entries.map(|entry| self.field(entry))
+        self.entries.iter().map(|entry| self.field(entry))
     }
 
     /// Each field as it was received, whatever has been edited since.
     pub fn received(&self) -> impl Iterator<Item = Field<'_>> {
-        let entries = self.entries.iter().filter(|entry| !entry.has(ADDED));
+        let all = self.original.as_ref().map_or(&self.entries, |it| &it.0);
+        let entries = all.iter().filter(|entry| !entry.has(ADDED));
         entries.map(|entry| self.field(entry))
     }
 
@@ -147,12 +154,13 @@ impl HeaderList {
         }
     }
 
-    /// Each name once. It takes quadratic time, so it suits only heads whose fields are limited.
+    /// Each name once.
     pub fn distinct_names(&self) -> impl Iterator<Item = Name<'_>> {
-        let fields = self.fields().enumerate();
-        let firsts =
-            fields.filter(|(at, field)| !self.fields().take(*at).any(|it| it.repeats(*field)));
-        firsts.map(|(_, field)| field.name())
+        let mut seen = BTreeSet::new();
+        let names = self.fields().map(Field::name);
+        names.filter(move |name| {
+            self.names.repeated & bit(name.token) == 0 || seen.insert(name.bytes)
+        })
     }
 
     /// Appends the HTTP/1.1 lines of the fields that are wanted. Adjacent ones take one copy.
@@ -164,7 +172,7 @@ impl HeaderList {
     ) {
         let mut run = 0..0;
         for entry in &self.entries {
-            if entry.has(REMOVED) || !is_wanted(self.field(entry)) {
+            if !is_wanted(self.field(entry)) {
                 continue;
             }
             let line = entry.line();
@@ -192,18 +200,13 @@ impl HeaderList {
         match name.token() {
             None => self.search(name.name_bytes()),
             token if self.names.present & bit(token) == 0 => None,
-            token => self
-                .entries
-                .iter()
-                .position(|it| it.token == token && !it.has(REMOVED)),
+            token => self.entries.iter().position(|it| it.token == token),
         }
     }
 
     fn search(&self, name: &[u8]) -> Option<usize> {
         self.entries.iter().position(|entry| {
-            usize::from(entry.name_len) == name.len()
-                && !entry.has(REMOVED)
-                && self.field(entry).name() == name
+            usize::from(entry.name_len) == name.len() && self.field(entry).name() == name
         })
     }
 }
@@ -220,9 +223,7 @@ impl<'a> Iterator for Iter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let field = self
-            .list
-            .field(self.rest.find(|entry| !entry.has(REMOVED))?);
+        let field = self.list.field(self.rest.next()?);
         Some((field.name(), field.value()))
     }
 }

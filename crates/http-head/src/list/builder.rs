@@ -1,6 +1,6 @@
 //! Fills a list with the fields that HPACK or QPACK has decoded and validated.
 
-use super::HeaderList;
+use super::{HeaderList, Names};
 use crate::field::SENSITIVE;
 use crate::name::NameClass;
 
@@ -15,7 +15,8 @@ impl Default for ListBuilder {
         Self(HeaderList {
             buffer: Vec::with_capacity(1024),
             entries: Vec::with_capacity(21),
-            ..HeaderList::new()
+            names: Names::default(),
+            original: None,
         })
     }
 }

@@ -1,11 +1,11 @@
-//! Edits. They add lines and mark entries, so the received fields stay readable.
+//! Edits. They only add to the buffer, so the received fields stay readable.
 
 use std::ops::Range;
 
 use http::HeaderName;
 
-use super::{HeaderList, Names, UNUSUAL};
-use crate::field::{ADDED, Entry, Field, REMOVED, SENSITIVE};
+use super::{HeaderList, Names, Original, UNUSUAL};
+use crate::field::{ADDED, Entry, Field, SENSITIVE};
 use crate::name::{Key, NameClass, ValidName};
 use crate::token::bit;
 use crate::value::{ValidValue, Value};
@@ -41,15 +41,12 @@ impl HeaderList {
     /// Removes the fields that are not wanted.
     #[inline]
     pub fn retain(&mut self, mut is_wanted: impl FnMut(Field<'_>) -> bool) {
-        let (buffer, mut has_removed) = (&self.buffer[..], false);
-        for entry in &mut self.entries {
-            if !entry.has(REMOVED) && !is_wanted(Field { buffer, entry }) {
-                entry.flags |= REMOVED;
-                has_removed = true;
-            }
-        }
-        if has_removed {
-            self.finish_removal();
+        if let Some(first) = self
+            .entries
+            .iter()
+            .position(|entry| !is_wanted(self.field(entry)))
+        {
+            self.remove_unwanted(first, &mut is_wanted);
         }
     }
 
@@ -59,17 +56,24 @@ impl HeaderList {
         self.buffer.clear();
         self.entries.clear();
         self.names = Names::default();
+        self.original = None;
     }
 
     /// Removes the field at this position, and the later ones of its name.
     fn remove_from(&mut self, at: usize) {
         let entry = &{ self.entries[at] };
-        self.retain(|field| !field.repeats(Field { entry, ..field }));
+        self.remove_unwanted(at, &mut |field| !field.repeats(Field { entry, ..field }));
     }
 
-    fn finish_removal(&mut self) {
+    /// Removes the field at `first`, and the later ones that are not wanted.
+    fn remove_unwanted(&mut self, first: usize, is_wanted: &mut dyn FnMut(Field<'_>) -> bool) {
+        self.original
+            .get_or_insert_with(|| Box::new(Original(self.entries.clone())));
+        self.entries.remove(first);
+        let buffer = &self.buffer[..];
         self.entries
-            .retain(|entry| !(entry.has(ADDED) && entry.has(REMOVED)));
+            .extract_if(first.., |entry| !is_wanted(Field { buffer, entry }))
+            .for_each(drop);
         self.names.present = self.fields().fold(self.names.present & UNUSUAL, |all, it| {
             all | bit(it.token())
         });
