@@ -19,7 +19,7 @@ use rand::RngExt as _;
 use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
 
-use self::copy::{CopyError, copy, copy_from_client, discard};
+use self::copy::{copy, copy_from_client, discard};
 use self::link::{Dialer, Link};
 use crate::cluster::{ConnectionScope, Endpoint, Upstream};
 use crate::context::{ActiveListener, ConnectionPermit, Worker, WorkerListener};
@@ -28,7 +28,7 @@ use crate::downstream::passthrough::{UNRECOGNIZED_NAME, route};
 use crate::downstream::report::Opening;
 use crate::downstream::sample;
 use crate::net::byte_stream::{ByteSink, ByteSource};
-use crate::net::io::{Reader, Stream, Writer, reset};
+use crate::net::io::{CopyError, Reader, Stream, Writer, reset};
 use crate::net::proxy_protocol::AddressPair;
 use crate::net::timer::{Progress, Timer, earlier};
 use crate::sample::shape::Shape;

@@ -26,6 +26,7 @@ pub(crate) use self::tls::{Alpn, HandshakeError};
 pub(crate) use batch::run_batches;
 pub(crate) use reader::Reader;
 pub(crate) use socket::ReadSize;
+pub(crate) use splice::CopyError;
 pub(crate) use stream::Stream;
 pub(crate) use unix::connect_unix;
 pub(crate) use writer::Writer;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::net::byte_stream::{ByteSink, ByteSource};
+use crate::net::io::CopyError;
 use crate::net::timer::Progress;
 
 /// Smaller messages are cheaper to copy than to splice.
@@ -32,12 +33,6 @@ pub(super) async fn discard(from: &mut impl ByteSource) -> bool {
     timeout(DISCARD_TIMEOUT, discarding).await == Ok(true)
 }
 
-/// The side on which a [`copy`] failed.
-pub(super) enum CopyError {
-    Read(ErrorKind),
-    Write(ErrorKind),
-}
-
 /// Copies one direction until it ends, then shuts down the writer.
 pub(super) async fn copy(
     from: &mut impl ByteSource,
@@ -45,10 +40,9 @@ pub(super) async fn copy(
     progress: &Progress,
     on_copied: impl Fn(u64),
 ) -> Result<(), CopyError> {
-    let read_error = |error: io::Error| CopyError::Read(error.kind());
     let write_error = |error: io::Error| CopyError::Write(error.kind());
     loop {
-        let data = from.peek().await.map_err(read_error)?;
+        let data = from.peek().await.map_err(CopyError::read)?;
         let mut count = data.len();
         if count == 0 {
             return to.half_close().await.map_err(write_error);
@@ -61,7 +55,7 @@ pub(super) async fn copy(
         while count >= SPLICE_BYTES_MIN
             && let Some((reader, writer)) = from.reader().zip(to.writer())
         {
-            count = reader.splice(writer).await.map_err(read_error)?;
+            count = reader.splice(writer).await?;
             progress.mark();
             on_copied(count as u64);
         }

@@ -182,3 +182,23 @@ async fn what_a_stalled_receiver_leaves_of_a_splice_reaches_no_other_connection(
     }
     futures_util::future::join_all(stalled).await;
 }
+
+#[tokio::test]
+async fn a_splice_reports_the_reset_of_its_receiver() {
+    let ((mut sender, mut reader, _writer), (receiver, _, writer)) =
+        (connection().await, connection().await);
+    let (receiver_in, receiver_out) = Stream::from(receiver).split();
+    reset(receiver_in, receiver_out);
+    poll_fn(|cx| writer.socket.tcp().poll_read_ready(cx))
+        .await
+        .unwrap();
+    sender.write_all(b"data").await.unwrap();
+    let spliced = reader.splice(&writer).await;
+    assert!(
+        matches!(
+            spliced,
+            Err(CopyError::Write(std::io::ErrorKind::ConnectionReset))
+        ),
+        "{spliced:?}"
+    );
+}
