@@ -44,6 +44,8 @@ impl Pace {
 pub(crate) struct RequestPacer {
     /// How many more requests may start before the next poll. Zero while any are queued.
     credits: Cell<usize>,
+    /// How many may start in the current batch, whatever is queued.
+    turn_credits: Cell<usize>,
     queue: RefCell<VecDeque<Waiter>>,
     enqueued: Notify,
     /// How many of the queued requests are HTTP/1.
@@ -57,19 +59,20 @@ struct Waiter {
 }
 
 impl RequestPacer {
-    /// Waits until an HTTP/1 request may start. Requests are admitted in arrival order.
+    /// Waits until an HTTP/1 request may start. Those that wait keep their order.
     pub(crate) async fn admit(&self) {
-        if let Some(credits) = self.credits.get().checked_sub(1) {
-            return self.credits.set(credits);
+        if let Some(credits) = [&self.turn_credits, &self.credits]
+            .into_iter()
+            .find(|it| it.get() > 0)
+        {
+            return credits.update(|count| count - 1);
         }
         let _ = self.enqueue(true).await;
     }
 
-    /// Lets the `tasks` of a batch start at once, unless others wait. Its size is limited already.
+    /// Lets the `tasks` of a batch start at once. Its size is limited already.
     pub(crate) fn admit_turn(&self, tasks: usize) {
-        if self.queue.borrow().is_empty() {
-            self.credits.update(|credits| credits.max(tasks));
-        }
+        self.turn_credits.set(tasks);
     }
 
     /// Queues an HTTP/2 stream if HTTP/1 requests are waiting, so that it does not overtake them.

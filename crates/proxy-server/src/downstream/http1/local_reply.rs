@@ -59,11 +59,7 @@ impl Http1Connection {
         let counters = active.counters(self.info.listener.worker);
         counters.requests.increment();
         let mut record = RequestRecord::new(Instant::now());
-        // A complete head has been taken out of the buffer.
-        let details = match self.head.raw.is_empty() {
-            true => wrong_protocol(&self.reader.buffer),
-            false => wrong_protocol(&self.head.raw),
-        };
+        let details = wrong_protocol(&self.reader.buffer);
         self.head = RequestHead::default();
         let mut reply = pipeline::reject(reason, &self.info.worker, &self.head, &mut record);
         if let Some(details) = details {

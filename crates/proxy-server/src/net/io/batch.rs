@@ -137,9 +137,9 @@ pub(crate) async fn run_batches(on_turn: impl Fn(usize)) {
             batches.collects_writes = count > 1;
             batches.idle_task = is_idle.then(|| cx.waker().clone());
         });
+        on_turn(count);
         if !is_idle {
             turn = Some(Turn::start());
-            on_turn(count);
             // This puts the task behind those that it has woken.
             cx.waker().wake_by_ref();
         }

@@ -143,8 +143,9 @@ pub(crate) struct Http1BodyWriter<'a> {
     kind: MessageKind,
     /// Whether finishing the body shuts down the write half of the connection.
     half_closes: bool,
-    /// The end of the body may join a batch of writes, because the task settles the writer afterwards.
-    pub(crate) hands_over: bool,
+    /// What the connection had written before this message, if that may join a batch of writes. Only a
+    /// message that takes one write does, so that a slow peer stays under the timeouts of its route.
+    hands_over_at: Option<u64>,
 }
 
 impl<'a> Http1BodyWriter<'a> {
@@ -156,8 +157,13 @@ impl<'a> Http1BodyWriter<'a> {
             accepts_trailers: true,
             kind: MessageKind::Request,
             half_closes: false,
-            hands_over: false,
+            hands_over_at: None,
         }
+    }
+
+    /// The caller must then use [`BodySink::poll_finished`].
+    pub(crate) fn allow_hand_over(&mut self) {
+        self.hands_over_at = Some(self.writer.written());
     }
 }
 
@@ -202,7 +208,7 @@ impl BodySink for Http1BodyWriter<'_> {
                 self.kind,
             );
         }
-        if self.hands_over {
+        if self.hands_over_at == Some(self.writer.written()) {
             return poll_fn(|cx| self.writer.poll_hand_over(cx)).await;
         }
         self.writer.flush().await?;
@@ -218,7 +224,7 @@ impl BodySink for Http1BodyWriter<'_> {
 
     fn upgrade(&mut self) {
         self.framing = Framing::UntilClose;
-        (self.half_closes, self.hands_over) = (true, false);
+        (self.half_closes, self.hands_over_at) = (true, None);
     }
 
     fn poll_closed(&mut self, _: &mut Context<'_>) -> Poll<()> {
@@ -262,12 +268,13 @@ impl ResponseWriter for Writer {
             write_response(out, &request.method, head, options);
         });
         Http1BodyWriter {
+            // The connection settles its writer after each request.
+            hands_over_at: Some(self.written()),
             writer: self,
             framing,
             accepts_trailers: framing == Framing::Chunked && wants_trailers(&request.headers),
             kind: MessageKind::Response,
             half_closes: false,
-            hands_over: true,
         }
     }
 

@@ -48,7 +48,10 @@ pub(super) async fn over_http1<W: ResponseWriter, B: RequestBody>(
     let reader = &mut connection.reader;
     let mut reader = Http1ResponseReader { reader, options };
     let mut writer = Http1BodyWriter::new(&mut connection.writer, context.framing);
-    writer.hands_over = true;
+    // A new connection may hold a response already, which would end the exchange before the write.
+    if connection.reused {
+        writer.allow_hand_over();
+    }
     let mut end = {
         let uploading = pin!(upload.run(&mut writer));
         exchange.run(&mut reader, uploading).await
