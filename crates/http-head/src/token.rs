@@ -1,7 +1,5 @@
 //! The names that the proxy acts on, or that most messages have.
 
-use std::array;
-
 macro_rules! tokens {
     ($($token:ident = $name:literal,)*) => {
         /// A well-known field name.
@@ -108,7 +106,7 @@ impl Token {
     }
 }
 
-/// No token's name is longer. A name is compared as a block of this size, without a loop.
+/// No token's name is longer. A name is compared a word at a time.
 pub(crate) const BLOCK_BYTES: usize = 32;
 
 type Block = [u8; BLOCK_BYTES];
@@ -148,19 +146,27 @@ static BY_HASH: [Option<Token>; 256] = {
     tokens
 };
 
-/// The token of the first `len` bytes, in any case. If there is one, they are made lower case. They
+/// The token of the first `len` bytes, in any case. Those that match are made lower case. They
 /// must have no control character except tabs, because setting the case bit would disguise it.
 #[inline(always)]
 pub(crate) fn recognize(block: &mut Block, len: usize) -> Option<Token> {
     static MASKS: [Block; 2] = [[0xff; _], [0; _]];
     let token = BY_HASH[(2..=BLOCK_BYTES).contains(&len).then(|| hash(block, len))?]?;
     let mask: &Block = MASKS.as_flattened()[BLOCK_BYTES - len..].first_chunk()?;
-    let lowered: Block = array::from_fn(|at| block[at] | (mask[at] & 0x20));
-    let name: Block = array::from_fn(|at| lowered[at] & mask[at]);
-    (name == BLOCKS[token as usize]).then(|| {
-        *block = lowered;
-        token
-    })
+    let word = |block: &Block, at: usize| u64::from_ne_bytes(block.as_chunks().0[at]);
+    let name = &BLOCKS[token as usize];
+    for at in 0..BLOCK_BYTES / 8 {
+        let (found, mask) = (word(block, at), word(mask, at));
+        // Every byte of a token's name has the case bit.
+        if (found | u64::from_ne_bytes([0x20; 8])) & mask != word(name, at) {
+            return None;
+        }
+        block.as_chunks_mut().0[at] = (found | word(name, at)).to_ne_bytes();
+        if len <= at * 8 + 8 {
+            break;
+        }
+    }
+    Some(token)
 }
 
 /// A set of tokens, in one word.

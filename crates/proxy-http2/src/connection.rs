@@ -20,11 +20,9 @@ pub struct Connection<S: Sharing = OneThread>(S);
 
 /// A stream that a client has opened.
 #[derive(Debug)]
-// Nearly every value is a request, and it is moved once.
-#[allow(clippy::large_enum_variant)]
 pub enum Incoming<S: Sharing = OneThread> {
     /// A request. The client may have reset its stream already.
-    Request(Request, Stream<S>),
+    Request(Box<Request>, Stream<S>),
     /// The request head was malformed, and its stream has been reset.
     Malformed,
 }

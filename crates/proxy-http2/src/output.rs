@@ -78,6 +78,7 @@ impl Output {
         self.bytes.extend_from_slice(frame::PREFACE);
     }
 
+    #[inline(always)]
     pub(crate) fn frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let header = frame::header(kind, flags, stream, payload.len());
         self.bytes.extend_from_slice(&header);

@@ -165,6 +165,7 @@ impl Section {
     }
 
     /// `None` if it is malformed.
+    #[inline(always)]
     pub fn into_request(self) -> Option<Request> {
         if self.malformed.is_some() || self.status.is_some() {
             return None;
@@ -184,7 +185,10 @@ impl Section {
             Some(path) => self.has_scheme && (path.starts_with('/') || *path == "*"),
             None => false,
         };
-        has_valid_target.then(|| Request {
+        if !has_valid_target {
+            return None;
+        }
+        Some(Request {
             method,
             has_authority: self.has_authority,
             path: self.path.unwrap_or_default(),
@@ -200,6 +204,7 @@ impl Section {
         })
     }
 
+    #[inline(always)]
     pub(crate) fn into_response(self) -> Result<Response, StreamError> {
         if self.is_truncated {
             return Err(StreamError::HeadTooLarge);

@@ -67,7 +67,7 @@ pub struct State {
     pub(crate) ping: Ping,
     pub(crate) streams: Streams,
     /// New requests with the keys of their streams; `None` for a malformed one.
-    pub(crate) incoming: VecDeque<Option<(Request, usize)>>,
+    pub(crate) incoming: VecDeque<Option<(Box<Request>, usize)>>,
     pub(crate) output: Output,
     /// The id of the last stream that the client has opened.
     last_opened: u32,

@@ -28,6 +28,7 @@ impl<S: Sharing> Stream<S> {
     }
 
     /// The next response head, interim or final. Call it only until the final one.
+    #[inline(always)]
     pub fn poll_response(&self, cx: &Context<'_>) -> Poll<Result<Response, StreamError>> {
         let stream = &mut self.shared.state().streams[self.key];
         match (stream.inbound.take_response(), stream.error) {
@@ -61,8 +62,7 @@ impl<S: Sharing> Stream<S> {
     pub fn take_trailers(&self) -> Option<HeaderList> {
         self.shared.state().streams[self.key]
             .inbound
-            .trailers
-            .take()
+            .take_trailers()
     }
 
     /// Whether the peer's head ended the stream. Unlike [`Self::is_end_stream`], this does not depend

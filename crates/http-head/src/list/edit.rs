@@ -12,13 +12,13 @@ use crate::value::{ValidValue, Value};
 
 impl HeaderList {
     /// Adds a field at the end.
-    #[inline]
+    #[inline(always)]
     pub fn append(&mut self, name: impl ValidName, value: impl ValidValue) {
         self.append_line(name.name_bytes(), NameClass::of(&name), value.as_value());
     }
 
     /// Replaces all fields of this name with one, in the place of the first.
-    #[inline]
+    #[inline(always)]
     pub fn insert(&mut self, name: impl ValidName, value: impl ValidValue) {
         let first = self.position(&name);
         if let Some(at) = first {

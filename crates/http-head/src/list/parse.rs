@@ -49,7 +49,7 @@ impl HeaderList {
     }
 
     /// Adds an entry with only the offsets for each line, and checks it for control characters.
-    #[inline(always)]
+    #[inline(never)]
     fn find_lines(
         &mut self,
         input: &[u8],

@@ -91,6 +91,7 @@ impl Encoder {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn start_block<'a>(&'a mut self, out: &'a mut Vec<u8>) -> FieldWriter<'a> {
         // RFC 7541, 4.2.
         if let Some(lowest) = self.lowest_capacity.take() {
@@ -196,7 +197,7 @@ impl<'a> FieldWriter<'a> {
     }
 
     /// Adds a field. The name must be in lower case, and the field allowed in HTTP/2.
-    #[inline]
+    #[inline(always)]
     pub fn add(&mut self, name: impl Key, value: &[u8]) {
         let token = name.token();
         self.encode(token, name.name_bytes(), value, SECRETS.contains(token));

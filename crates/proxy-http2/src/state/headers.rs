@@ -142,7 +142,7 @@ impl State {
             return self.stream_error(id, Reason::PROTOCOL_ERROR, error);
         }
         if self.discards_trailers {
-            inbound.trailers = None;
+            inbound.take_trailers();
         }
         self.close_if_done(key);
         Ok(())
@@ -168,7 +168,7 @@ impl State {
         if is_full || self.phase >= Phase::Draining {
             return self.stream_error(id, Reason::REFUSED_STREAM, StreamError::Closed);
         }
-        let request = section.into_request().filter(|request| {
+        let request = section.into_request().map(Box::new).filter(|request| {
             let declares_body = request.content_length.is_some_and(|length| length > 0);
             !(start.end_stream && declares_body)
         });

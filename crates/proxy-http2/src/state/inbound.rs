@@ -45,14 +45,20 @@ pub(crate) struct Inbound {
     pub(super) meter: Option<Box<Meter>>,
     /// Received data that the meter has not counted yet.
     pub(super) unmeasured: usize,
+    response: Option<Response>,
+    piece: Vec<u8>,
+    rare: Option<Box<RareParts>>,
+    pub(crate) wakeup: Wakeup,
+}
+
+/// What few streams receive. It is boxed, because a stream is moved when it opens and closes.
+#[derive(Debug, Default)]
+struct RareParts {
     interim: VecDeque<Response>,
     interim_bytes: usize,
-    response: Option<Response>,
     /// Full pieces, oldest first. `piece` follows them.
     pieces: VecDeque<Vec<u8>>,
-    piece: Vec<u8>,
-    pub(crate) trailers: Option<HeaderList>,
-    pub(crate) wakeup: Wakeup,
+    trailers: Option<HeaderList>,
 }
 
 impl Inbound {
@@ -65,12 +71,9 @@ impl Inbound {
             loan: 0,
             meter: None,
             unmeasured: 0,
-            interim: VecDeque::new(),
-            interim_bytes: 0,
             response: None,
-            pieces: VecDeque::new(),
             piece: Vec::new(),
-            trailers: None,
+            rare: None,
             wakeup: Wakeup::default(),
         }
     }
@@ -89,16 +92,29 @@ impl Inbound {
     }
 
     /// Whether the stream has ended, and all its data and trailers have been taken.
+    #[inline]
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.is_ended() && self.piece.is_empty() && self.trailers.is_none()
+        self.is_ended()
+            && self.piece.is_empty()
+            && self.rare.as_ref().is_none_or(|it| it.trailers.is_none())
     }
 
+    #[inline]
     pub(crate) fn take_response(&mut self) -> Option<Response> {
-        self.interim.pop_front().or_else(|| self.response.take())
+        self.rare
+            .as_mut()
+            .and_then(|it| it.interim.pop_front())
+            .or_else(|| self.response.take())
     }
 
+    #[inline]
+    pub(crate) fn take_trailers(&mut self) -> Option<HeaderList> {
+        self.rare.as_mut()?.trailers.take()
+    }
+
+    #[inline]
     pub(crate) fn take_data(&mut self) -> Option<Bytes> {
-        let piece = self.pieces.pop_front();
+        let piece = self.rare.as_mut().and_then(|it| it.pieces.pop_front());
         let piece = piece.unwrap_or_else(|| mem::take(&mut self.piece));
         (!piece.is_empty()).then(|| piece.into())
     }
@@ -117,7 +133,7 @@ impl Inbound {
             }
             let trailers = section.into_trailers(trailer_bytes_max)?;
             self.end()?;
-            self.trailers = Some(trailers);
+            self.rare.get_or_insert_default().trailers = Some(trailers);
             return Ok(());
         };
         let size = section.size;
@@ -128,11 +144,12 @@ impl Inbound {
                     "an interim response ends the stream",
                 ));
             }
-            self.interim_bytes = self.interim_bytes.saturating_add(size);
-            if self.interim_bytes <= INTERIM_BYTES_MAX {
+            let rare = self.rare.get_or_insert_default();
+            rare.interim_bytes = rare.interim_bytes.saturating_add(size);
+            if rare.interim_bytes <= INTERIM_BYTES_MAX {
                 // A copy has no spare capacity.
                 let headers = response.headers.clone();
-                self.interim.push_back(Response {
+                rare.interim.push_back(Response {
                     headers,
                     ..response
                 });
@@ -162,7 +179,10 @@ impl Inbound {
         }
         if self.piece.len() + data.len() > PIECE_BYTES {
             self.piece.shrink_to_fit();
-            self.pieces.push_back(mem::take(&mut self.piece));
+            self.rare
+                .get_or_insert_default()
+                .pieces
+                .push_back(mem::take(&mut self.piece));
         }
         self.piece.extend_from_slice(data);
         self.wakeup.wake();
@@ -179,7 +199,7 @@ impl Inbound {
 
     /// Frees data that no reader will take.
     pub(super) fn discard(&mut self) {
-        self.pieces.clear();
+        self.rare = None;
         self.piece = Vec::new();
     }
 }

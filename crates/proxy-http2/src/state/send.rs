@@ -126,7 +126,7 @@ impl State {
     pub(crate) fn shrink(&mut self) {
         self.output.shrink();
         self.streams.shrink();
-        self.incoming.shrink_to(4);
+        self.incoming.shrink_to(32);
     }
 
     /// The body data that the streams hold: unread, or waiting for its turn in the output.

@@ -33,6 +33,7 @@ pub(crate) struct StreamState {
 
 impl StreamState {
     /// See [`crate::Stream::poll_data`].
+    #[inline]
     pub(crate) fn next_data(&mut self) -> Poll<Result<Option<Bytes>, StreamError>> {
         match (self.inbound.take_data(), self.error) {
             (Some(data), _) => Poll::Ready(Ok(Some(data))),
@@ -84,6 +85,7 @@ impl Streams {
         }
     }
 
+    #[inline]
     fn position(&self, id: u32) -> Option<usize> {
         // Ids rise by two, and streams mostly close in their order.
         let guess = (id.checked_sub(self.open.front()?.0)? / 2) as usize;

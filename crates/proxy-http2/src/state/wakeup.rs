@@ -24,6 +24,7 @@ impl Wakeup {
     }
 
     /// Wakes the task, if it is waiting.
+    #[inline]
     pub fn wake(&mut self) {
         if std::mem::take(&mut self.is_waiting)
             && let Some(waker) = &self.waker

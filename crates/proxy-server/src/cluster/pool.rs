@@ -80,6 +80,7 @@ struct Idle {
 
 impl Idle {
     /// Whether it can take another request under `idle_timeout`.
+    #[inline(always)]
     fn is_usable(&self, now: Instant, idle_timeout: Duration) -> bool {
         let connection = &self.connection;
         let idle_timeout = match connection.proxied_client {
@@ -338,6 +339,7 @@ impl Endpoint {
     }
 
     /// The most recently used idle connection for `key` that is still usable.
+    #[inline(always)]
     pub(super) fn take(&self, key: PoolKey<'_>, idle_limit: Duration) -> Option<Box<Connection>> {
         let mut idle = self.idle.borrow_mut();
         loop {

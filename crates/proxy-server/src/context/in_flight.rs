@@ -51,6 +51,7 @@ impl Entry<'_> {
     }
 
     /// Registers the request's waker.
+    #[inline(always)]
     pub(crate) fn register(&mut self, waker: &Waker) {
         let mut requests = self.requests.wakers.borrow_mut();
         match self.key {

@@ -320,7 +320,7 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
 /// The future that serves a stream.
 pub(super) fn start_stream(
     client: Rc<Http2Connection>,
-    request: Request,
+    request: Box<Request>,
     stream: AnyStream,
 ) -> Pin<Box<impl Future<Output = StreamOutcome>>> {
     client.state.has_served.set(true);
@@ -350,7 +350,7 @@ fn poll_connection<S>(
     client: &Http2Connection,
     transport: &mut Transport,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Request, proxy_http2::Stream) -> Pin<Box<S>>,
+    start: impl Fn(Box<Request>, proxy_http2::Stream) -> Pin<Box<S>>,
     stats: &mut StreamStats,
 ) -> Poll<CloseReason>
 where
@@ -393,7 +393,7 @@ fn accept<S: Future>(
     client: &Http2Connection,
     connection: &Connection,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Request, proxy_http2::Stream) -> Pin<Box<S>>,
+    start: impl Fn(Box<Request>, proxy_http2::Stream) -> Pin<Box<S>>,
 ) -> bool {
     for _ in 0..ACCEPT_BATCH {
         match connection.accept() {

@@ -169,6 +169,7 @@ fn parse_target<'a>(request: &IncomingRequest<'a, '_>) -> Result<Target<'a>, Hea
     match request.head.method {
         Method::CONNECT => Ok(Target {
             host: SERVICE_DOMAIN,
+            split_host: None,
             path: RequestPath::from_normalized("/".into()),
             query: "",
         }),

@@ -147,6 +147,7 @@ async fn reject_unrouted(
 }
 
 /// Why the request must not be routed on its connection.
+#[inline(always)]
 fn refusal(request: &IncomingRequest<'_, '_>, target: &Target<'_>) -> Option<ReplyReason> {
     let (connection, config) = (request.connection, &request.routing.config);
     if connection.local.is_some() {
@@ -279,6 +280,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
 }
 
 /// Directs the request to `cluster`, and adds that cluster's header edits.
+#[inline(always)]
 fn use_cluster(
     cluster: &Arc<Cluster>,
     context: &mut RequestContext<'_>,

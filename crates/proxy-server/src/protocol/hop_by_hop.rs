@@ -20,6 +20,7 @@ pub(crate) enum ConnectionOption {
 
 impl ConnectionOption {
     /// What the client asks for in `request`.
+    #[inline(always)]
     pub(crate) fn requested_by(request: &RequestHead) -> Self {
         match request.version {
             Version::HTTP_10 if has_token(&request.headers, "keep-alive") => Self::KeepAliveHttp10,
@@ -107,6 +108,7 @@ pub(crate) fn keep_alive_timeout(headers: &HeaderList) -> Option<Duration> {
 }
 
 /// Whether a client sent `TE: trailers`. Otherwise trailers are dropped (RFC 9110, 6.5.1).
+#[inline(always)]
 pub(crate) fn wants_trailers(headers: &HeaderList) -> bool {
     let mut values = headers.get_all(Token::Te);
     values.any(|value| accepts_trailers(value.as_bytes()))

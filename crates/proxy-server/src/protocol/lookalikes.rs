@@ -15,7 +15,7 @@ pub(crate) fn resembles_identity(name: &str) -> bool {
 }
 
 /// Removes the fields that imitate a protected name.
-#[inline]
+#[inline(always)]
 pub(crate) fn remove_lookalikes(headers: &mut HeaderList, is_protected: impl Fn(&str) -> bool) {
     if headers.may_have_unusual_names() {
         headers

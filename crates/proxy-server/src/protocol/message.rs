@@ -200,6 +200,7 @@ pub(crate) enum BodyError {
 
 /// Rejects a request target whose path is too long, or that is not a URI. Whether it may contain
 /// raw UTF-8 depends on the listener, and is checked during routing.
+#[inline(always)]
 pub(crate) fn check_target(target: &str) -> Result<(), HeadError> {
     let path = || split_query(target).0;
     if target.len() > PATH_BYTES_MAX && path().len() > PATH_BYTES_MAX {

@@ -48,7 +48,10 @@ pub(crate) fn latency_bucket(duration: Duration) -> usize {
 }
 
 fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+    duration
+        .as_secs()
+        .saturating_mul(1_000_000)
+        .saturating_add(duration.subsec_micros().into())
 }
 
 /// A latency histogram.

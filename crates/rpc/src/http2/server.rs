@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Server<S> {
                     self.count(Outcome::Cancelled)?;
                 }
                 Incoming::Request(request, stream) => {
-                    let call = RunningCall::start(&*self.handler, request, stream);
+                    let call = RunningCall::start(&*self.handler, *request, stream);
                     self.calls.push(call);
                 }
                 // The connection limits these itself.

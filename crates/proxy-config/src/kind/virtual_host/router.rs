@@ -297,7 +297,19 @@ impl Router {
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
     ) -> Option<RouteMatch<'_>> {
-        let virtual_host = self.virtual_host(request.host)?;
+        let (host, port) = split_host(request.host).ok()?;
+        self.route_by_host((&host, port), listener, request)
+    }
+
+    /// The same, with the result of [`split_host`] for the request's host.
+    #[inline]
+    pub fn route_by_host(
+        &self,
+        (host, port): (&str, Option<u16>),
+        listener: &[Arc<FilterConfig>],
+        request: &RequestView<'_>,
+    ) -> Option<RouteMatch<'_>> {
+        let virtual_host = self.find_host(host, port)?;
         let preflight = virtual_host.preflight_route(listener, request);
         Some(RouteMatch {
             route: preflight.or_else(|| virtual_host.route_with_filters(listener, request))?,
@@ -311,7 +323,10 @@ impl Router {
     /// invalid host matches nothing, not even `*`.
     pub fn virtual_host(&self, host: &str) -> Option<&Arc<VirtualHost>> {
         let (host, port) = split_host(host).ok()?;
-        let host = &*host;
+        self.find_host(&host, port)
+    }
+
+    fn find_host(&self, host: &str, port: Option<u16>) -> Option<&Arc<VirtualHost>> {
         // Usually no domain has a port, so there is only one table to search.
         let with_port = port.and_then(|port| self.by_port.get(&port));
         let tables = [with_port, Some(&self.hosts)];

@@ -94,7 +94,12 @@ impl Http2Connection {
             && self.limits == ResponseLimits::for_cluster(cluster)
             && self.options == cluster.http2
             && !self.has_many_resets(cluster)
-            && (self.streams.get() > 0 || self.idle_since.get().elapsed() < cluster.idle_timeout)
+            && (self.streams.get() > 0
+                || self
+                    .idle_since
+                    .get()
+                    .checked_add(cluster.idle_timeout)
+                    .is_none_or(|end| turn::now() < end))
     }
 
     /// A replaced connection stays open for its last request, so a cluster that may have fewer

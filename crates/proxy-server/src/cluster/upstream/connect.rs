@@ -50,7 +50,8 @@ impl<'a> Reuse<'a> {
     }
 
     /// Takes a matching idle connection from the pool, if reuse is allowed.
-    fn take_idle(self, upstream: &Upstream, endpoint: usize) -> Option<Box<Connection>> {
+    #[inline(always)]
+    pub(crate) fn take_idle(self, upstream: &Upstream, endpoint: usize) -> Option<Box<Connection>> {
         let Self::Allowed(scope) = self else {
             return None;
         };

@@ -177,6 +177,7 @@ impl Upstream {
         self.cluster.balance == Balance::PeakEwma
     }
 
+    #[inline(always)]
     fn record_outcome(&self, endpoint: usize, seen: AttemptOutcome) {
         let (shared, attempted) = (&self.shared, &self.endpoints[endpoint]);
         let register = || (shared.attempts).counters(&attempted.label, shared.workers.len());

@@ -31,7 +31,7 @@ pub(crate) fn requests(frames: &[u8], check: impl Fn(&RequestHead)) {
                 bytes: HEAD_BYTES_MAX,
                 fields: FIELDS_MAX,
             };
-            let (head, checked) = request_head(request, stream.ended_with_head(), max);
+            let (head, checked) = request_head(*request, stream.ended_with_head(), max);
             // A request without a host is rejected during routing.
             let is_forwarded = checked.is_ok() && head.headers.contains_key(Token::Host);
             if is_forwarded && head.method != Method::CONNECT {

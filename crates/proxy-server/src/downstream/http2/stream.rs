@@ -35,7 +35,7 @@ use crate::stats::rejection::RejectReason;
 /// Serves one stream.
 pub(super) async fn serve(
     connection: Rc<Http2Connection>,
-    request: Request,
+    request: Box<Request>,
     stream: AnyStream,
 ) -> StreamOutcome {
     let now = turn::now();
@@ -72,7 +72,7 @@ fn accepts_streams(connection: &Http2Connection, now: Instant) -> bool {
 /// Leaves the request's body in `unread` if the client should be allowed to finish sending it.
 async fn serve_request(
     connection: &Http2Connection,
-    request: Request,
+    request: Box<Request>,
     stream: AnyStream,
     started: Instant,
     timer: &mut Timer,
@@ -96,7 +96,7 @@ async fn serve_request(
     let end_stream = stream.ended_with_head();
     let mut body = body_reader(&request.method, stream.clone());
     let mut writer = Http2ResponseWriter::new(stream);
-    let (head, framing) = read_head(connection, &routing, request, end_stream);
+    let (head, framing) = read_head(connection, &routing, *request, end_stream);
     let outcome = match framing {
         // A request that was cancelled before it was accepted must not reach an upstream.
         Ok(_) if writer.is_reset() => Outcome::Disconnected,
@@ -150,6 +150,7 @@ async fn serve_request(
     }
 }
 
+#[inline(always)]
 fn read_head(
     connection: &Http2Connection,
     routing: &Routing,

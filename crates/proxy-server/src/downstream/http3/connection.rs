@@ -103,7 +103,7 @@ impl Driver {
             (StreamSet::new(), StreamStats::new(&client), None);
         let start = |request, stream| {
             counters.http3.requests.increment();
-            http2::start_stream(client.clone(), request, stream)
+            http2::start_stream(client.clone(), Box::new(request), stream)
         };
         let reason = poll_fn(
             |cx| match self.poll(cx, &client, &mut streams, start, &mut stats) {

@@ -44,7 +44,9 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
     let _in_use = upstream.endpoints[endpoint].enter();
     let span = TracedAttempt::start(request, endpoint, record.attempts);
     let is_oversized = is_oversized(request, endpoint);
-    let opened = {
+    let opened = if let Some(pooled) = open::take_pooled(request, endpoint, retries, is_oversized) {
+        Some(Ok(pooled))
+    } else {
         let opening = pin!(open(request, client.timer, endpoint, retries, is_oversized));
         unless_disconnected(client.writer, &mut upload.body, opening).await
     };

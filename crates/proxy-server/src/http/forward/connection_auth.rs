@@ -10,6 +10,7 @@ use http_head::{Field, HeaderList, Token, TokenSet};
 const SCHEMES: [&[u8]; 4] = [b"ntlm", b"nego", b"kerberos", b"credssp"];
 
 /// Whether a request carries credentials of such a scheme.
+#[inline(always)]
 pub(crate) fn has_credentials(request: &HeaderList) -> bool {
     names_scheme(
         request,
@@ -18,6 +19,7 @@ pub(crate) fn has_credentials(request: &HeaderList) -> bool {
 }
 
 /// Whether a response, of any status, offers or continues such a scheme.
+#[inline(always)]
 pub(super) fn has_challenge(response: &HeaderList) -> bool {
     names_scheme(
         response,
@@ -26,7 +28,7 @@ pub(super) fn has_challenge(response: &HeaderList) -> bool {
 }
 
 /// One field may list several challenges (RFC 9110, 11.6.1).
-#[inline]
+#[inline(always)]
 fn names_scheme(headers: &HeaderList, names: TokenSet) -> bool {
     if !headers.contains_any(names) {
         return false;

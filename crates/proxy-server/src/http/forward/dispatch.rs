@@ -173,6 +173,7 @@ async fn try_endpoints<W: ResponseWriter, B: RequestBody>(
 
 /// Picks the endpoint for the next attempt. A client that authenticates its connection stays at its
 /// endpoint, unless the request has failed there or a hash decides.
+#[inline(always)]
 fn pick(request: &UpstreamRequest<'_>, retries: &RetryState<'_>, group: usize) -> Option<Choice> {
     let (context, upstream) = (request.context, request.upstream);
     if let Some(InstanceTarget { endpoint, .. }) = request.instance {

@@ -253,6 +253,7 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
     }
 
     /// Reports the response to the balancer, outlier detection, the metrics and the span.
+    #[inline(always)]
     fn record_response(&self) {
         let absence = &self.request.upstream.shared.absence;
         absence.note_delivery(self.request.instance_name);

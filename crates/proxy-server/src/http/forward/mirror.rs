@@ -88,6 +88,7 @@ impl OwnedTarget {
     fn borrow(&self) -> Target<'_> {
         Target {
             host: &self.host,
+            split_host: None,
             path: RequestPath::from_normalized(self.path.as_str().into()),
             query: &self.query,
         }

@@ -60,7 +60,7 @@ pub(crate) struct InstanceTarget<'a> {
 }
 
 impl<'a> UpstreamRequest<'a> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(
         context: &'a RequestContext<'a>,
         filters: &'a FilterChain<'a>,

@@ -60,6 +60,8 @@ pub(super) async fn tunnel<W: ResponseWriter>(
         let mut to_client = client
             .writer
             .start_tunnel(client.response, handshake.upgrade);
+        // A tunnel may last for days.
+        *client.response = ResponseHead::default();
         let mut from_upstream = reader.tunnel();
         let relaying = pin!(relay_both(
             from_client,

@@ -298,6 +298,7 @@ impl<'a, B: RequestBody> Upload<'a, B> {
     }
 
     /// Records that the whole body has been read.
+    #[inline(always)]
     fn complete(&mut self) {
         if let Some(trailers) = self.body.take_trailers() {
             self.trailers = Some(trailers);

@@ -45,6 +45,7 @@ pub(crate) struct IncomingRequest<'a, 'l> {
 
 impl<'a> IncomingRequest<'a, '_> {
     /// The headers as routing sees them.
+    #[inline(always)]
     pub(crate) fn trusted_headers(&self, target: &Target<'a>) -> TrustedHeaders<'a> {
         TrustedHeaders {
             headers: &self.head.headers,
@@ -101,7 +102,7 @@ pub(crate) struct RequestContext<'a> {
 
 impl<'a> RequestContext<'a> {
     /// `route_drain` holds the request's drain deadline once its route is removed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(
         request: &IncomingRequest<'a, 'a>,
         route: &'a Arc<Route>,

@@ -21,7 +21,7 @@ impl<'a, 'l> IncomingRequest<'a, 'l> {
     }
 
     /// The target, if the listener and the virtual host accept it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn target(&self) -> Result<Target<'a>, HeadError> {
         let clients = &self.listener.clients;
         let rules = clients.url_rules(&self.routing.config.defaults);

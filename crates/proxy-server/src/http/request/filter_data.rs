@@ -40,7 +40,7 @@ impl FilterData {
             .as_deref()
             .filter(|_| target.host == original.host)
         {
-            target.host = host;
+            (target.host, target.split_host) = (host, None);
         }
         if let Some(path) = &self.path {
             if path.forwarded != original.path.full() {

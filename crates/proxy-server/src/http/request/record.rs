@@ -278,7 +278,7 @@ impl RequestRecord<'_> {
     }
 
     /// Passes the response flags to a filter that has asked for them. `pending` is not recorded yet.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn share_flags(&self, pending: Option<ResponseFlag>) {
         if let Some(log) = &self.filters
             && let Some(shared) = &log.borrow().response_flags

@@ -136,7 +136,7 @@ fn flow_parts<'a>(record: &'a RequestRecord<'_>, listener: &'a ActiveListener) -
     }
 }
 
-#[inline]
+#[inline(always)]
 fn flow_counters(record: &RequestRecord<'_>, connection: &ConnectionInfo) -> Rc<FlowCounters> {
     let listener = connection.listener.active();
     connection.worker.flows.get(flow_parts(record, &listener))

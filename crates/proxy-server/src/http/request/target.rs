@@ -2,10 +2,12 @@
 //!
 //! Implements the precedence between the target and the `Host` header (RFC 9112, 3.2).
 
+use std::borrow::Cow;
+
 use http::{HeaderName, Method, Version};
 use http_head::{HeaderList, Token, Value};
 use proxy_config::compiled::{EscapedSlashes, Rewrite, RewriteError, UrlRules};
-use proxy_config::{PathError, RequestPath, normalize_host};
+use proxy_config::{PathError, RequestPath, normalize_host, split_host};
 
 use crate::protocol::message::{HeadError, RequestHead, split_query};
 
@@ -14,6 +16,8 @@ use crate::protocol::message::{HeadError, RequestHead, split_query};
 pub(crate) struct Target<'a> {
     /// As the client wrote it, including the port.
     pub(crate) host: &'a str,
+    /// The normalised name and the port of `host`, if parsing has found them without a copy.
+    pub(crate) split_host: Option<(&'a str, Option<u16>)>,
     pub(crate) path: RequestPath<'a>,
     /// Includes the leading `?`; empty if there is no query.
     pub(crate) query: &'a str,
@@ -58,9 +62,11 @@ impl<'a> Target<'a> {
         } else {
             return Err(HeadError::Malformed("the request target is malformed"));
         };
-        if normalize_host(host).is_err() {
-            return Err(HeadError::Malformed("the host is malformed"));
-        }
+        let split_host = match split_host(host) {
+            Ok((Cow::Borrowed(name), port)) => Some((name, port)),
+            Ok(_) => None,
+            Err(_) => return Err(HeadError::Malformed("the host is malformed")),
+        };
         let (path, query) = split_query(rest);
         let path = match path {
             "" => RequestPath::from_normalized("/".into()),
@@ -73,10 +79,16 @@ impl<'a> Target<'a> {
                 }
             }
         };
-        Ok(Self { host, path, query })
+        Ok(Self {
+            host,
+            split_host,
+            path,
+            query,
+        })
     }
 
     /// The target that the upstream gets. `headers` are the ones that it gets.
+    #[inline(always)]
     pub(crate) fn rewrite(
         &'a self,
         rewrite: &'a Rewrite,
@@ -89,6 +101,7 @@ impl<'a> Target<'a> {
         };
         Ok(Self {
             host: rewrite.host.apply(self.host, single_value),
+            split_host: None,
             path: RequestPath::from_normalized(rewrite.path.apply(&self.path)?),
             query: self.query,
         })
@@ -105,6 +118,7 @@ impl<'a> Target<'a> {
         }
         Ok(Self {
             host: authority,
+            split_host: None,
             path: RequestPath::from_normalized("/".into()),
             query: "",
         })
@@ -133,6 +147,7 @@ pub(crate) fn check_target_round_trip(head: &RequestHead, rules: UrlRules) {
 }
 
 /// The `Host` header. In every HTTP version it must occur exactly once and be text.
+#[inline(always)]
 fn host_header(head: &RequestHead) -> Result<&str, HeadError> {
     let mut values = head.headers.get_all(Token::Host);
     match (values.next().map(Value::to_str), values.next()) {

@@ -38,15 +38,18 @@ impl<'a> TrustedHeaders<'a> {
     }
 
     /// The same, with the route's virtual host.
+    #[inline(always)]
     pub(crate) fn find_match<'l>(
         &self,
         listener: &'l HttpListener,
         method: &Method,
         target: &Target<'_>,
     ) -> Option<RouteMatch<'l>> {
-        listener
-            .router
-            .route_with_filters(&listener.filters, &self.view(method, target))
+        let (router, view) = (&listener.router, self.view(method, target));
+        match target.split_host.filter(|_| self.dialled_host.is_none()) {
+            Some(host) => router.route_by_host(host, &listener.filters, &view),
+            None => router.route_with_filters(&listener.filters, &view),
+        }
     }
 
     pub(super) fn view<'v>(

@@ -72,6 +72,7 @@ impl Member {
     }
 
     /// Has the outbox emptied at the end of this turn, unless it returns false.
+    #[inline(always)]
     pub(super) fn schedule_write(self: &Rc<Self>) -> bool {
         BATCHES.with_borrow_mut(|batches| {
             if batches.collects_writes {

@@ -28,36 +28,44 @@ impl Reader {
     }
 
     /// The polling form of [`Reader::fill`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn poll_fill(
         &mut self,
         cx: &Context<'_>,
         size: ReadSize,
     ) -> Poll<io::Result<usize>> {
-        if self.socket.wanted.get() != Some(size) || self.socket.is_readable.get() {
-            if let Some(read) = self.socket.inbox.take() {
-                return Poll::Ready(read.map(|bytes| self.append(bytes)));
-            }
-            let on_input = self.socket.on_input();
-            let read = self.socket.poll_read(
-                on_input.unwrap_or_else(|| cx.waker()),
-                &mut self.buffer,
-                size,
-            );
-            self.socket
-                .wanted
-                .set((read.is_pending() && on_input.is_some()).then_some(size));
-            if read.is_ready() {
-                return read;
-            }
-            self.shrink();
+        let socket = &self.socket;
+        match socket.wanted.get() == Some(size)
+            && !socket.is_readable.get()
+            && socket.task.borrow().will_wake(cx.waker())
+        {
+            true => Poll::Pending,
+            false => self.poll_socket(cx, size),
         }
-        self.socket.task.borrow_mut().clone_from(cx.waker());
-        Poll::Pending
+    }
+
+    fn poll_socket(&mut self, cx: &Context<'_>, size: ReadSize) -> Poll<io::Result<usize>> {
+        if let Some(read) = self.socket.inbox.take() {
+            return Poll::Ready(read.map(|bytes| self.append(bytes)));
+        }
+        let on_input = self.socket.on_input();
+        let read = self.socket.poll_read(
+            on_input.unwrap_or_else(|| cx.waker()),
+            &mut self.buffer,
+            size,
+        );
+        self.socket
+            .wanted
+            .set((read.is_pending() && on_input.is_some()).then_some(size));
+        if read.is_pending() {
+            self.shrink();
+            self.socket.task.borrow_mut().clone_from(cx.waker());
+        }
+        read
     }
 
     /// Returns the number of `bytes`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn append(&mut self, mut bytes: BytesMut) -> usize {
         let count = bytes.len();
         match self.buffer.is_empty() {

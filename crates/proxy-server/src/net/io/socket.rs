@@ -123,14 +123,7 @@ impl Socket {
         match &mut *self.transport.borrow_mut() {
             Transport::Tcp(tcp) => {
                 while !pending.is_empty() || !data.is_empty() {
-                    let written = match (&pending[..], *data) {
-                        (only, []) | ([], only) => tcp.try_io(Interest::WRITABLE, || {
-                            Ok(send(&*tcp, only, SendFlags::NOSIGNAL)?)
-                        }),
-                        (first, second) => {
-                            tcp.try_write_vectored(&[first, second].map(IoSlice::new))
-                        }
-                    };
+                    let written = try_write(tcp, pending, data);
                     match written {
                         Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                         Ok(written) => {
@@ -165,6 +158,7 @@ impl Socket {
 
     /// Makes the read that a task waits for, and returns whether it has woken that task. Otherwise the
     /// next input wakes `on_input`.
+    #[inline(always)]
     pub(super) fn fill_inbox(&self, on_input: &Waker) -> bool {
         let Some(size) = self.wanted.get() else {
             return false;
@@ -204,6 +198,18 @@ impl Socket {
             self.task.borrow().wake_by_ref();
         }
     }
+}
+
+#[inline(always)]
+fn try_write(tcp: &TcpStream, first: &[u8], second: &[u8]) -> io::Result<usize> {
+    // Only a write that blocks concerns the poller.
+    if second.is_empty()
+        && let sent = send(tcp, first, SendFlags::NOSIGNAL)
+        && sent != Err(Errno::AGAIN)
+    {
+        return Ok(sent?);
+    }
+    tcp.try_write_vectored(&[first, second].map(IoSlice::new))
 }
 
 /// Appends up to `size` bytes to `buffer`. `None` if there is no input.

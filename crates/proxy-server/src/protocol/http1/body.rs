@@ -100,7 +100,10 @@ impl BodyDecoder {
 
     /// Removes `count` bytes of data from `buffer`, at most as many as the last step reported.
     pub(crate) fn consume(&mut self, buffer: &mut BytesMut, count: usize) {
-        buffer.advance(count);
+        match count == buffer.len() {
+            true => buffer.clear(),
+            false => buffer.advance(count),
+        }
         self.advance(count);
     }
 

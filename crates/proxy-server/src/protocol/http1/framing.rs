@@ -50,6 +50,7 @@ pub(crate) fn request_framing(head: &RequestHead) -> Result<Framing, HeadError> 
 
 /// The framing of a response to `method`. If it has both `Content-Length` and `Transfer-Encoding`,
 /// the latter wins, and the caller must not reuse the connection.
+#[inline(always)]
 pub(crate) fn response_framing(method: &Method, head: &ResponseHead) -> Result<Framing, HeadError> {
     let status = head.status.as_u16();
     if method == Method::HEAD || status < 200 || matches!(status, 204 | 304) {

@@ -41,7 +41,10 @@ pub(crate) fn receive_head(
             None => return Ok(false),
         },
     };
-    buffer.advance(len);
+    match len == buffer.len() {
+        true => buffer.clear(),
+        false => buffer.advance(len),
+    }
     Ok(true)
 }
 

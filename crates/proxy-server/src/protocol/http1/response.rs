@@ -46,6 +46,7 @@ pub(super) fn write_interim(out: &mut Vec<u8>, head: &ResponseHead) {
 }
 
 /// Writes the first line of a response.
+#[inline(always)]
 pub(crate) fn write_status_line(out: &mut Vec<u8>, status: StatusCode, reason: &[u8]) {
     out.extend_from_slice(b"HTTP/1.1 ");
     out.extend_from_slice(status.as_str().as_bytes());

@@ -22,6 +22,7 @@ pub(crate) struct Http2BodyReader {
 }
 
 impl Http2BodyReader {
+    #[inline(always)]
     pub(crate) fn new(stream: AnyStream) -> Self {
         Self {
             is_done: stream.is_end_stream(),
@@ -116,6 +117,7 @@ impl BodySource for Http2BodyReader {
         self.data.split_to(count)
     }
 
+    #[inline(always)]
     fn is_finished(&self) -> bool {
         self.data.is_empty() && (self.is_done || self.stream.is_end_stream())
     }

@@ -15,6 +15,7 @@ use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
 use crate::protocol::message::{Framing, HeadError, Origin, RequestHead, check_target};
 
 /// Returns the head, and either the framing of its body or why the head is invalid.
+#[inline(always)]
 pub(crate) fn request_head(
     request: Request,
     end_stream: bool,

@@ -46,6 +46,7 @@ impl Http2ResponseReader {
         headers.exceeds(self.limits.fields, self.limits.bytes, ": \r\n".len())
     }
 
+    #[inline(always)]
     fn framing(&self, method: &Method, response: &Response) -> Framing {
         let status = response.status.as_u16();
         let bodyless = method == Method::HEAD || matches!(status, 100..=199 | 204 | 304);
@@ -88,6 +89,7 @@ impl ResponseReader for Http2ResponseReader {
         Ok(framing)
     }
 
+    #[inline(always)]
     fn body(&mut self, framing: Framing) -> Http2BodyReader {
         match framing {
             Framing::Empty => Http2BodyReader::paused(self.stream.clone().into()),

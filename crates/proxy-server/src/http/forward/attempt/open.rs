@@ -21,6 +21,39 @@ pub(super) enum Opened {
     Tcp(Box<Connection>),
 }
 
+/// A pooled connection or stream, for a request that puts no conditions on it. Most find one, and so
+/// need not wait in [`open`].
+#[inline(always)]
+pub(super) fn take_pooled(
+    request: &UpstreamRequest<'_>,
+    endpoint: usize,
+    retries: &RetryState<'_>,
+    is_oversized: bool,
+) -> Option<Opened> {
+    let (upstream, connection) = (request.upstream, request.context.connection);
+    let has_conditions = is_oversized
+        || retries.is_suspect
+        || retries.needs_new_connection
+        || request.upgrade.is_some()
+        || request.authenticates_connection
+        || connection.session.has_pins()
+        || upstream.cluster.service.is_some()
+        || upstream
+            .cluster
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.auto_sni);
+    let reuse = Reuse::Allowed(ConnectionScope {
+        addresses: Some(&connection.addresses),
+        ..ConnectionScope::default()
+    });
+    match upstream.cluster.http {
+        _ if has_conditions => None,
+        UpstreamHttp::H1 => reuse.take_idle(upstream, endpoint).map(Opened::Http1),
+        _ => upstream.pooled_stream(endpoint, reuse).map(Opened::Http2),
+    }
+}
+
 /// An oversized request shares no HTTP/2 connection.
 pub(super) async fn open(
     request: &UpstreamRequest<'_>,

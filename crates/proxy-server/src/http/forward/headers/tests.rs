@@ -21,6 +21,7 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
     };
     let target = Target {
         host: "h:8",
+        split_host: None,
         path: RequestPath::from_normalized("/p".into()),
         query: "?q",
     };
