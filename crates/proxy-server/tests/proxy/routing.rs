@@ -183,9 +183,10 @@ async fn routes_and_variables_see_the_headers_that_the_upstream_gets() {
     let mut client = proxy.connect().await;
     for (target, fields, status) in [
         ("http://admin.a/", "", 403),
-        // Marking a header as hop-by-hop does not bypass a route.
-        ("/", "x-mode: readonly\r\nconnection: x-mode\r\n", 202),
         ("http://b/", "x-forwarded-proto: https\r\n", 200),
+        ("/", "x-mode: readonly\r\n", 202),
+        // The upstream does not get a header that is marked as hop-by-hop.
+        ("/", "x-mode: readonly\r\nconnection: x-mode\r\n", 200),
     ] {
         let text = format!("GET {target} HTTP/1.1\r\nhost: a\r\n{fields}\r\n");
         client.send(&text).await;
