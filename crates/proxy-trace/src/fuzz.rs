@@ -72,7 +72,7 @@ fn trace_headers(bytes: &[u8]) {
 
     for format in [&NAMES[..1], &NAMES[2..3], &NAMES[3..]] {
         let fields = headers.iter().filter(|it| format.contains(&it.0.as_str()));
-        let alone: HeaderList = fields.map(|it| (it.0.clone(), it.1.clone())).collect();
+        let alone: HeaderList = fields.map(|it| (it.0, it.1)).collect();
         if !alone.is_empty() {
             let next = Trace::start(&alone, &settings, rng).span;
             assert_eq!(next.trace_id, sent.span.trace_id);

@@ -43,6 +43,11 @@ impl HeaderList {
             self.buffer.extend_from_slice(&input[..length]);
             self.buffer.extend_from_slice(&[0; BLOCK_BYTES]);
             self.split_lines(input).ok_or(ParseError::Name)?;
+            // Unless a line was rewritten, added fields continue the run of the received ones.
+            if self.buffer.len() == length + BLOCK_BYTES {
+                self.buffer
+                    .truncate(self.entries.last().map_or(0, |last| last.line().end));
+            }
             Ok(length)
         });
         parsed.inspect_err(|_| self.clear())

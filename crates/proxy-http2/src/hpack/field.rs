@@ -45,6 +45,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    #[inline(never)]
     fn of(name: &[u8]) -> Self {
         let class = NameClass::of(name);
         let is_valid = match class.is_unusual {

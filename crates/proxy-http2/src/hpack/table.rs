@@ -129,7 +129,7 @@ impl<T: Copy> Table<T> {
     }
 
     /// `size` is at least the length of `bytes`. One that does not fit empties the table (RFC 7541, 4.4).
-    #[inline(never)]
+    #[inline(always)]
     pub(super) fn insert(&mut self, description: T, bytes: &[u8], size: usize) {
         self.evict(size);
         if size > self.capacity {

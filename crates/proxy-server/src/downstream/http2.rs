@@ -7,13 +7,13 @@
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod local_reply;
+mod slot;
 mod stream;
 pub(super) mod stream_set;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -37,7 +37,6 @@ use crate::stats::rejection::RejectReason;
 
 /// How many new streams are started before the others run.
 const ACCEPT_BATCH: usize = 100;
-const SPARE_TIMERS_MAX: usize = 100;
 /// A stream that the client resets within this time, before its response starts, is wasted work.
 const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
 /// How long a closed connection lingers for a client that is still reading (nginx's
@@ -56,8 +55,6 @@ pub(super) struct Http2Connection {
     /// When the connection was ready for its first request.
     accepted: Instant,
     state: ConnectionState,
-    /// Timers of finished streams, for reuse.
-    spare_timers: RefCell<Vec<Timer>>,
 }
 
 /// The state that determines a connection's timeouts.
@@ -93,7 +90,6 @@ impl Http2Connection {
                 has_unsent: Cell::new(false),
                 has_protocol_error: Cell::new(false),
             },
-            spare_timers: RefCell::default(),
         }
     }
 
@@ -193,18 +189,6 @@ impl Http2Connection {
         self.state.has_unsent.set(has_unsent);
         if !has_streams && self.state.idle_since.get().is_none() {
             self.state.idle_since.set(Some(Instant::now()));
-        }
-    }
-
-    fn take_timer(&self, now: Instant) -> Timer {
-        let spare = self.spare_timers.borrow_mut().pop();
-        spare.unwrap_or_else(|| Timer::new(now))
-    }
-
-    fn put_timer(&self, timer: Timer) {
-        let mut timers = self.spare_timers.borrow_mut();
-        if timers.len() < SPARE_TIMERS_MAX {
-            timers.push(timer);
         }
     }
 }
@@ -322,16 +306,17 @@ pub(super) fn start_stream(
     client: Rc<Http2Connection>,
     request: Box<Request>,
     stream: AnyStream,
-) -> Pin<Box<impl Future<Output = StreamOutcome>>> {
+) -> impl Future<Output = StreamOutcome> + Unpin {
     client.state.has_served.set(true);
     client.state.idle_since.set(None);
-    // The future takes several KiB, so construct it directly on the heap.
-    let memory = Box::new_uninit();
-    Box::into_pin(Box::write(memory, stream::serve(client, request, stream)))
+    slot::ServedStream::new(client, request, stream)
 }
 
 /// Lets the streams of a closed connection fail, and log that.
-pub(super) async fn finish_streams<S: Future>(streams: &mut StreamSet<S>, timer: &mut Timer) {
+pub(super) async fn finish_streams<S: Future + Unpin>(
+    streams: &mut StreamSet<S>,
+    timer: &mut Timer,
+) {
     let deadline = Instant::now() + LINGER;
     let remaining = poll_fn(|cx| {
         streams.poll(cx, |_| ());
@@ -350,11 +335,11 @@ fn poll_connection<S>(
     client: &Http2Connection,
     transport: &mut Transport,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Box<Request>, proxy_http2::Stream) -> Pin<Box<S>>,
+    start: impl Fn(Box<Request>, proxy_http2::Stream) -> S,
     stats: &mut StreamStats,
 ) -> Poll<CloseReason>
 where
-    S: Future<Output = StreamOutcome>,
+    S: Future<Output = StreamOutcome> + Unpin,
 {
     streams.cancel_wakeup();
     transport.read(cx);
@@ -389,11 +374,11 @@ where
 
 /// Starts new streams, and returns whether there may be more. It takes a limited number, so that
 /// those that the client has already reset finish before they can exceed the limit of tasks.
-fn accept<S: Future>(
+fn accept<S: Future + Unpin>(
     client: &Http2Connection,
     connection: &Connection,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Box<Request>, proxy_http2::Stream) -> Pin<Box<S>>,
+    start: impl Fn(Box<Request>, proxy_http2::Stream) -> S,
 ) -> bool {
     for _ in 0..ACCEPT_BATCH {
         match connection.accept() {

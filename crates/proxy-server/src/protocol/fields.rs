@@ -17,6 +17,7 @@ pub(crate) trait FieldSink {
     fn add(&mut self, name: impl Key, value: &[u8]);
 
     /// Adds the field that announces the framing of the body. Only HTTP/1 has chunks.
+    #[inline(always)]
     fn add_framing(&mut self, framing: Framing) {
         if let Framing::Length(length) = framing {
             add_length(self, length);

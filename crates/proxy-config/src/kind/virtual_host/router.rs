@@ -298,14 +298,15 @@ impl Router {
         request: &RequestView<'_>,
     ) -> Option<RouteMatch<'_>> {
         let (host, port) = split_host(request.host).ok()?;
-        self.route_by_host((&host, port), listener, request)
+        self.route_by_host(&host, port, listener, request)
     }
 
     /// The same, with the result of [`split_host`] for the request's host.
     #[inline]
     pub fn route_by_host(
         &self,
-        (host, port): (&str, Option<u16>),
+        host: &str,
+        port: Option<u16>,
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
     ) -> Option<RouteMatch<'_>> {

@@ -267,15 +267,20 @@ impl Http2Pool {
         scope: ConnectionScope<'_>,
     ) -> Option<StreamSlot> {
         let mut open = self.open.borrow_mut();
-        // An instance may have many callers, whose connections are left to them and to the sweep.
-        // So are the exclusive ones.
-        open.retain(|open| {
-            open.is_exclusive != scope.is_exclusive
-                || open.caller() != scope.caller()
-                || open.accepts_streams(cluster)
-        });
         let is_available = |open: &Rc<Http2Connection>| open.is_for(scope) && open.has_capacity();
-        let index = open.iter().position(is_available)?;
+        let index = match open.iter().position(is_available) {
+            Some(index) if open[index].accepts_streams(cluster) => index,
+            _ => {
+                // An instance may have many callers, whose connections are left to them and to the sweep.
+                // So are the exclusive ones.
+                open.retain(|open| {
+                    open.is_exclusive != scope.is_exclusive
+                        || open.caller() != scope.caller()
+                        || open.accepts_streams(cluster)
+                });
+                open.iter().position(is_available)?
+            }
+        };
         let (slot, is_reusable) = StreamSlot::new(&open[index]);
         if !is_reusable {
             // The connection closes when its streams have ended.

@@ -2,7 +2,6 @@
 //! ends the stream with a local reply or a reset if no response was relayed.
 
 use std::future::poll_fn;
-use std::rc::Rc;
 
 use http::{Method, Version};
 use http_head::Token;
@@ -34,12 +33,13 @@ use crate::stats::rejection::RejectReason;
 
 /// Serves one stream.
 pub(super) async fn serve(
-    connection: Rc<Http2Connection>,
+    connection: &Http2Connection,
     request: Box<Request>,
     stream: AnyStream,
+    timer: &mut Timer,
 ) -> StreamOutcome {
     let now = turn::now();
-    if !accepts_streams(&connection, now) {
+    if !accepts_streams(connection, now) {
         stream.reset(Reason::REFUSED_STREAM);
         return StreamOutcome::Refused;
     }
@@ -51,13 +51,11 @@ pub(super) async fn serve(
             _ = poll_fn(|cx| stream.poll_error(cx)) => {}
         }
     }
-    let mut timer = connection.take_timer(now);
     let mut unread = None;
-    let outcome = serve_request(&connection, request, stream, now, &mut timer, &mut unread).await;
+    let outcome = serve_request(connection, request, stream, now, timer, &mut unread).await;
     if let Some(body) = &mut unread {
-        discard(&connection, body, &mut timer).await;
+        discard(connection, body, timer).await;
     }
-    connection.put_timer(timer);
     outcome
 }
 

@@ -1,7 +1,6 @@
 //! The futures of one connection's streams, polled by a single task.
 //!
-//! Only streams that were woken are polled. Slots and their wakers are reused, so a stream
-//! allocates nothing but its own future.
+//! Only streams that were woken are polled. Slots and their wakers are reused.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ pub(crate) struct StreamSet<F> {
 
 #[derive(Debug)]
 struct Slot<F> {
-    stream: Option<Pin<Box<F>>>,
+    stream: Option<F>,
     waker: Waker,
 }
 
@@ -55,7 +54,7 @@ impl Wake for SlotWaker {
     }
 }
 
-impl<F: Future> StreamSet<F> {
+impl<F: Future + Unpin> StreamSet<F> {
     pub(crate) fn new() -> Self {
         Self {
             slots: Vec::new(),
@@ -74,7 +73,7 @@ impl<F: Future> StreamSet<F> {
     }
 
     /// Adds a stream for the next [`Self::poll`]. This does not wake the task.
-    pub(crate) fn push(&mut self, stream: Pin<Box<F>>) {
+    pub(crate) fn push(&mut self, stream: F) {
         let slot = self.free.pop().unwrap_or_else(|| self.add_slot());
         let group = &self.groups[slot / GROUP_SLOTS];
         group
@@ -120,7 +119,7 @@ impl<F: Future> StreamSet<F> {
                 let Slot { stream, waker } = &mut self.slots[slot];
                 // A waker may outlive its stream.
                 let Some(running) = stream else { continue };
-                if let Poll::Ready(output) = running.as_mut().poll(&mut Context::from_waker(waker))
+                if let Poll::Ready(output) = Pin::new(running).poll(&mut Context::from_waker(waker))
                 {
                     *stream = None;
                     self.free.push(slot);

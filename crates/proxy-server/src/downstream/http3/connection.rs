@@ -3,7 +3,7 @@
 //! The streams, timeouts and limits are those of [`http2`].
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
@@ -120,12 +120,12 @@ impl Driver {
     }
 
     /// Reads the client's packets, runs the streams that can make progress, and sends their output.
-    fn poll<S: Future<Output = StreamOutcome>>(
+    fn poll<S: Future<Output = StreamOutcome> + Unpin>(
         &mut self,
         cx: &mut Context<'_>,
         client: &Http2Connection,
         streams: &mut StreamSet<S>,
-        start: impl Fn(Request, AnyStream) -> Pin<Box<S>>,
+        start: impl Fn(Request, AnyStream) -> S,
         stats: &mut StreamStats,
     ) -> Poll<Reason> {
         let (quic, now) = (&mut self.quic, Instant::now());

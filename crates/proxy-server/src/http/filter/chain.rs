@@ -57,6 +57,7 @@ pub(crate) struct BodyPrefix {
 
 impl<'a> FilterChain<'a> {
     /// Instantiates the filters that the config enables for a request.
+    #[inline(always)]
     pub(crate) fn new(context: &mut RequestContext<'a>) -> Self {
         let mut filters: Vec<Box<dyn Stage + 'a>> = Vec::new();
         if let Some(filter) = BodyLimit::for_request(context) {

@@ -3,16 +3,20 @@
 //! A single task uploads the request body while it waits for the response and relays it, so either
 //! direction may finish first. `attempt` decides what the end of an exchange means for the request.
 
+mod uploading;
+
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 use futures_util::FutureExt as _;
+use futures_util::future::poll_immediate;
 use http::{StatusCode, Version};
 use http_head::Token;
 use proxy_filters::Response;
 use tokio::time::Instant;
 
+use self::uploading::Uploading;
 use super::connection_auth::has_challenge;
 use super::outcome::ExchangeEnd;
 use super::relay::{RelayError, relay};
@@ -37,37 +41,6 @@ use crate::protocol::message::{Framing, HeadError};
 use crate::protocol::response::ResponseOptions;
 use crate::stats::flags::ResponseFlag;
 use crate::stats::flows::Phase;
-
-/// The upload, which is polled alongside whatever else the exchange awaits.
-pub(super) struct Uploading<'a, U> {
-    /// `None` once the upstream accepts no more data. It may still respond.
-    upload: Option<Pin<&'a mut U>>,
-}
-
-impl<U: Future<Output = UploadError>> Uploading<'_, U> {
-    /// Awaits `work` while the upload continues. Fails if the body is rejected or the client
-    /// disconnects, which `poll_disconnect` may detect as well.
-    fn alongside<F: Future>(
-        &mut self,
-        mut work: Pin<&mut F>,
-        mut poll_disconnect: impl FnMut(&mut Context<'_>) -> Poll<()>,
-    ) -> impl Future<Output = Result<F::Output, UploadError>> {
-        poll_fn(move |cx| {
-            if let Some(upload) = &mut self.upload
-                && let Poll::Ready(error) = upload.as_mut().poll(cx)
-            {
-                match error {
-                    UploadError::Upstream => self.upload = None,
-                    error => return Poll::Ready(Err(error)),
-                }
-            }
-            if let Poll::Ready(output) = work.as_mut().poll(cx) {
-                return Poll::Ready(Ok(output));
-            }
-            poll_disconnect(cx).map(|()| Err(UploadError::Disconnected))
-        })
-    }
-}
 
 /// Why a response that has started did not complete.
 enum Interruption {
@@ -355,9 +328,14 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
         };
         let mut body = FilteredBody::new(source, body_filters);
         let relayed = {
-            let relaying = pin!(relay(&mut body, &mut sink, &context.upload.progress));
-            let work = pin!(uploading.alongside(relaying, |_| Poll::Pending));
-            within(client.timer, || context.deadlines.response_body(), work).await
+            let mut relaying = pin!(relay(&mut body, &mut sink, &context.upload.progress));
+            // Most bodies arrive with their head, and so need no wait.
+            if let Some(relayed) = poll_immediate(&mut relaying).await {
+                Ok(Ok(relayed))
+            } else {
+                let work = pin!(uploading.alongside(relaying, |_| Poll::Pending));
+                within(client.timer, || context.deadlines.response_body(), work).await
+            }
         };
         let interruption = match relayed {
             Ok(Ok(Ok(grpc_status))) => {

@@ -24,6 +24,7 @@ pub(super) enum UpstreamReuse {
 }
 
 /// Whether the upstream's connection can be reused after a response whose head has just arrived.
+#[inline(always)]
 pub(super) fn reuse_after(response: &ResponseHead, framing: Framing) -> UpstreamReuse {
     let reusable = response.version == Version::HTTP_11
         && !response.is_repaired

@@ -83,6 +83,7 @@ pub(crate) struct Deadlines<'a> {
 }
 
 impl<'a> Deadlines<'a> {
+    #[inline(always)]
     pub(super) fn new(
         listener: &'a WorkerListener,
         timeouts: ClientTimeouts,

@@ -36,6 +36,7 @@ impl<'a> Target<'a> {
 
     /// The same, where `of_host` returns a host's own `escaped_slashes`. It is called only if the
     /// path has an escaped slash.
+    #[inline(always)]
     pub(crate) fn parse_for_host(
         head: &'a RequestHead,
         rules: UrlRules,

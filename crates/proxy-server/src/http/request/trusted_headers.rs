@@ -47,7 +47,7 @@ impl<'a> TrustedHeaders<'a> {
     ) -> Option<RouteMatch<'l>> {
         let (router, view) = (&listener.router, self.view(method, target));
         match target.split_host.filter(|_| self.dialled_host.is_none()) {
-            Some(host) => router.route_by_host(host, &listener.filters, &view),
+            Some((host, port)) => router.route_by_host(host, port, &listener.filters, &view),
             None => router.route_with_filters(&listener.filters, &view),
         }
     }

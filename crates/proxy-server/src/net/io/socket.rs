@@ -181,6 +181,7 @@ impl Socket {
     }
 
     /// Makes the write that the task has left, unless it has taken it back.
+    #[inline(always)]
     pub(super) fn empty_outbox(&self) {
         let (Handover::Queued | Handover::Awaited) = self.handover.get() else {
             return;
@@ -232,6 +233,7 @@ fn try_read(tcp: &TcpStream, buffer: &mut BytesMut, size: usize) -> Option<io::R
     read.map(|read| Ok(read?))
 }
 
+#[inline(always)]
 fn read_small(tcp: &TcpStream, buffer: &mut BytesMut) -> Result<usize, Errno> {
     let mut space = [MaybeUninit::uninit(); ReadSize::Small as usize];
     let ((bytes, _), count) = recv(tcp, &mut space, RecvFlags::empty())?;

@@ -1,7 +1,6 @@
 //! Tests of the halves of a connection, with and without batches.
 
 use std::future::poll_fn;
-use std::pin::pin;
 
 use futures_util::future::{join, poll_immediate};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

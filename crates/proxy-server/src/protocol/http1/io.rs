@@ -5,7 +5,8 @@
 use std::future::poll_fn;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::task::{Context, Poll};
+use std::pin::pin;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::Method;
@@ -120,6 +121,7 @@ impl RequestBody for Http1BodyReader<'_> {
         self.reader.buffer.is_empty()
     }
 
+    #[inline(always)]
     fn poll_disconnect(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let is_end = self.decoder.is_end();
         if !is_end || self.half_close.is_none() {
@@ -200,7 +202,8 @@ impl BodySink for Http1BodyWriter<'_> {
         self.writer.body_bytes += bytes;
     }
 
-    async fn finish(&mut self, trailers: Option<HeaderList>) -> io::Result<()> {
+    #[inline(always)]
+    fn finish(&mut self, trailers: Option<HeaderList>) -> impl Future<Output = io::Result<()>> {
         if self.framing == Framing::Chunked {
             write_trailers(
                 &mut self.writer.pending,
@@ -208,14 +211,17 @@ impl BodySink for Http1BodyWriter<'_> {
                 self.kind,
             );
         }
-        if self.hands_over_at == Some(self.writer.written()) {
-            return poll_fn(|cx| self.writer.poll_hand_over(cx)).await;
-        }
-        self.writer.flush().await?;
-        if self.half_closes {
-            self.writer.shutdown().await?;
-        }
-        Ok(())
+        poll_fn(|cx| {
+            if self.hands_over_at.take() == Some(self.writer.written()) {
+                return self.writer.poll_hand_over(cx);
+            }
+            // These futures are stateless, so they can be recreated for each poll.
+            ready!(pin!(self.writer.flush()).poll(cx))?;
+            match self.half_closes {
+                true => pin!(self.writer.shutdown()).poll(cx),
+                false => Poll::Ready(Ok(())),
+            }
+        })
     }
 
     fn poll_finished(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

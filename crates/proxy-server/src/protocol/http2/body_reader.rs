@@ -78,6 +78,7 @@ impl Http2BodyReader {
 }
 
 impl BodySource for Http2BodyReader {
+    #[inline(always)]
     fn step(&mut self) -> Result<Step, BodyError> {
         if self.needs_data()
             && let Poll::Ready(received) = self.stream.try_data()

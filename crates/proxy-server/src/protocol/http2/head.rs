@@ -70,6 +70,7 @@ impl From<Flaw> for HeadError {
 }
 
 /// Applies the same byte and field limits as for HTTP/1.
+#[inline(always)]
 fn check_size(head: &RequestHead, max: HeadSize) -> Result<(), HeadError> {
     // Browsers send each cookie as a separate field. They are joined later, so they count as one
     // field and are limited only by their size.
@@ -86,12 +87,14 @@ fn check_size(head: &RequestHead, max: HeadSize) -> Result<(), HeadError> {
 }
 
 /// Leaves `:authority` as the only `Host`. If both are present, they must agree (RFC 9113, 8.3.1).
+#[inline(always)]
 fn merge_hosts(headers: &mut HeaderList, has_authority: bool) -> Result<(), HeadError> {
     let mut hosts = headers.get_all(Token::Host);
     let Some(authority) = hosts.next().filter(|_| has_authority) else {
         return Ok(());
     };
-    let mut replacement = first_address(authority);
+    let may_be_list = any_byte(authority.as_bytes(), |byte| (byte == b',') | (byte == b'%'));
+    let mut replacement = may_be_list.then(|| first_address(authority)).flatten();
     for host in hosts {
         if !host.as_bytes().eq_ignore_ascii_case(authority.as_bytes()) {
             return Err(HeadError::Malformed(
@@ -108,8 +111,8 @@ fn merge_hosts(headers: &mut HeaderList, has_authority: bool) -> Result<(), Head
 
 /// A gRPC client with a target such as `ipv4:10.0.0.1:80,10.0.0.2:80` sends the whole list as its
 /// authority, in some versions percent-encoded. The first address stands for it.
+#[cold]
 fn first_address(authority: Value<'_>) -> Option<HeaderValue> {
-    any_byte(authority.as_bytes(), |byte| (byte == b',') | (byte == b'%')).then_some(())?;
     let list = percent_decode(authority.as_bytes()).decode_utf8().ok()?;
     let (first, _) = list.split_once(',')?;
     let is_list = list.split(',').all(|it| it.parse::<SocketAddr>().is_ok());
