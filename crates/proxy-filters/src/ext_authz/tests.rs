@@ -332,7 +332,7 @@ async fn an_http_approval_edits_the_request_and_the_response() {
     let settings = "upstream_headers: [x-user, x-auth-*], client_headers_on_success: [have]";
     let checked = check(settings, request, http_response(200, &response)).await;
     assert_eq!((checked.status(), checked.result), (None, "allowed"));
-    let expected = header_map(&[&response[..3], &[("accept", "stays")]].concat());
+    let expected = header_map(&[&[("accept", "stays")], &response[..3]].concat());
     assert_eq!(checked.request.headers, expected);
     let expected = header_map(&[("have", "upstream"), ("have", "service")]);
     assert_eq!(checked.response, expected);

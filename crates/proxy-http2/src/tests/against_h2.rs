@@ -24,7 +24,8 @@ async fn echo(mut socket: DuplexStream) {
         }
         while let Some(Incoming::Request(request, stream)) = server.accept() {
             let sent = stream.send_response(StatusCode::OK, true, |out| {
-                out.forward_all(&request.headers)
+                // The first is `:authority`.
+                out.forward_all(request.headers.iter().skip(1))
             });
             sent.unwrap();
         }

@@ -131,13 +131,13 @@ fn w3c_takes_precedence_and_every_format_that_arrived_is_rewritten() {
     ];
     let (sent, id) = forward(&settings(), &fields);
     let expected = [
+        ("baggage", "a=1"),
         ("traceparent", &*format!("00-{TRACE}-{id}-02")),
         ("b3", &format!("{TRACE}-{id}-0-{SPAN}")),
         ("x-b3-traceid", TRACE),
         ("x-b3-spanid", &id),
         ("x-b3-parentspanid", SPAN),
         ("x-b3-sampled", "0"),
-        ("baggage", "a=1"),
     ];
     assert_eq!(sent, headers(&expected));
 }
