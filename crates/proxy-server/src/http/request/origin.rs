@@ -2,14 +2,14 @@
 //!
 //! This happens once, before routing, so everything that reads the head afterwards can trust it.
 
-use http_head::{Token, Value};
+use http_head::{HeaderList, Token, Value};
 use proxy_config::compiled::Protocol;
 
 use super::connection::ConnectionInfo;
 use super::forwarded::{ClientCertPolicy, forwarded_for};
 use super::head::remove_connection_fields;
 use crate::context::Routing;
-use crate::protocol::hop_by_hop::has_options;
+use crate::protocol::hop_by_hop::{connection_tokens, has_options};
 use crate::protocol::lookalikes::resembles_identity;
 use crate::protocol::message::{Origin, RequestHead};
 
@@ -55,7 +55,7 @@ pub(crate) fn identify_client(
     });
     // The upstream does not get these fields, so neither routes nor filters may rely on them.
     if has_options(headers) {
-        remove_connection_fields(headers);
+        remove_named_fields(headers);
     }
 
     if policy.appends_before_routing {
@@ -74,4 +74,16 @@ fn append_peer(head: &mut RequestHead, peer_ip: &str) {
     let list = Value::new(&list).expect("it consists of header values and an address");
     head.headers.insert(Token::XForwardedFor, list);
     head.origin.lists_peer = true;
+}
+
+/// A request whose `Connection` names a forwarded header and `Host` loses that too, and so gets a 400,
+/// as from Envoy.
+#[cold]
+fn remove_named_fields(headers: &mut HeaderList) {
+    let names =
+        |token: Token| connection_tokens(headers).any(|it| it.eq_ignore_ascii_case(token.as_str()));
+    if names(Token::Host) && (names(Token::XForwardedFor) || names(Token::XForwardedProto)) {
+        headers.remove(Token::Host);
+    }
+    remove_connection_fields(headers);
 }
