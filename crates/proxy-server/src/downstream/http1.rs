@@ -190,6 +190,7 @@ async fn serve_until_idle(
     let mut info = ConnectionInfo::new(worker.clone(), listener.clone(), &stream, peer, session);
     info.set_local(idle.local);
     let (reader, writer) = stream.split();
+    reader.mark_as_client();
     let mut connection = Http1Connection {
         info,
         reader,

@@ -4,7 +4,7 @@
 //! those have finished. The kernel's code and the proxy's then each stay in the CPU's caches for longer.
 //! On a thread without [`run_batches`], each task makes its own calls.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -20,6 +20,8 @@ use crate::net::turn::Turn;
 
 /// The first task of a turn has its output written only after the last has run.
 const READS_PER_TURN: usize = 32;
+/// HTTP/1 clients are read last, so that responses precede new requests. A turn reads this many anyway.
+const CLIENT_READS_MIN: usize = 8;
 
 thread_local! {
     static BATCHES: RefCell<Batches> = RefCell::default();
@@ -29,7 +31,8 @@ thread_local! {
 struct Batches {
     is_enabled: bool,
     members: Slab<Weak<Member>>,
-    readable: VecDeque<Weak<Member>>,
+    /// Indexed by [`Member::is_client`].
+    readable: [VecDeque<Weak<Member>>; 2],
     writable: Vec<Weak<Member>>,
     /// Several tasks run in this turn, so it is worth collecting their writes.
     collects_writes: bool,
@@ -41,6 +44,8 @@ struct Batches {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) socket: Socket,
+    /// It is an HTTP/1 client.
+    pub(super) is_client: Cell<bool>,
     registration: Option<Registration>,
 }
 
@@ -61,6 +66,7 @@ impl Member {
             });
             Self {
                 socket,
+                is_client: Cell::new(false),
                 registration,
             }
         })
@@ -107,8 +113,9 @@ impl Wake for OnInput {
             .try_with(|batches| {
                 let batches = &mut *batches.borrow_mut();
                 let member = batches.members.get(self.0)?;
-                member.upgrade()?.is_readable.set(true);
-                batches.readable.push_back(member.clone());
+                let socket = member.upgrade()?;
+                socket.is_readable.set(true);
+                batches.readable[usize::from(socket.is_client.get())].push_back(member.clone());
                 batches.idle_task.take()
             })
             .map(|task| task.map(Waker::wake));
@@ -125,14 +132,8 @@ pub(crate) async fn run_batches(on_turn: impl Fn(usize)) {
         for member in writes.drain(..).filter_map(|member| member.upgrade()) {
             member.empty_outbox();
         }
-        let readable = std::iter::from_fn(|| BATCHES.with_borrow_mut(|it| it.readable.pop_front()));
-        let members = readable.filter_map(|member| member.upgrade());
-        let filled = members.filter(|member| {
-            member
-                .on_input()
-                .is_some_and(|waker| member.fill_inbox(waker))
-        });
-        let count = filled.take(READS_PER_TURN).count();
+        let others = fill_inboxes(false, READS_PER_TURN);
+        let count = others + fill_inboxes(true, CLIENT_READS_MIN.max(READS_PER_TURN - others));
         let is_idle = count == 0;
         BATCHES.with_borrow_mut(|batches| {
             batches.collects_writes = count > 1;
@@ -148,4 +149,20 @@ pub(crate) async fn run_batches(on_turn: impl Fn(usize)) {
     });
     // A turn has its own limit.
     unconstrained(running).await;
+}
+
+/// Reads ready sockets until it has woken `max` tasks, and returns their number.
+fn fill_inboxes(of_clients: bool, max: usize) -> usize {
+    let mut count = 0;
+    while count < max
+        && let Some(member) =
+            BATCHES.with_borrow_mut(|it| it.readable[usize::from(of_clients)].pop_front())
+    {
+        if let Some(member) = member.upgrade()
+            && let Some(waker) = member.on_input()
+        {
+            count += usize::from(member.fill_inbox(waker));
+        }
+    }
+    count
 }

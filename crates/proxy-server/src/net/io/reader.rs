@@ -22,6 +22,11 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
+    /// Has batches read it after the upstreams, because its input starts new requests.
+    pub(crate) fn mark_as_client(&self) {
+        self.socket.is_client.set(true);
+    }
+
     /// Reads once into the buffer. Returns 0 at the end of the stream.
     pub(crate) fn fill(&mut self, size: ReadSize) -> impl Future<Output = io::Result<usize>> {
         poll_fn(move |cx| self.poll_fill(cx, size))
