@@ -51,7 +51,7 @@ impl Slot {
 async fn serve_in_turn(mailbox: Rc<Mailbox>) {
     let mut timer = Timer::new(Instant::now());
     loop {
-        // Whoever fills the mailbox polls this future next.
+        // No waker is needed: `ServedStream` polls this future after it fills the mailbox.
         let (connection, request, stream) =
             poll_fn(|_| mailbox.next.take().map_or(Poll::Pending, Poll::Ready)).await;
         let outcome = stream::serve(&connection, request, stream, &mut timer).await;
