@@ -32,6 +32,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("proxy-dns", 2, "proxy"),
     ("service-local", 2, ""),
     ("service-netns", 3, "proxy"),
+    ("service-settings", 3, ""),
     ("socket-store", 2, ""),
     ("import", 2, ""),
     ("xds-resources", 2, ""),

@@ -1,7 +1,6 @@
 //! A holder's side of Settings: joins the state machine to the session and the directory.
 
 pub(crate) mod directory;
-mod machine;
 pub(super) mod variables;
 
 use std::cell::RefCell;
@@ -10,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use service_local::protocol::{OnChange, Settings, SettingsPhase, SettingsState};
+use service_settings::machine::{Action, Machine, Offer, Rules};
 
 use self::directory::Directory;
-use self::machine::{Action, Machine, Offer, Rules};
-pub(crate) use self::machine::{Subject, Taken, Values};
 use super::session::{Event, Session};
+pub(crate) use service_settings::machine::{Subject, Taken, Values};
 
 /// Longer durations are cut to this, so that no deadline overflows.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);

@@ -292,7 +292,9 @@ impl Session {
             hold,
             ..
         } = grant;
-        let member = open.takes_settings.then(|| Member::new(open, grant.pid))?;
+        let member = open
+            .takes_settings
+            .then(|| Member::new(open, grant.pid, rand::random(), std::time::Instant::now()))?;
         Some(SettingsFeed::start(&self.settings, service, member, hold, peer).await)
     }
 

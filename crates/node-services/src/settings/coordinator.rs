@@ -13,12 +13,12 @@ use futures_util::future::try_join_all;
 use mesh_report::view::InstanceHealth;
 use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::ResourceName;
+use service_settings::permit::has_failed;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::local::LocalSettings;
-use super::permit::has_failed;
 use crate::catalog::Catalog;
 use crate::servers::call_any;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use mesh_report::event::{Event, EventKind};
@@ -19,12 +19,12 @@ use proxy_config::compiled::ResourceName;
 use proxy_config::secret::trim_value;
 use proxy_config::settings::{self as config, SettingValue};
 use service_local::protocol::{OnChange, SettingBytes, Settings, SettingsPhase, SettingsState};
+use service_settings::group::{Audience, Group};
+use service_settings::member::{Condition, Member, Offer};
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::group::{Audience, Group};
-use super::member::{Condition, Member, Offer};
 use crate::instances::RESUME_TIME;
 
 /// How often a Secret that could not be opened is tried again, and a missing canary is chosen.
@@ -178,7 +178,7 @@ impl LocalSettings {
         loop {
             self.groups().retain(|service, group| {
                 self.refresh(service, group);
-                group.forget_ended();
+                group.forget_ended(Instant::now());
                 !group.members.is_empty()
             });
             self.0.changed.notify_one();
@@ -197,7 +197,7 @@ impl LocalSettings {
     pub(super) fn requests(&self) -> BTreeMap<ResourceName, CoordinateRequest> {
         self.groups()
             .iter()
-            .map(|(service, group)| (service.clone(), group.request()))
+            .map(|(service, group)| (service.clone(), group.request(Instant::now())))
             .collect()
     }
 
@@ -209,7 +209,7 @@ impl LocalSettings {
     ) {
         if let Some(group) = self.groups().get_mut(service) {
             let was_stopped = group.response.is_stopped;
-            group.accept(request, response);
+            group.accept(request, response, Instant::now());
             let (version, instance) = (&request.version, &response.permitted);
             if !instance.is_empty() {
                 tracing::info!(%service, %instance, %version, "an instance may restart");
@@ -298,7 +298,7 @@ impl Subscription {
     }
 
     pub(crate) fn set_condition(&self, condition: Condition) {
-        self.update(|member| member.set_condition(condition));
+        self.update(|member| member.set_condition(condition, Instant::now()));
     }
 
     /// Records that the holder has gone without ending its session.
@@ -318,7 +318,7 @@ impl Subscription {
     }
 
     fn set_state(&self, member: &mut Member, state: SettingsState) {
-        if member.set_state(state) {
+        if member.set_state(state, Instant::now()) {
             let (service, shared, instance) = (&self.service, &self.settings.0, &member.id);
             let version = member.state.as_ref().and_then(|it| it.offered.as_deref());
             let (version, fault) = (
@@ -347,7 +347,7 @@ impl Drop for Subscription {
     fn drop(&mut self) {
         self.update(|member| {
             member.ended = Some(Instant::now());
-            member.set_condition(Condition::default());
+            member.set_condition(Condition::default(), Instant::now());
             member.offer.send_replace(Offer::default());
         });
         // Its holder may have opened the next session already.

@@ -14,17 +14,13 @@ use node_trust::identity::verifier::MeshCaller;
 use proxy_config::compiled::ResourceName;
 use proxy_config::{Kind, ResourceId};
 use serde::{Deserialize, Serialize};
+use service_settings::permit::{Call, Permit, REPORTED_MAX, TEXT_BYTES_MAX};
 use store_mvcc::Image;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
-use super::permit::{Call, Permit};
 use crate::permission::{self, Candidate, LocalUser};
 
-/// A node reports no more instances of one Service than this.
-pub(super) const REPORTED_MAX: usize = 2048;
-/// The longest id, address or version in a request.
-pub(super) const TEXT_BYTES_MAX: usize = 200;
 /// No node can hold a permit for longer than a day.
 const TIMEOUT_MS_MAX: u64 = 24 * 3600 * 1000;
 

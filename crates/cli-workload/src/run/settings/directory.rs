@@ -14,8 +14,7 @@ use std::time::Duration;
 use proxy_config::settings::is_valid_file_name;
 use rustix::fs::{Mode, OFlags};
 use service_local::protocol::SettingBytes;
-
-use super::machine::Values;
+use service_settings::machine::Values;
 
 const CURRENT: &str = "..data";
 /// The prefix of generations, and of links that are being made.

@@ -1,15 +1,14 @@
 //! One command or container that takes Settings: what it was offered, and what it has reported.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use control_api::service::RestartInstance;
 use control_api::service::restart_instance::{Health, Phase};
 use service_local::protocol::{Open, Settings, SettingsPhase, SettingsState};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use super::restarts::TEXT_BYTES_MAX;
+use crate::permit::TEXT_BYTES_MAX;
 
 /// The instance of a new session counts as down only after this long, since it is yet to be probed.
 const FIRST_PROBE_TIME: Duration = Duration::from_secs(5);
@@ -21,42 +20,42 @@ const RECOVERY_TIME: Duration = Duration::from_secs(15);
 pub struct Offer {
     pub settings: Option<Arc<Settings>>,
     /// It may restart for these settings.
-    pub(crate) is_permitted: bool,
+    pub is_permitted: bool,
 }
 
 /// The node's view of an instance.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Condition {
+pub struct Condition {
     /// The id of its registration.
-    pub(crate) instance: Option<Arc<str>>,
-    pub(crate) is_healthy: bool,
-    pub(crate) is_registered: bool,
+    pub instance: Option<Arc<str>>,
+    pub is_healthy: bool,
+    pub is_registered: bool,
 }
 
 /// A session that takes Settings. It is remembered for a while after its end.
 pub struct Member {
     /// The same in each session of its holder.
-    pub(super) id: String,
+    pub id: String,
     /// Empty for a command without a port.
-    pub(super) listen: String,
-    pub(super) offer: watch::Sender<Offer>,
+    pub listen: String,
+    pub offer: watch::Sender<Offer>,
     /// `None` until the command runs, and for a session that only reads the Settings.
-    pub(super) state: Option<SettingsState>,
-    pub(super) condition: Condition,
-    pub(super) is_draining: bool,
+    pub state: Option<SettingsState>,
+    pub condition: Condition,
+    pub is_draining: bool,
     /// It was not down when it was restarted for its offer, so a failure stops that version.
-    pub(super) was_restarted: bool,
-    pub(super) ended: Option<Instant>,
+    pub was_restarted: bool,
+    pub ended: Option<Instant>,
     /// It has ended, and has been replaced, or the Service's version has changed since.
-    pub(super) is_outdated: bool,
+    pub is_outdated: bool,
     /// When its health last changed, or it was restarted.
     since: Instant,
     has_been_healthy: bool,
 }
 
 impl Member {
-    /// `pid` is that of the holder, or 0 if the node cannot see it.
-    pub fn new(open: &Open, pid: u32) -> Self {
+    /// `pid` is that of the holder, or 0 if the node cannot see it. `nonce` is random.
+    pub fn new(open: &Open, pid: u32, nonce: u32, now: Instant) -> Self {
         let listen = open.instance.as_ref().map(|it| it.listen.to_string());
         let id = match (
             open.workload
@@ -67,7 +66,7 @@ impl Member {
             (Some(workload), _) => format!("workload {}", workload.id),
             (None, _) if pid != 0 => format!("pid {pid}"),
             (None, Some(listen)) => listen.clone(),
-            (None, None) => format!("command {:08x}", rand::random::<u32>()),
+            (None, None) => format!("command {nonce:08x}"),
         };
         let has_no_port = listen.is_none();
         Self {
@@ -84,13 +83,13 @@ impl Member {
             was_restarted: false,
             ended: None,
             is_outdated: false,
-            since: Instant::now(),
+            since: now,
             has_been_healthy: false,
         }
     }
 
     /// The version that it was last offered, perhaps in an earlier session; empty for no Settings.
-    pub(super) fn offered(&self) -> Option<String> {
+    pub fn offered(&self) -> Option<String> {
         let version = match &self.offer.borrow().settings {
             Some(settings) => settings.version.clone(),
             None => self.state.as_ref()?.offered.clone(),
@@ -98,7 +97,7 @@ impl Member {
         Some(version.unwrap_or_default())
     }
 
-    pub(super) fn set_offer(&mut self, settings: &Arc<Settings>) {
+    pub fn set_offer(&mut self, settings: &Arc<Settings>) {
         let is_known = self
             .offer
             .borrow()
@@ -114,13 +113,13 @@ impl Member {
         }
     }
 
-    pub(super) fn permit(&mut self) {
-        self.was_restarted = !self.is_down();
+    pub fn permit(&mut self, now: Instant) {
+        self.was_restarted = !self.is_down(now);
         self.offer.send_modify(|it| it.is_permitted = true);
     }
 
     /// Takes the holder's report, and returns whether it is a new failure.
-    pub(super) fn set_state(&mut self, mut state: SettingsState) -> bool {
+    pub fn set_state(&mut self, mut state: SettingsState, now: Instant) -> bool {
         for version in state.running.iter_mut().chain(&mut state.offered) {
             *version = plain(version);
         }
@@ -135,14 +134,14 @@ impl Member {
         self.state = Some(state);
         // The probe notices a restart later, and a command without a port has none.
         if is_new && (self.is_trying() || self.failure().is_some()) {
-            self.since = Instant::now();
+            self.since = now;
         }
         is_new && self.failure().is_some()
     }
 
-    pub(super) fn set_condition(&mut self, mut condition: Condition) {
+    pub fn set_condition(&mut self, mut condition: Condition, now: Instant) {
         if condition.is_healthy != self.condition.is_healthy {
-            (self.since, self.has_been_healthy) = (Instant::now(), true);
+            (self.since, self.has_been_healthy) = (now, true);
         }
         condition.instance = condition
             .instance
@@ -150,14 +149,14 @@ impl Member {
         self.condition = condition;
     }
 
-    pub(super) fn failure(&self) -> Option<&str> {
+    pub fn failure(&self) -> Option<&str> {
         match &self.state.as_ref()?.phase {
             SettingsPhase::Failed { reason } => Some(reason),
             _ => None,
         }
     }
 
-    pub(super) fn is_trying(&self) -> bool {
+    pub fn is_trying(&self) -> bool {
         self.offer.borrow().is_permitted
             || self
                 .state
@@ -166,7 +165,7 @@ impl Member {
     }
 
     /// Whether it runs and is not being stopped for good, or has crashed on the current version.
-    pub(super) fn is_listed(&self) -> bool {
+    pub fn is_listed(&self) -> bool {
         match self.ended {
             Some(_) => self.failure().is_some() && !self.is_outdated,
             None if self.state.is_none() => false,
@@ -175,7 +174,7 @@ impl Member {
     }
 
     /// Whether it shows that the version on which `crashed` ended does work in its place.
-    pub(super) fn replaces(&self, crashed: &Self, now: Instant) -> bool {
+    pub fn replaces(&self, crashed: &Self, now: Instant) -> bool {
         crashed.ended.is_some_and(|ended| ended <= self.since)
             && self.listen == crashed.listen
             && self.condition.is_healthy
@@ -184,7 +183,7 @@ impl Member {
             && self.offered() == crashed.offered()
     }
 
-    pub(super) fn phase(&self) -> Phase {
+    pub fn phase(&self) -> Phase {
         let offered = self.offered().filter(|it| !it.is_empty());
         match self
             .state
@@ -205,11 +204,11 @@ impl Member {
         }
     }
 
-    pub(super) fn to_api(&self, min_healthy_time: Duration) -> RestartInstance {
+    pub fn to_api(&self, min_healthy_time: Duration, now: Instant) -> RestartInstance {
         let is_serving = self.condition.is_healthy && self.condition.is_registered;
-        let health = if self.is_down() {
+        let health = if self.is_down(now) {
             Health::Down
-        } else if is_serving && self.since.elapsed() >= min_healthy_time {
+        } else if is_serving && now - self.since >= min_healthy_time {
             Health::Up
         } else {
             Health::Unknown
@@ -228,9 +227,9 @@ impl Member {
         }
     }
 
-    fn is_down(&self) -> bool {
+    fn is_down(&self, now: Instant) -> bool {
         !self.condition.is_healthy
-            && (self.has_been_healthy || self.since.elapsed() >= FIRST_PROBE_TIME)
+            && (self.has_been_healthy || now - self.since >= FIRST_PROBE_TIME)
     }
 }
 

@@ -7,12 +7,16 @@ use control_api::service::restart_instance::{Health, Phase};
 use control_api::service::{CoordinateRequest, CoordinateResponse, RestartInstance};
 use serde::{Deserialize, Serialize};
 
+/// A node reports no more instances of one Service than this.
+pub const REPORTED_MAX: usize = 2048;
+/// The longest id, address or version in a request.
+pub const TEXT_BYTES_MAX: usize = 200;
 /// The failed versions that are remembered, for nodes that run an earlier config.
 const FAILURES_MAX: usize = 4;
 
 /// The restarts of one Service. The default is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Permit {
+pub struct Permit {
     /// It lasts until its instance is up again, on any version, or has ended, or is overdue.
     restart: Option<Attempt>,
     /// At most one for each version, oldest first.
@@ -41,27 +45,27 @@ struct Attempt {
 }
 
 /// A request from a node that may run the Service.
-pub(super) struct Call<'a> {
-    pub(super) node: &'a str,
-    pub(super) request: &'a CoordinateRequest,
-    pub(super) now_ms: u64,
+pub struct Call<'a> {
+    pub node: &'a str,
+    pub request: &'a CoordinateRequest,
+    pub now_ms: u64,
 }
 
 impl Permit {
     /// Counts an overdue restart as failed. Every reader does so, so it need not be stored.
-    pub(super) fn expire(&mut self, now_ms: u64) {
+    pub fn expire(&mut self, now_ms: u64) {
         if let Some(overdue) = self.restart.take_if(|it| it.deadline_ms <= now_ms) {
             self.fail(overdue);
         }
     }
 
     /// Drops what concerns a node that may no longer run the Service.
-    pub(super) fn forget(&mut self, node: &str) {
+    pub fn forget(&mut self, node: &str) {
         self.restart.take_if(|it| it.node == node);
         self.failures.retain(|it| it.node != node);
     }
 
-    pub(super) fn decide(&mut self, call: &Call<'_>) -> CoordinateResponse {
+    pub fn decide(&mut self, call: &Call<'_>) -> CoordinateResponse {
         let request = call.request;
         let is_delayed =
             (self.restart.iter()).any(|it| it.node == call.node && it.order > call.order());
@@ -234,7 +238,7 @@ impl<'a> Call<'a> {
     }
 }
 
-pub(super) fn has_failed(instance: &RestartInstance) -> bool {
+pub fn has_failed(instance: &RestartInstance) -> bool {
     matches!(instance.phase(), Phase::Failed | Phase::Exited)
 }
 

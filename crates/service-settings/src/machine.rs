@@ -16,45 +16,45 @@ const HANDLER_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDLER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Variables or files, by name.
-pub(crate) type Values = Rc<BTreeMap<String, SettingBytes>>;
+pub type Values = Rc<BTreeMap<String, SettingBytes>>;
 
 /// A version that the node has sent.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Offer {
-    pub(super) version: Option<String>,
-    pub(super) env: Values,
-    pub(super) files: Values,
-    pub(super) rules: Rules,
+pub struct Offer {
+    pub version: Option<String>,
+    pub env: Values,
+    pub files: Values,
+    pub rules: Rules,
 }
 
 /// How a version is taken and judged.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Rules {
-    pub(super) restarts: bool,
-    pub(super) signal: Option<Signal>,
-    pub(super) start_timeout: Duration,
-    pub(super) min_healthy_time: Duration,
+pub struct Rules {
+    pub restarts: bool,
+    pub signal: Option<Signal>,
+    pub start_timeout: Duration,
+    pub min_healthy_time: Duration,
 }
 
 /// What sort of command it is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject {
+pub struct Subject {
     /// The node reports its health. Any other command is healthy while it runs.
-    pub(crate) is_instance: bool,
+    pub is_instance: bool,
     /// Only its engine can start it.
-    pub(crate) is_container: bool,
+    pub is_container: bool,
 }
 
 /// What a command is known to have read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Taken {
+pub struct Taken {
     /// The last version that it took in full.
     version: Option<String>,
     files_digest: [u8; 32],
 }
 
 impl Taken {
-    pub(crate) fn new(version: Option<String>, files: &Values) -> Self {
+    pub fn new(version: Option<String>, files: &Values) -> Self {
         let mut digest = Sha256::new();
         for part in files.iter().flat_map(|(name, it)| [name.as_bytes(), &it.0]) {
             digest.update(part.len().to_le_bytes());
@@ -69,12 +69,12 @@ impl Taken {
 
 /// The variables of a process, and the files in its directory.
 #[derive(Debug, Clone)]
-pub(super) struct Loaded {
+pub struct Loaded {
     /// The version that was applied last, perhaps only in part.
     source: Option<String>,
-    pub(super) env: Values,
-    pub(super) files: Values,
-    pub(super) taken: Taken,
+    pub env: Values,
+    pub files: Values,
+    pub taken: Taken,
 }
 
 impl Loaded {
@@ -90,7 +90,7 @@ impl Loaded {
 
 /// What the holder must do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub enum Action {
     /// Write the loaded files, and then send the signal.
     Reload(Option<Signal>),
     /// Drain and stop the command, and then start it.
@@ -133,7 +133,7 @@ enum Health {
 
 /// The settings of one command. Call [`Self::poll`] after each input, and at the deadline.
 #[derive(Debug, Clone)]
-pub(super) struct Machine {
+pub struct Machine {
     subject: Subject,
     offer: Offer,
     /// The offer has not been applied.
@@ -152,7 +152,7 @@ pub(super) struct Machine {
 
 impl Machine {
     /// For a command that starts with `offer`, or that already runs and has `taken` other files.
-    pub(super) fn new(subject: Subject, offer: Offer, taken: Option<Taken>, now: Instant) -> Self {
+    pub fn new(subject: Subject, offer: Offer, taken: Option<Taken>, now: Instant) -> Self {
         let mut loaded = Loaded::of(&offer);
         let is_pending = taken.is_some();
         loaded.taken = taken.unwrap_or(loaded.taken);
@@ -176,11 +176,11 @@ impl Machine {
         }
     }
 
-    pub(super) fn loaded(&self) -> &Loaded {
+    pub fn loaded(&self) -> &Loaded {
         &self.loaded
     }
 
-    pub(super) fn state(&self) -> SettingsState {
+    pub fn state(&self) -> SettingsState {
         let running = self.loaded.taken.version.clone();
         let mut offered = self.offer.version.clone();
         let phase = match (&self.stage, self.failure.clone()) {
@@ -204,7 +204,7 @@ impl Machine {
     }
 
     /// Each session repeats the latest version, which changes nothing.
-    pub(super) fn offer(&mut self, mut offer: Offer, refusal: Option<String>) {
+    pub fn offer(&mut self, mut offer: Offer, refusal: Option<String>) {
         if offer.version == self.offer.version {
             return;
         }
@@ -217,12 +217,12 @@ impl Machine {
         self.failure = refusal;
     }
 
-    pub(super) fn permit(&mut self, version: Option<&str>) {
+    pub fn permit(&mut self, version: Option<&str>) {
         self.is_permitted |= self.wants_restart() && self.offer.version.as_deref() == version;
     }
 
     /// `None` while there is no session.
-    pub(super) fn set_health(&mut self, is_healthy: Option<bool>, now: Instant) {
+    pub fn set_health(&mut self, is_healthy: Option<bool>, now: Instant) {
         if !self.subject.is_instance {
             return;
         }
@@ -239,7 +239,7 @@ impl Machine {
     }
 
     /// Gives up on the offer. After a failed [`Action::Reload`], call it on the state from before.
-    pub(super) fn refuse(&mut self, reason: String, now: Instant) {
+    pub fn refuse(&mut self, reason: String, now: Instant) {
         if self.trial_end().is_some_and(|end| end <= now) {
             self.stage = Stage::Steady;
         }
@@ -248,7 +248,7 @@ impl Machine {
     }
 
     /// The command has ended unasked, or did not start. Returns whether to restart it.
-    pub(super) fn exited(&mut self, is_success: bool, reason: String, now: Instant) -> bool {
+    pub fn exited(&mut self, is_success: bool, reason: String, now: Instant) -> bool {
         let Subject {
             is_instance,
             is_container,
@@ -267,7 +267,7 @@ impl Machine {
     }
 
     /// The command has stopped for a restart. Loads what it must start with.
-    pub(super) fn start(&mut self, now: Instant) {
+    pub fn start(&mut self, now: Instant) {
         let is_reverted = self.is_pending && self.offer.version == self.last_good.source;
         let (loaded, rules, remedy) = match &self.stage {
             Stage::Stopping(Some(it)) if !is_reverted || it.version == self.offer.version => {
@@ -290,11 +290,7 @@ impl Machine {
     }
 
     /// The next action. `handles` is whether the command has a handler for a signal.
-    pub(super) fn poll(
-        &mut self,
-        now: Instant,
-        handles: impl Fn(Signal) -> bool,
-    ) -> Option<Action> {
+    pub fn poll(&mut self, now: Instant, handles: impl Fn(Signal) -> bool) -> Option<Action> {
         if let Some(action) = self.judge(now) {
             return Some(action);
         }
@@ -319,7 +315,7 @@ impl Machine {
         Some(self.reload(now))
     }
 
-    pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub fn deadline(&self, now: Instant) -> Option<Instant> {
         let awaits_handler = self.is_pending && self.offer.rules.signal.is_some();
         let check = awaits_handler.then(|| now + HANDLER_CHECK_INTERVAL);
         check.into_iter().chain(self.trial_end()).min()

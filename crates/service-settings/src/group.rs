@@ -2,16 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use service_local::protocol::Settings;
-use tokio::time::Instant;
 
-use super::member::Member;
-use super::permit::has_failed;
-use super::restarts::REPORTED_MAX;
+use crate::member::Member;
+use crate::permit::{REPORTED_MAX, has_failed};
 
 /// How long a member is remembered after its session has ended.
 const ENDED_LIFETIME: Duration = Duration::from_secs(600);
@@ -22,7 +20,7 @@ const STOP_TIME: Duration = Duration::from_secs(60);
 
 /// Which running commands are offered the latest version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Audience {
+pub enum Audience {
     #[default]
     All,
     /// One, in the first stage of a roll-out.
@@ -33,17 +31,17 @@ pub(super) enum Audience {
 
 /// The members of one Service.
 #[derive(Default)]
-pub(super) struct Group {
+pub struct Group {
     /// By a number that grows with each session.
-    pub(super) members: BTreeMap<u64, Member>,
-    pub(super) config_revision: u64,
+    pub members: BTreeMap<u64, Member>,
+    pub config_revision: u64,
     /// The version in that config; empty if the Service has no Settings.
-    pub(super) version: String,
+    pub version: String,
     /// The values of that version, or why its Secrets cannot be opened.
-    pub(super) latest: Option<Result<Arc<Settings>, String>>,
-    pub(super) audience: Audience,
+    pub latest: Option<Result<Arc<Settings>, String>>,
+    pub audience: Audience,
     /// The servers' last response for this version.
-    pub(super) response: CoordinateResponse,
+    pub response: CoordinateResponse,
     /// What new commands get while a canary tries the latest.
     previous: Option<Arc<Settings>>,
     /// These two outlast the deletion of the Settings, as they do in the holder.
@@ -52,7 +50,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn set_latest(&mut self, version: &str, latest: Result<Arc<Settings>, String>) {
+    pub fn set_latest(&mut self, version: &str, latest: Result<Arc<Settings>, String>) {
         if let Some(settings) = latest.as_ref().ok().filter(|it| it.version.is_some()) {
             (self.start_timeout, self.min_healthy_time) =
                 (settings.start_timeout, settings.min_healthy_time);
@@ -68,12 +66,12 @@ impl Group {
         }
     }
 
-    pub(super) fn error(&self) -> Option<&String> {
+    pub fn error(&self) -> Option<&String> {
         self.latest.as_ref()?.as_ref().err()
     }
 
     /// Makes the offers that are due. An offer of the latest version is never withdrawn.
-    pub(super) fn distribute(&mut self) {
+    pub fn distribute(&mut self) {
         let is_for_all = self.audience == Audience::All;
         self.previous.take_if(|_| is_for_all);
         let Some(Ok(latest)) = &self.latest else {
@@ -114,21 +112,21 @@ impl Group {
         }
     }
 
-    pub(super) fn forget_ended(&mut self) {
-        self.note_replacements(Instant::now());
+    pub fn forget_ended(&mut self, now: Instant) {
+        self.note_replacements(now);
         let ended = self
             .members
             .iter()
             .filter_map(|(key, it)| Some((it.is_listed(), it.ended?, *key)));
         for (index, (_, time, key)) in BTreeSet::from_iter(ended).into_iter().rev().enumerate() {
-            if index >= ENDED_MAX || time.elapsed() >= ENDED_LIFETIME {
+            if index >= ENDED_MAX || now - time >= ENDED_LIFETIME {
                 self.members.remove(&key);
             }
         }
     }
 
     /// Why `member` is not taking the latest version.
-    pub(super) fn waiting(&self, member: &Member) -> Option<String> {
+    pub fn waiting(&self, member: &Member) -> Option<String> {
         if member.ended.is_none() && member.offered().as_ref() != Some(&self.version) {
             let reason = match self.audience {
                 Audience::Unchanged => "the node has restarted, and its config may be out of date",
@@ -141,11 +139,11 @@ impl Group {
     }
 
     /// The fields of a request that describe the group.
-    pub(super) fn request(&self) -> CoordinateRequest {
+    pub fn request(&self, now: Instant) -> CoordinateRequest {
         let instances = self
             .members
             .values()
-            .map(|it| it.to_api(self.min_healthy_time));
+            .map(|it| it.to_api(self.min_healthy_time, now));
         let mut instances: Vec<_> = instances.collect();
         if instances.len() > REPORTED_MAX {
             // The one with the permit is among those that have restarted last or are next.
@@ -168,7 +166,12 @@ impl Group {
     }
 
     /// Takes the response to `request`. The next request returns a permit that comes too late.
-    pub(super) fn accept(&mut self, request: &CoordinateRequest, response: &CoordinateResponse) {
+    pub fn accept(
+        &mut self,
+        request: &CoordinateRequest,
+        response: &CoordinateResponse,
+        now: Instant,
+    ) {
         if request.version != self.version {
             return;
         }
@@ -178,7 +181,7 @@ impl Group {
             .values_mut()
             .find(|it| it.id == response.permitted);
         if let Some(member) = permitted.filter(|it| it.phase() == Phase::Waiting) {
-            member.permit();
+            member.permit(now);
         }
         // Reported again, a failure would return after a replacement has resolved it.
         for failed in request
@@ -213,15 +216,18 @@ mod tests {
             let open = serde_json::from_str(r#"{"namespace":"a","service":"b"}"#).unwrap();
             self.members
                 .entry(pid.into())
-                .or_insert_with(|| Member::new(&open, pid))
+                .or_insert_with(|| Member::new(&open, pid, 0, Instant::now()))
         }
 
         fn report(&mut self, pid: u32, offered: &str, phase: SettingsPhase) {
-            self.member(pid).set_state(SettingsState {
-                running: None,
-                offered: Some(offered.into()),
-                phase,
-            });
+            self.member(pid).set_state(
+                SettingsState {
+                    running: None,
+                    offered: Some(offered.into()),
+                    phase,
+                },
+                Instant::now(),
+            );
         }
 
         fn offers(&mut self) -> String {
