@@ -1,0 +1,181 @@
+//! The simulated mesh: its events, its servers, and the rules that span machines.
+
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use service_local::protocol::SettingsPhase;
+use service_settings::permit::{Call, Permit};
+
+use crate::application::{Application, Effect, Version, pick};
+use crate::host::{Host, World};
+
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Change(Effect),
+    Rollback,
+    Reboot,
+    /// The service manager restarts `skein run`.
+    Deploy,
+    ToggleQuorum,
+    ToggleSickness,
+    FailNextStart,
+}
+
+const EVENTS: &[Event] = &[
+    Event::Change(Effect::None),
+    Event::Change(Effect::None),
+    Event::Change(Effect::ExitsAfter(0)),
+    Event::Change(Effect::ExitsAfter(75)),
+    Event::Change(Effect::NeverListens),
+    Event::Change(Effect::BreaksStart),
+    Event::Rollback,
+    Event::Rollback,
+    Event::Reboot,
+    Event::Deploy,
+    Event::ToggleQuorum,
+    Event::ToggleSickness,
+    Event::FailNextStart,
+];
+
+struct Mesh {
+    world: World,
+    hosts: Vec<Host>,
+    permit: Permit,
+    has_quorum: bool,
+}
+
+/// Returns the rules that were broken.
+pub(crate) fn run(seed: u64, is_verbose: bool) -> BTreeSet<&'static str> {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let mut mesh = Mesh {
+        world: World {
+            application: Application::draw(rng),
+            versions: Vec::new(),
+            applied: Vec::new(),
+            revision: 0,
+            origin: Instant::now(),
+            time: 0,
+            broken: BTreeSet::new(),
+            is_verbose,
+        },
+        hosts: (0..rng.random_range(1..=3)).map(Host::new).collect(),
+        permit: Permit::default(),
+        has_quorum: true,
+    };
+    mesh.world.log(format_args!("{:?}", mesh.world.application));
+    mesh.apply(Event::Change(Effect::None), 0);
+    mesh.wait(30);
+    for _ in 0..12 {
+        mesh.apply(pick(rng, EVENTS), rng.random_range(0..mesh.hosts.len()));
+        mesh.wait(pick(rng, &[1, 1, 4, 4, 12, 12, 40, 40, 40, 130, 130, 650]));
+    }
+    mesh.repair();
+    mesh.world.broken
+}
+
+impl Mesh {
+    fn apply(&mut self, event: Event, index: usize) {
+        // A node recognizes a rollback only to a version that it has seen.
+        let may_change =
+            self.has_quorum && self.hosts.iter().all(|it| it.boots_at <= self.world.time);
+        let (world, host) = (&mut self.world, &mut self.hosts[index]);
+        match event {
+            Event::Change(effect) if may_change => {
+                let version = Version {
+                    number: world.versions.len(),
+                    effect,
+                };
+                world.versions.push(version);
+                world.applied.push(version);
+                world.revision += 1;
+            }
+            Event::Rollback if may_change && world.applied.len() > 1 => {
+                world.applied.pop();
+                world.revision += 1;
+            }
+            Event::Change(_) | Event::Rollback => return,
+            Event::Reboot => host.reboot(world),
+            Event::Deploy => host.end_holder(world),
+            Event::ToggleQuorum => self.has_quorum ^= true,
+            Event::ToggleSickness => host.is_sick ^= true,
+            Event::FailNextStart => host.fails_next_start = true,
+        }
+        world.log(format_args!(
+            "{event:?} on {}; {:?} is wanted",
+            host.name,
+            world.wanted()
+        ));
+    }
+
+    /// Removes every fault, and applies a good version.
+    fn repair(&mut self) {
+        self.has_quorum = true;
+        for host in &mut self.hosts {
+            (host.is_sick, host.fails_next_start) = (false, false);
+        }
+        self.wait(15);
+        self.apply(Event::Change(Effect::None), 0);
+        let is_reached = (0..900).any(|_| {
+            self.wait(1);
+            self.hosts.iter().all(|host| {
+                let phase = host.holder.as_ref().map(|it| it.machine.state().phase);
+                host.is_healthy(&self.world) && phase == Some(SettingsPhase::Current)
+            })
+        });
+        self.world
+            .require(is_reached, "a fix reaches every instance");
+    }
+
+    fn wait(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.world.time += 1;
+            for index in 0..self.hosts.len() {
+                if self.hosts[index].boots_at <= self.world.time {
+                    self.step(index);
+                }
+            }
+        }
+    }
+
+    fn step(&mut self, index: usize) {
+        if self.has_quorum {
+            self.coordinate(index);
+        }
+        if self.hosts[index].step(&mut self.world) {
+            let others = self
+                .instances()
+                .filter(|it| it.name != self.hosts[index].name);
+            let health = Vec::from_iter(others.map(|it| it.is_healthy(&self.world)));
+            let rule = "the last healthy instance is not stopped while another is unhealthy";
+            self.world
+                .require(health.is_empty() || health.contains(&true), rule);
+        }
+    }
+
+    /// The hosts that have a holder, or whose registration has outlasted a reboot.
+    fn instances(&self) -> impl Iterator<Item = &Host> {
+        let is_registered =
+            |it: &Host| self.world.application.has_port && it.boots_at > self.world.time;
+        self.hosts
+            .iter()
+            .filter(move |it| it.holder.is_some() || is_registered(it))
+    }
+
+    fn coordinate(&mut self, index: usize) {
+        let (host, now) = (&mut self.hosts[index], self.world.now());
+        if host.group.members.is_empty() {
+            return;
+        }
+        let request = host.group.request(now);
+        let call = Call {
+            node: &host.name,
+            request: &request,
+            now_ms: self.world.time * 1000,
+        };
+        self.permit.expire(call.now_ms);
+        let response = self.permit.decide(&call);
+        host.group.accept(&request, &response, now);
+    }
+}
