@@ -76,6 +76,20 @@ pub struct InstanceSettings {
     pub is_healthy: bool,
     /// Whether it has crashed recently, and its holder is gone.
     pub has_exited: bool,
+    /// Where it listens; `None` for a worker.
+    pub listen: Option<String>,
+    /// How many requests of `skein restart` its holder has taken; `None` if it cannot take one, as
+    /// with a container or a holder of 0.3.
+    pub restarts: Option<u32>,
+    /// Why the last such restart did not work. A late crash sets it minutes afterwards.
+    pub restart_failure: Option<String>,
+    /// Set from when it takes a request or a permit until it has been healthy for
+    /// `min_healthy_time`, or has timed out.
+    pub is_restarting: bool,
+    /// Whether its last stop, for `offered` or for `skein restart`, needed SIGKILL.
+    pub was_killed: bool,
+    /// The variables that it can never get, because it is a container.
+    pub undelivered: Vec<String>,
 }
 
 /// How far an instance is with the version that it was offered.
