@@ -43,10 +43,10 @@ impl MeshCommand for ServicesCommand {
                 .send::<Instances>(session)
                 .await
             {
-                Ok(full) if has_settings(&full.services) => view = full,
+                Ok(full) => view = full,
                 // A server of version 0.2 refuses the parameter.
                 Err(error) if has_settings(&view.services) => return Err(error),
-                Ok(_) | Err(_) => {}
+                Err(_) => {}
             }
         }
         let report = ServicesReport {
@@ -55,6 +55,19 @@ impl MeshCommand for ServicesCommand {
         };
         output.show(&report)?;
         note_missing_nodes(&report.view.origin, output);
+        for row in report
+            .view
+            .services
+            .iter()
+            .flat_map(|it| it.holders.iter().flatten())
+        {
+            let failure = row.report.restart_failure.as_ref();
+            let failure = failure.map(|it| format!("{} failed to restart: {it}", row.name()));
+            let service = short_name(&row.report.service);
+            for warning in failure.into_iter().chain(row.kill_warning()) {
+                output.note(&format!("warning: {service}: {warning}"));
+            }
+        }
         let omitted = report.view.omitted;
         if omitted > 0 {
             output.note(&format!("{omitted} more are not shown; raise --limit"));
@@ -78,6 +91,11 @@ impl Report for ServicesReport {
         match self.lists_instances {
             true => instance_table(services).write(out)?,
             false => service_table(services).write(out)?,
+        }
+        let mut probes = services.iter().flat_map(|it| &it.probes);
+        if self.lists_instances && probes.any(|it| it.report.failure.is_some()) {
+            writeln!(out)?;
+            probe_table(&services[0]).write(out)?;
         }
         if !has_settings(services) {
             return Ok(());
@@ -146,6 +164,19 @@ fn instance_table(services: &[ServiceInstances]) -> Table {
     table
 }
 
+fn probe_table(service: &ServiceInstances) -> Table {
+    let mut table = Table::new(&["NODE", "ADDRESS", "LAST PROBE"]);
+    for row in &service.probes {
+        let result = match &row.report.failure {
+            Some(cause) => format!("failed: {cause}"),
+            None if row.report.has_passed => "passed".to_owned(),
+            None => String::new(),
+        };
+        table.row([row.node.clone(), row.report.address.clone(), result]);
+    }
+    table
+}
+
 fn has_settings(services: &[ServiceInstances]) -> bool {
     services.iter().any(|it| it.settings.is_some())
 }
@@ -188,6 +219,8 @@ fn version_table(service: &ServiceInstances, settings: &ServiceSettings) -> Tabl
             SettingsState::Restarting => "RESTARTING",
             SettingsState::AwaitsStart => "AWAITS START",
             SettingsState::Failed => "FAILED",
+            SettingsState::Unhealthy => "UNHEALTHY",
+            SettingsState::Incomplete => "INCOMPLETE",
             SettingsState::Unknown => "UNKNOWN",
         };
         table.row([

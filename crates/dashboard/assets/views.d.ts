@@ -135,11 +135,12 @@ export interface StageFigures { requests: number; errors: number; client_errors:
 
 export interface SettingsRow {
   node: string; id: string; running: string | null; wanted: string | null; reason: string | null; has_exited: boolean;
-  state: "current" | "waiting" | "restarting" | "awaits_start" | "failed" | "unknown";
+  state: "current" | "waiting" | "restarting" | "awaits_start" | "failed" | "unhealthy" | "incomplete" | "unknown";
 }
+export interface ProbeRow { node: string; service: string; instance: string; address: string; failure: string }
 export interface ServiceSettings { resource: string | null; version: string | null; instances: SettingsRow[] }
 export interface Services extends View {
-  settings?: Record<string, ServiceSettings>;
+  settings?: Record<string, ServiceSettings>; failed_probes?: ProbeRow[];
   width: number; height: number; services: ServiceRow[]; calls: CallRow[]; omitted: number;
 }
 export interface ServiceRow {

@@ -1,6 +1,7 @@
 //! The checks of `skein doctor`. Each yields one finding per problem, or one that it passed.
 
 mod can_stop;
+mod instances;
 mod ports;
 mod settings;
 mod storage;
@@ -15,7 +16,7 @@ pub use self::can_stop::examine_stop;
 pub use self::ports::plan_dials;
 pub use self::settings::SettingsFacts;
 use crate::report::{Checkup, StoreVitals, Vitals};
-use crate::view::{CertificateRow, Finding, Health, Outcome, Xds};
+use crate::view::{CertificateRow, Finding, Health, Outcome, ServiceInstances, Xds};
 
 /// A clock offset that makes logs and events misleading.
 const CLOCK_WARNING_MS: u64 = 1_000;
@@ -56,6 +57,8 @@ pub struct Facts {
     pub uncovered_domains: Vec<String>,
     /// The xDS ports and their clients.
     pub xds: Xds,
+    /// Every Service.
+    pub services: Vec<ServiceInstances>,
     /// The Services that have Settings.
     pub settings: Vec<SettingsFacts>,
 }
@@ -143,6 +146,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         links,
         certificates,
         services,
+        instances::check,
         settings::check,
         xds::check,
     ];

@@ -40,7 +40,7 @@ pub use vitals::{StoreVitals, Vitals};
 pub use xds::XdsReport;
 
 use crate::event::Event;
-pub use crate::view::{InstanceSettings, SettingsState};
+pub use crate::view::{InstanceProbe, InstanceSettings, SettingsState};
 
 /// The parts of a report that the caller wants. The default is the header alone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +73,7 @@ pub struct ReportRequest {
     pub failures: Option<FailureQuery>,
     /// Selects [`Report::observed`].
     pub observed: bool,
-    /// Selects [`Report::settings`].
+    /// Selects [`Report::settings`] and [`Report::probes`].
     pub settings: bool,
     /// Selects [`Report::checks`], on these nodes, each with its first revision that has the
     /// staged change.
@@ -130,6 +130,9 @@ pub struct Report {
     /// The node's instances that take settings, even if their Service has none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<InstanceSettings>,
+    /// The probes of the node's instances, which 0.3 does not report.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<InstanceProbe>,
     /// The checks of a staged version, which 0.2 does not run.
     pub checks: Option<ChangeChecks>,
     /// The xDS port, if the node has one.

@@ -31,7 +31,9 @@ pub use errors::{ErrorRow, Errors};
 pub use events::{EventRow, Events};
 pub use explain::Explain;
 pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
-pub use instances::{InstanceHealth, InstanceRow, Instances, ServiceInstances};
+pub use instances::{
+    InstanceHealth, InstanceProbe, InstanceRow, Instances, ProbeRow, ServiceInstances,
+};
 pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use settings::{InstanceSettings, ServiceSettings, SettingsRow, SettingsState};

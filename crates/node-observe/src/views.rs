@@ -9,7 +9,7 @@
 //! | `cache`, `topology`, `snapshot` | What is fetched once and shared between viewers |
 //! | `document` | Resources as YAML, and their diffs |
 //! | `certificates_part` | What this node reports about its certificates |
-//! | `settings` | The Settings of services, for several views |
+//! | `settings` | The Settings, holders and probes of services, for several views |
 //! | the others | The views |
 
 mod cache;

@@ -44,7 +44,7 @@ impl Catalog {
             ports: service.ports.to_vec(),
             named_ports: named.map(ToString::to_string).collect(),
             instances,
-            settings: None,
+            ..ServiceInstances::default()
         }
     }
 

@@ -47,7 +47,7 @@ pub struct ServiceHost {
     pub problems: Problems,
     pub settings: LocalSettings,
     pub tasks: Tasks,
-    instances: LocalInstances,
+    pub instances: LocalInstances,
     conditions: watch::Sender<Conditions>,
     identity: watch::Sender<Option<LocalIdentity>>,
     executor: Executor,

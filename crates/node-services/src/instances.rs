@@ -3,6 +3,7 @@
 //! An instance in the table is reachable through the service port, and is probed. The registrar
 //! and the health reports follow the table.
 
+mod report;
 mod spec;
 
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::{
     DiscoveryTarget, Endpoint, HealthCheck, ProbeMode, ResourceName, Service,
 };
-use proxy_server::health_check::HealthChecker;
+use proxy_server::health_check::{HealthChecker, LastCheck};
 use proxy_server::{ClaimGuard, HostedInstance, ProxyServer};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -64,6 +65,7 @@ pub struct Entry {
     /// One for each port that it offers.
     endpoints: Vec<Endpoint>,
     claims: Vec<ClaimGuard>,
+    last_check: LastCheck,
     is_static: bool,
     /// Shared with this entry's [`Row`]. A later instance at the same address has an equal id.
     id: Arc<str>,
@@ -139,6 +141,7 @@ impl LocalInstances {
         let endpoints = spec.endpoints(&id)?;
         let address = endpoints[0].address;
         let (sender, state) = watch::channel(InstanceState::Starting);
+        let last_check = LastCheck::default();
         let mut result = Ok(());
         self.0.table.send_if_modified(|table| {
             if (table.get(&spec.service)).is_some_and(|entries| entries.contains_key(&id)) {
@@ -154,6 +157,7 @@ impl LocalInstances {
                         Phase::Starting
                     },
                     state: sender,
+                    last_check: last_check.clone(),
                     claims: self.0.claim(&spec, &endpoints, is_static),
                     endpoints,
                     is_static,
@@ -175,7 +179,7 @@ impl LocalInstances {
             updated: Arc::default(),
         };
         Ok(LocalInstance {
-            probe: tokio::spawn(row.clone().probe()).abort_handle(),
+            probe: tokio::spawn(row.clone().probe(last_check)).abort_handle(),
             row,
             hosted,
             state,
@@ -349,10 +353,11 @@ impl Row {
     }
 
     /// Runs the Service's probe, as the config and the spec change, and records its verdicts.
-    async fn probe(self) {
+    async fn probe(self, last_check: LastCheck) {
         let mut active = self.shared.active.clone();
         let dialer = self.shared.proxy.local_dialer();
-        let mut checker = HealthChecker::for_instances(&dialer, &self.service);
+        let mut checker =
+            HealthChecker::for_instances(&dialer, &self.service).recording(last_check);
         let mut reports = checker.reports();
         loop {
             active.mark_unchanged();

@@ -27,10 +27,12 @@ use crate::cluster::{Dialer, LocalDialer};
 
 pub(crate) mod check;
 pub(crate) mod connectors;
+mod last;
 
 pub use check::HealthCheckError;
 #[cfg(any(test, fuzzing))]
 pub(crate) use check::fuzz_status;
+pub use last::LastCheck;
 pub use mesh_health::Reports;
 
 use connectors::Connectors;
@@ -55,6 +57,7 @@ pub struct HealthChecker {
     dialer: LocalDialer,
     /// Set if it checks this Service's instances, and not the endpoints of Clusters.
     service: Option<ResourceName>,
+    last: Option<LastCheck>,
     shared: Arc<Shared>,
 }
 
@@ -113,6 +116,7 @@ impl HealthChecker {
             tasks: JoinSet::new(),
             dialer: LocalDialer::default(),
             service: None,
+            last: None,
             shared: Arc::new(shared),
         }
     }
@@ -128,6 +132,14 @@ impl HealthChecker {
             dialer: dialer.clone(),
             service: Some(service.clone()),
             ..Self::new()
+        }
+    }
+
+    /// Records the result of each check in `last`.
+    pub fn recording(self, last: LastCheck) -> Self {
+        Self {
+            last: Some(last),
+            ..self
         }
     }
 
@@ -182,6 +194,7 @@ impl HealthChecker {
                         Some(service) => self.dialer.for_instances(service),
                         None => self.dialer.for_cluster(&vacant.key().cluster),
                     },
+                    last: self.last.clone(),
                     cancelled: Arc::clone(&cancelled),
                     shared: Arc::clone(&self.shared),
                 };
@@ -315,6 +328,7 @@ struct CheckTask {
     endpoint: EndpointKey,
     probe: HealthCheck,
     dialer: Dialer,
+    last: Option<LastCheck>,
     cancelled: Arc<AtomicBool>,
     shared: Arc<Shared>,
 }
@@ -389,6 +403,10 @@ impl CheckTask {
         let attempt = Box::pin(check::check(address, &self.probe, &self.dialer, connectors));
         let result = attempt.await;
         drop(permit);
+        if let Some(last) = &self.last {
+            let result = result.as_ref().copied().map_err(ToString::to_string);
+            last.set(address, &self.probe, result);
+        }
         let (observation, outcome) = match result {
             Ok(()) => (Observation::Success, OutcomeLabel::Success),
             Err(_) => (Observation::Failure, OutcomeLabel::Failure),

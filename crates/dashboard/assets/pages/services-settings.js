@@ -11,7 +11,10 @@ const ROWS_MAX = 200;
  * The most urgent first.
  * @type {Record<SettingsRow["state"], import("../widgets.js").Tone>}
  */
-const TONES = { failed: "bad", restarting: "info", waiting: "warn", awaits_start: "warn", unknown: "idle", current: "ok" };
+const TONES = {
+  failed: "bad", unhealthy: "bad", incomplete: "warn", restarting: "info", waiting: "warn", awaits_start: "warn",
+  unknown: "idle", current: "ok",
+};
 
 /** @param {Record<string, ServiceSettings>} services */
 export function settingsCard(services) {

@@ -1,6 +1,6 @@
 // Which services call each other, and the policy between them.
 
-/** @import { CallRow, ServiceRow, Services } from "../views.js" */
+/** @import { CallRow, ProbeRow, ServiceRow, Services } from "../views.js" */
 import { activeFilter, choice, search } from "../controls.js";
 import { h } from "../dom.js";
 import * as format from "../format.js";
@@ -8,6 +8,8 @@ import { urlWith } from "../router.js";
 import { TRAFFIC_COLUMNS, badge, card, detail, empty, link, omitted, stateIcon, table } from "../widgets.js";
 import { drawing } from "./services-drawing.js";
 import { settingsCard } from "./services-settings.js";
+
+const PROBES_MAX = 200;
 
 /** @type {Record<ServiceRow["unmatched"], [string, import("../widgets.js").Tone]>} */
 const UNMATCHED = { allowed: ["allowed", "idle"], would_deny: ["dry run", "info"], denied: ["denied", "ok"] };
@@ -39,6 +41,7 @@ export const services = {
         { title: "Calls", aside: detail("Denials are counted since the receiving node started") },
         data.calls.length > 0 ? calls(data.calls) : empty("No calls yet"),
       ),
+      data.failed_probes && probesCard(data.failed_probes),
       data.settings && settingsCard(data.settings),
       configured.length > 0 && card({ title: "Policy" }, policies(configured), omitted(data.omitted)),
     ];
@@ -48,6 +51,19 @@ export const services = {
 /** @param {string} name */
 function focusLink(name) {
   return h("a", { href: urlWith({ focus: name, search: null }) }, name);
+}
+
+/** @param {ProbeRow[]} rows */
+function probesCard(rows) {
+  return card(
+    { title: "Failing probes" },
+    table(rows.slice(0, PROBES_MAX), (row) => `${row.service} ${row.node} ${row.instance}`, [
+      { title: "Service", class: "name", cell: (row) => focusLink(row.service.replace(/^default\//, "")) },
+      { title: "Instance", cell: (row) => [row.node, detail(row.address)] },
+      { title: "Last result", cell: (row) => row.failure },
+    ]),
+    omitted(rows.length - PROBES_MAX),
+  );
 }
 
 /** @param {CallRow[]} rows */

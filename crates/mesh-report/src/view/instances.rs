@@ -1,5 +1,5 @@
 //! The `instances` view: services with their instances. Parameters: `service`, `limit`, and
-//! `settings` (`true` asks every node for the instances in [`ServiceInstances::settings`]).
+//! `settings` (`true` asks every node for its settings, holders and probes).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::view::common::Origin;
-use crate::view::settings::ServiceSettings;
+use crate::view::settings::{ServiceSettings, SettingsRow};
 
 /// The services of the mesh, as the responding node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +42,54 @@ pub struct ServiceInstances {
     /// Its Settings, if it has any or an instance still runs some.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<ServiceSettings>,
+    /// Its commands and containers that take Settings, even if it has none. `None` if the nodes
+    /// were not asked, and from a server of 0.3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub holders: Option<Vec<SettingsRow>>,
+    /// The probes of its instances, including those that have never passed and so are unregistered.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<ProbeRow>,
+}
+
+/// The probe of one instance.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProbeRow {
+    /// The node that runs the instance.
+    pub node: String,
+    /// What that node reports.
+    #[serde(flatten)]
+    pub report: InstanceProbe,
+}
+
+/// The last result of the probe in a node's config. A changed probe has neither passed nor failed
+/// until it has run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceProbe {
+    /// The Service, as `namespace/name`.
+    pub service: String,
+    /// The id under which the instance registers.
+    pub instance: String,
+    /// Where it listens.
+    pub address: String,
+    /// The verdict, which changes only after several equal results.
+    pub is_healthy: bool,
+    /// Whether the last check has passed.
+    pub has_passed: bool,
+    /// Why the last check has failed.
+    pub failure: Option<String>,
+}
+
+impl ProbeRow {
+    /// Names the instance and the cause, if its last check has failed.
+    pub fn failure(&self) -> Option<String> {
+        let (address, cause) = (&self.report.address, self.report.failure.as_ref()?);
+        Some(format!(
+            "{address} on {} fails its probe ({cause})",
+            self.node
+        ))
+    }
 }
 
 /// One registered instance.

@@ -21,7 +21,7 @@ pub struct ServiceSettings {
 pub struct SettingsRow {
     /// The node that runs it.
     pub node: String,
-    /// What that node reports. An instance that was not offered `wanted` yet is `waiting` here.
+    /// What that node reports. Here it is `current` only if it has all of `wanted` and is healthy.
     #[serde(flatten)]
     pub report: InstanceSettings,
 }
@@ -35,11 +35,49 @@ impl SettingsRow {
         if versions.iter().all(|it| it.is_none()) || (report.has_exited && is_behind) {
             return None;
         }
+        Some(Self::of_holder(node, report))
+    }
+
+    /// The row for any report.
+    pub fn of_holder(node: &str, report: &InstanceSettings) -> Self {
+        use SettingsState::{AwaitsStart, Current, Incomplete, Restarting, Unhealthy, Waiting};
         let (node, mut report) = (node.to_owned(), report.clone());
-        if report.state == SettingsState::Current && is_behind {
-            report.state = SettingsState::Waiting;
+        report.state = match report.state {
+            Current if report.offered != report.wanted => Waiting,
+            Current | AwaitsStart if !report.undelivered.is_empty() => {
+                let names = report.undelivered.join(", ");
+                report.reason = Some(format!("a container gets no variables: {names}"));
+                Incomplete
+            }
+            Current if report.is_restarting => Restarting,
+            Current if !report.is_healthy => Unhealthy,
+            state => state,
+        };
+        Self { node, report }
+    }
+
+    /// The instance in messages, such as `pid 12 on n1`. It is unique within a Service.
+    pub fn name(&self) -> String {
+        format!("{} on {}", self.report.id, self.node)
+    }
+
+    /// Its name, then `predicate`, then the reason if there is one.
+    pub fn describe(&self, predicate: &str) -> String {
+        match &self.report.reason {
+            Some(reason) => format!("{} {predicate} ({reason})", self.name()),
+            None => format!("{} {predicate}", self.name()),
         }
-        Some(Self { node, report })
+    }
+
+    /// A warning if its last stop needed SIGKILL.
+    pub fn kill_warning(&self) -> Option<String> {
+        self.report.was_killed.then(|| {
+            format!(
+                "{} did not stop in time and was killed; set --stop-signal or --stop-timeout on \
+                 its `skein run`",
+                self.name()
+            )
+        })
     }
 }
 
@@ -106,6 +144,10 @@ pub enum SettingsState {
     AwaitsStart,
     /// It crashed or stayed unhealthy, or its machine refuses the version.
     Failed,
+    /// It runs that version, but fails its probe. Only in views: a node reports `Current`.
+    Unhealthy,
+    /// It can never get some variables. Only in views: a node reports `AwaitsStart`.
+    Incomplete,
     /// A state of a later release.
     #[default]
     #[serde(other)]

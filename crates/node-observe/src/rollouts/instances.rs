@@ -27,9 +27,9 @@ fn instance(it: &InstanceSettings) -> Option<Instance> {
     let state = match it.state {
         _ if it.offered != it.wanted && it.has_exited => return None,
         _ if it.offered != it.wanted => InstanceState::Behind,
-        SettingsState::Current => InstanceState::Current,
+        SettingsState::Current | SettingsState::Unhealthy => InstanceState::Current,
         SettingsState::Restarting => InstanceState::Trying,
-        SettingsState::AwaitsStart => InstanceState::AwaitsStart,
+        SettingsState::AwaitsStart | SettingsState::Incomplete => InstanceState::AwaitsStart,
         SettingsState::Failed => InstanceState::Failed(reason("no reason was reported")),
         SettingsState::Waiting | SettingsState::Unknown => {
             InstanceState::Waiting(reason("it waits for its restart"))

@@ -164,6 +164,9 @@ pub(super) fn build(
             Edition::UPGRADE_ADVICE
         )
     };
+    let services = context.active.compiled.config.services.values();
+    let mut services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
+    settings::add_reports(&mut services, certificates);
     let facts = Facts {
         measured_from: status.answered_by.clone(),
         has_quorum: status.has_quorum,
@@ -180,15 +183,12 @@ pub(super) fn build(
         certificates: certificates::rows(&context, certificates),
         uncovered_domains: uncovered_domains(&context),
         xds,
+        services,
         settings: settings::facts(&context.active.compiled.config, certificates),
     };
     let stopping = parameters.text("can_stop");
     let findings = match stopping {
-        Some(name) => {
-            let services = context.active.compiled.config.services.values();
-            let services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
-            examine_stop(&facts, &services, name)
-        }
+        Some(name) => examine_stop(&facts, &facts.services, name),
         None => examine(&facts),
     };
     let outcome = findings

@@ -42,10 +42,11 @@ pub(super) fn build(
     });
     let shown = selected.by_ref().take(parameters.limit(DEFAULT_LIMIT)?);
     let mut settings = settings::by_service(&context.active.compiled.config, fetched);
-    let services = Vec::from_iter(shown.map(|service| ServiceInstances {
+    let mut services = Vec::from_iter(shown.map(|service| ServiceInstances {
         settings: settings.remove(&service.name),
         ..catalog.describe(service)
     }));
+    settings::add_reports(&mut services, fetched);
     let omitted = selected.count();
     if wanted.is_some() && services.len() + omitted == 0 {
         let message = "there is no such service; see `skein services`";

@@ -267,7 +267,8 @@ fn refresh(fetched: &Fetched) -> Duration {
         let counters = &report.counters;
         let series = counters.flows.len() + counters.endpoints.len() + counters.calls.len();
         let rows = report.events.len() + report.certificates.len() + report.observed.len();
-        series + rows + report.settings.len() + report.failures.len() * FAILURE_ENTRIES
+        let instances = report.settings.len() + report.probes.len();
+        series + rows + instances + report.failures.len() * FAILURE_ENTRIES
     });
     snapshot::lifetime(entries.sum())
 }

@@ -69,7 +69,13 @@ pub(super) fn build(
     let settings = settings
         .filter(|(name, _)| view.services.iter().any(|it| it.name == *name))
         .collect();
+    let failed_probes = Vec::from_iter(settings::probes(fetched).filter(|row| {
+        let name = row.report.service.as_str();
+        let name = name.strip_prefix("default/").unwrap_or(name);
+        row.report.failure.is_some() && view.services.iter().any(|it| it.name == name)
+    }));
     Ok(Services {
+        failed_probes,
         origin,
         observed,
         settings,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use mesh_report::doctor::SettingsFacts;
-use mesh_report::view::{ServiceSettings, SettingsRow};
+use mesh_report::view::{ProbeRow, ServiceInstances, ServiceSettings, SettingsRow};
 use node_mesh::reports::Fetched;
 use proxy_config::compiled::{CompiledConfig, ResourceName};
 
@@ -39,6 +39,37 @@ pub(super) fn by_service(
         }
     }
     all
+}
+
+/// Adds the holders and the probes that the nodes report.
+pub(super) fn add_reports(services: &mut [ServiceInstances], fetched: &Fetched) {
+    let mut by_name = BTreeMap::new();
+    for service in services {
+        service.holders = (!fetched.reports.is_empty()).then(Vec::new);
+        by_name.insert(service.name.clone(), service);
+    }
+    for (node, report) in &fetched.reports {
+        for holder in &report.settings {
+            if let Some(service) = by_name.get_mut(&holder.service) {
+                let row = SettingsRow::of_holder(node.as_str(), holder);
+                service.holders.get_or_insert_default().push(row);
+            }
+        }
+    }
+    for row in probes(fetched) {
+        if let Some(service) = by_name.get_mut(&row.report.service) {
+            service.probes.push(row);
+        }
+    }
+}
+
+pub(super) fn probes(fetched: &Fetched) -> impl Iterator<Item = ProbeRow> {
+    fetched.reports.iter().flat_map(|(node, report)| {
+        report.probes.iter().map(move |it| ProbeRow {
+            node: node.to_string(),
+            report: it.clone(),
+        })
+    })
 }
 
 pub(super) fn facts(config: &CompiledConfig, fetched: &Fetched) -> Vec<SettingsFacts> {

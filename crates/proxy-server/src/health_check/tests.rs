@@ -238,6 +238,7 @@ async fn a_node_that_cannot_load_its_tls_files_has_no_verdict() {
 #[tokio::test]
 async fn a_unix_socket_is_logged_by_its_path() {
     let mut task = CheckTask {
+        last: None,
         endpoint: key("default/a", ([127, 0, 0, 1], 1).into()),
         probe: tcp(1),
         dialer: Dialer::default(),

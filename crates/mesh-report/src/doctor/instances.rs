@@ -1,0 +1,38 @@
+//! The check for Services whose instances are all unhealthy. It yields nothing without a problem.
+
+use super::{Check, Facts};
+use crate::view::{Finding, InstanceHealth, Outcome, ProbeRow, ServiceInstances};
+
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+    let mut check = Check::new("instances");
+    for service in facts.services.iter().filter(|it| is_down(it)) {
+        let name = service
+            .name
+            .strip_prefix("default/")
+            .unwrap_or(&service.name);
+        let mut message = format!("no instance of {name} is healthy");
+        if let Some(failure) = service.probes.iter().find_map(ProbeRow::failure) {
+            message += &format!(": {failure}");
+        }
+        let remedy = format!("check the application and its probe; see `skein services {name}`");
+        check.add(Outcome::Failure, None, message, &remedy);
+    }
+    match check.problems.is_empty() {
+        true => Vec::new(),
+        false => check.finish(""),
+    }
+}
+
+/// A healthy worker serves no calls, so workers count only if no instance listens.
+fn is_down(service: &ServiceInstances) -> bool {
+    if service.instances.is_empty() && service.probes.is_empty() {
+        let holders = service.holders.as_deref().unwrap_or_default();
+        return !holders.is_empty() && holders.iter().all(|it| !it.report.is_healthy);
+    }
+    let states = || service.instances.iter().map(|it| it.state);
+    let probes = || service.probes.iter().map(|it| &it.report);
+    let has_healthy = states().any(InstanceHealth::is_eligible) || probes().any(|it| it.is_healthy);
+    let has_unhealthy = states().any(|it| it == InstanceHealth::Unhealthy)
+        || probes().any(|it| it.failure.is_some());
+    has_unhealthy && !has_healthy
+}

@@ -1,0 +1,52 @@
+//! What this node reports about the probes of its instances.
+
+use std::sync::Arc;
+
+use mesh_report::report::{InstanceProbe, Report, ReportRequest};
+use node_mesh::reports::ReportPart;
+use proxy_server::health_check::LastCheck;
+
+use super::{LocalInstances, Phase, Row, active_probe};
+
+const NOT_READY: &str = "it does not listen, or fails its own health check";
+
+impl ReportPart for LocalInstances {
+    fn fill(&self, request: &ReportRequest, report: &mut Report) {
+        if !request.settings {
+            return;
+        }
+        // Collected first, because reading a row locks the table again.
+        let mut rows = Vec::new();
+        for (service, entries) in self.0.table.borrow().iter() {
+            for entry in entries.values().filter(|it| it.phase != Phase::Draining) {
+                let row = Row {
+                    shared: Arc::clone(&self.0),
+                    service: service.clone(),
+                    id: Arc::clone(&entry.id),
+                    updated: Arc::default(),
+                };
+                rows.push((row, entry.phase, entry.last_check.clone()));
+            }
+        }
+        for (row, phase, last) in rows {
+            report.probes.extend(describe(&row, phase, &last));
+        }
+    }
+}
+
+fn describe(row: &Row, phase: Phase, last: &LastCheck) -> Option<InstanceProbe> {
+    let (service, spec, endpoint) = row.read()?;
+    let result = match active_probe(&service, &spec, endpoint) {
+        _ if !spec.is_ready => Some(Err(NOT_READY.to_owned())),
+        Some((key, probe)) => last.result(key.address, &probe),
+        None => Some(Ok(())),
+    };
+    Some(InstanceProbe {
+        service: format!("{}/{}", service.name.namespace, service.name.name),
+        instance: row.id.to_string(),
+        address: spec.address.to_string(),
+        is_healthy: phase == Phase::Healthy,
+        has_passed: result == Some(Ok(())),
+        failure: result.and_then(Result::err),
+    })
+}
