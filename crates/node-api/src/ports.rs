@@ -32,7 +32,7 @@ use node_config::cache::ConfigCache;
 use node_mesh::reports::Reporters;
 use node_observe::rollouts::service::RolloutService;
 use node_observe::status::handle::StatusHandle;
-use node_observe::views::Views;
+use node_observe::views::{UserViews, Views};
 use node_proxy::acme::service::CertificateService;
 use node_services::keys::access::KeyAccess;
 use node_services::keys::envelope::Envelopes;
@@ -300,6 +300,10 @@ impl Ports {
             records: certificates.records.clone(),
         };
         let pages = Arc::clone(&self.api.admin_pages);
+        let views = UserViews {
+            views: pages.views.clone(),
+            server: server.clone(),
+        };
         server.register(&mut pages.registry());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
@@ -312,7 +316,7 @@ impl Ports {
             .with(KeysServer::new(keys.clone()))
             .with(RecoveryServer::new(keys))
             .with(AdoptionServer::new(adoption))
-            .with(self.api.views_server())
+            .with(ViewsServer::new(views).with_limits(CONTROL_MESSAGES))
             .with(self.api.mesh_server());
         self.client.open(server.client_services(metrics, control));
         // The store opens only once.

@@ -38,3 +38,4 @@ mod traffic;
 pub use certificates_part::CertificatesPart;
 pub use context::ViewSources;
 pub use query::Views;
+pub use service::UserViews;

@@ -71,6 +71,15 @@ fn assert_reports(output: CommandOutput, code: i32, text: &str) {
     assert!(stderr.contains(text), "{stderr}");
 }
 
+fn only_its_team_sees_a_service(shop: &Team<'_>, bank: &Team<'_>) {
+    shop.run("services shop/api").ok();
+    assert!(shop.run("services").ok().stdout.contains("shop/api"));
+    assert!(!bank.run("services -o json").ok().stdout.contains("shop"));
+    for line in ["services shop/api", "services shop/absent", "endpoints"] {
+        assert_reports(bank.run(line), 1, "permission denied");
+    }
+}
+
 #[test]
 fn a_team_changes_and_undoes_its_namespace_during_the_rollout_of_another() {
     let mut mesh = SecureMesh::start(1);
@@ -81,8 +90,8 @@ fn a_team_changes_and_undoes_its_namespace_during_the_rollout_of_another() {
     let hosts = shop.host("s1") + &bank.host("b1");
     mesh.apply(&format!("{LISTENER}\n---\n{policy}\n{hosts}"));
     let settings = "[{kind: Service, name: api, ports: [8000]}, {kind: Settings, name: api}]";
-    let unseen = shop.apply(settings, "--namespace shop --wait");
-    assert_reports(unseen, 0, "did not wait for instances");
+    shop.apply(settings, "--namespace shop --wait").ok();
+    only_its_team_sees_a_service(&shop, &bank);
     bank.deploy("b2", "--rollout --detach").ok();
     until("the first stage runs", || bank.serving("b2") == 1);
 

@@ -2,8 +2,10 @@
 
 use mesh_report::report::ReportRequest;
 use mesh_report::view::{Instances, ServiceInstances, ViewError};
+use node_config::history::Access;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
+use store_mvcc::Caller;
 
 use crate::views::context::Context;
 use crate::views::parameters::Parameters;
@@ -31,14 +33,19 @@ pub(super) fn build(
     catalog: &Catalog,
     fetched: &Fetched,
     parameters: &Parameters,
+    team: Option<&Caller>,
 ) -> Result<Instances, ViewError> {
-    let wanted = parameters.text("service").map(|name| {
-        // A name without a namespace is in the default one.
-        name.split_once('/').unwrap_or(("default", name))
-    });
+    let wanted = parameters.text("service").map(split_name);
+    let access = match team {
+        Some(caller) => Some(Access::new(context.stored()?, caller)),
+        None => None,
+    };
     let all = context.active.compiled.config.services.values();
     let mut selected = all.filter(|service| {
         wanted.is_none_or(|wanted| wanted == (&*service.name.namespace, &*service.name.name))
+            && access
+                .as_ref()
+                .is_none_or(|it| it.may_read_namespace(&service.name.namespace))
     });
     let shown = selected.by_ref().take(parameters.limit(DEFAULT_LIMIT)?);
     let mut settings = settings::by_service(&context.active.compiled.config, fetched);
@@ -57,4 +64,9 @@ pub(super) fn build(
         services,
         omitted,
     })
+}
+
+/// The namespace and the name in a `service` parameter.
+pub(super) fn split_name(service: &str) -> (&str, &str) {
+    service.split_once('/').unwrap_or(("default", service))
 }

@@ -11,6 +11,7 @@ use mesh_report::view::{Origin, ViewError, ViewName, Xds};
 use node_base::blocking;
 use node_mesh::reports::Fetched;
 use serde::Serialize;
+use store_mvcc::Caller;
 use tokio::sync::Semaphore;
 
 use crate::views::cache::Cached;
@@ -86,6 +87,16 @@ impl Views {
         view: &str,
         parameters: Vec<(String, String)>,
     ) -> Result<Bytes, ViewError> {
+        self.query_as(None, view, parameters).await
+    }
+
+    /// `team` limits the `instances` view, and no other, to the namespaces that it may read.
+    pub(super) async fn query_as(
+        &self,
+        team: Option<Caller>,
+        view: &str,
+        parameters: Vec<(String, String)>,
+    ) -> Result<Bytes, ViewError> {
         let (shared, view) = (Arc::clone(&self.0), view.parse()?);
         let parameters = Parameters::new(view, parameters)?;
         if shared.sources.info.is_agent() && view != ViewName::Explain {
@@ -105,12 +116,12 @@ impl Views {
             context: Arc::new(context),
             parameters,
         };
-        Box::pin(query.dispatch(view)).await
+        Box::pin(query.dispatch(view, team)).await
     }
 }
 
 impl Query {
-    async fn dispatch(self, view: ViewName) -> Result<Bytes, ViewError> {
+    async fn dispatch(self, view: ViewName, team: Option<Caller>) -> Result<Bytes, ViewError> {
         let shared = Arc::clone(&self.shared);
         match view {
             ViewName::Overview => {
@@ -152,8 +163,10 @@ impl Query {
             ViewName::Instances => {
                 let catalog = shared.sources.services.clone();
                 let fetched = instances::fetch(&shared.sources.reporters, &self.parameters).await?;
-                (self.build(move |context, it| instances::build(context, &catalog, &fetched, it)))
-                    .await
+                (self.build(move |context, it| {
+                    instances::build(context, &catalog, &fetched, it, team.as_ref())
+                }))
+                .await
             }
             ViewName::Config => self.build(config::build).await,
             ViewName::History => self.build(history::list).await,

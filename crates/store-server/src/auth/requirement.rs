@@ -62,7 +62,8 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         "/skein.v1.Mesh/Explain" | "/skein.v1.Mesh/Graph" => Requirement::ReadConfig,
         // These services check the keys of each version.
         _ if path.starts_with("/skein.change.v1.") => Requirement::User,
-        "/skein.report.v1.Views/Query" => Requirement::ReadConfig,
+        // These check the namespaces that a call concerns.
+        _ if path.starts_with("/skein.report.v1.") => Requirement::User,
         "/skein.certificate.v1.Certificates/List" => Requirement::ReadConfig,
         "/skein.certificate.v1.Certificates/InternalRoot" => Requirement::User,
         _ if path.starts_with("/skein.certificate.v1.") => Requirement::RootLinearizable,
