@@ -235,7 +235,7 @@ impl From<ClientError> for CommandError {
     }
 }
 
-pub const PERMISSION_REMEDY: &str = "check `skein user get` and `skein role get`, or ask a \
+pub(crate) const PERMISSION_REMEDY: &str = "check `skein user get` and `skein role get`, or ask a \
     user with the root role for access; without --user, the user is the Common Name of --cert";
 
 /// Returns a remedy for etcd's auth errors, whose fixed texts have none.

@@ -1,166 +1,153 @@
-//! The last part of `--wait`: waits until the instances run the Settings that a change names.
+//! The last part of `--wait`: waits until the instances have all of a change, and work with it.
 
-use std::collections::BTreeSet;
+mod progress;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cli_base::client::session::Session;
-use cli_base::client::views::{ViewQuery, short_name};
-use cli_base::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
+use cli_base::client::views::{ABSENCE_MAX, ViewQuery, short_name};
+use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::Output;
-use mesh_report::report::SettingsState;
-use mesh_report::view::{Instances, SettingsRow, ViewName};
+use mesh_report::view::{Instances, ViewName};
 use model::CONFIG_PREFIX;
-use proxy_config::DEFAULT_NAMESPACE;
+use proxy_config::{DEFAULT_NAMESPACE, ResourceId, parse_value};
 use serde_json::Value;
 use store_api::etcdserverpb::RangeRequest;
 use store_client::prefix_end;
 
+use self::progress::{Progress, Scope, Verdict};
 use crate::changes::Change;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The fields of a Service that determine how its instances are probed.
+const PROBE_FIELDS: [&str; 3] = ["probe", "ports", "protocol"];
 
 /// A wait for instances, after their nodes have applied the config.
 pub(crate) struct InstanceWait<'a> {
     pub(crate) session: &'a Session,
     pub(crate) config_revision: u64,
     pub(crate) live_nodes: &'a [String],
+    pub(crate) is_rollback: bool,
     /// For each instance, because they restart one at a time.
     pub(crate) timeout: Duration,
 }
 
 impl InstanceWait<'_> {
-    /// Unchanged resources count too, so that a repeated command does not hide a stopped sequence.
+    /// Returns the warnings. Unchanged Settings count too, so that a repeated command does not hide
+    /// a stopped sequence.
     pub(crate) async fn run(
         &self,
         changes: &[Change],
         output: &mut Output<'_>,
-    ) -> Result<(), CommandError> {
-        let waited = async {
-            for service in services(self.session, changes).await? {
-                self.wait_for(&service, output).await?;
+    ) -> Result<Vec<String>, CommandError> {
+        let services = services(self.session, changes).await;
+        let mut warnings = Vec::new();
+        for (service, scope) in services.map_err(|it| self.unchecked(&it))? {
+            let mut progress = Progress::new(scope);
+            let result = self.wait_for(&service, &mut progress, output).await;
+            let service = short_name(&service);
+            warnings.extend(
+                progress
+                    .warnings
+                    .iter()
+                    .map(|it| format!("{service}: {it}")),
+            );
+            if let Err(mut error) = result {
+                let lines = warnings.iter().map(|it| format!("warning: {it}"));
+                error
+                    .diagnostics
+                    .extend(lines.map(DiagnosticLine::from_text));
+                return Err(error);
             }
-            Ok::<_, CommandError>(())
-        };
-        match waited.await {
-            // The caller may write config without the right to see instances.
-            Err(error) if error.message.ends_with(PERMISSION_REMEDY) => {
-                output.note(&format!(
-                    "warning: did not wait for instances to take their settings: {}",
-                    error.message
-                ));
-                Ok(())
-            }
-            result => result,
         }
+        for warning in &warnings {
+            output.note(&format!("warning: {warning}"));
+        }
+        Ok(warnings)
     }
 
-    async fn wait_for(&self, service: &str, output: &mut Output<'_>) -> Result<(), CommandError> {
+    async fn wait_for(
+        &self,
+        service: &str,
+        progress: &mut Progress,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
         let query = ViewQuery::new(ViewName::Instances)
             .with("service", Some(service))
             .with("settings", Some(true));
         let service = short_name(service);
-        let (mut most, mut advanced_at) = (None, Instant::now());
-        loop {
-            let awaited = match query.send::<Instances>(self.session).await {
-                Ok(view) => {
-                    let settings = view.services.iter().flat_map(|it| &it.settings);
-                    let rows = Vec::from_iter(settings.flat_map(|it| &it.instances));
-                    let find = |wanted| {
-                        rows.iter()
-                            .find(|it| state(it) == wanted)
-                            .map(|it| describe(it))
-                    };
-                    if let Some(failed) = find(SettingsState::Failed) {
-                        let remedy = "fix the settings, or undo them with `skein config rollback`";
-                        return Err(self.error(service, &format!("{failed}; {remedy}")));
-                    }
-                    let mut missing = view.origin.missing.iter();
-                    let missing = missing.find(|it| self.live_nodes.contains(&it.node));
-                    let awaited = [
-                        SettingsState::Restarting,
-                        SettingsState::Waiting,
-                        SettingsState::Unknown,
-                    ]
-                    .into_iter()
-                    .find_map(find);
-                    let awaited =
-                        awaited.or_else(|| missing.map(|it| format!("{} {}", it.node, it.reason)));
-                    let current = Some(count(&rows, SettingsState::Current));
-                    if !rows.is_empty() && (current > most || awaited.is_none()) {
-                        (most, advanced_at) = (current, Instant::now());
-                        output.note(&progress(service, &rows));
-                    }
-                    awaited
-                }
+        let (mut most, mut advanced_at, mut present_at) = (None, Instant::now(), Instant::now());
+        let cause = loop {
+            let verdict = match query.send::<Instances>(self.session).await {
+                Ok(view) => progress.observe(&view, self.live_nodes),
                 // The Service was deleted with its Settings.
-                Err(error) if error.kind == ErrorKind::NotFound => None,
-                Err(error) if error.kind == ErrorKind::Unreachable => Some(error.message),
-                Err(error) => return Err(error),
+                Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
+                Err(error) if error.kind == ErrorKind::Unreachable => {
+                    Verdict::Waiting(error.message)
+                }
+                Err(error) => return Err(self.unchecked(&error)),
             };
-            let Some(awaited) = awaited else {
-                return Ok(());
+            let (current, all) = (progress.current, progress.all);
+            if all > 0 && (Some(current) > most || verdict == Verdict::Done) {
+                (most, advanced_at) = (Some(current), Instant::now());
+                output.note(&format!(
+                    "{service}: {current} of {all} instances run the settings"
+                ));
+            }
+            let awaited = match verdict {
+                Verdict::Done => return Ok(()),
+                Verdict::Incomplete(cause) => break cause,
+                Verdict::Absent(cause) if present_at.elapsed() < ABSENCE_MAX => cause,
+                Verdict::Absent(cause) | Verdict::Failed(cause) => {
+                    break format!("{cause}; {}", self.remedy(service));
+                }
+                Verdict::Waiting(cause) => {
+                    present_at = Instant::now();
+                    cause
+                }
             };
             if advanced_at.elapsed() > self.timeout {
                 let seconds = self.timeout.as_secs_f32();
                 let remedy = format!("follow the progress with `skein services {service}`");
-                return Err(self.error(service, &format!("after {seconds} s, {awaited}; {remedy}")));
+                break format!("after {seconds} s, {awaited}; {remedy}");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        };
+        Err(self.error(&format!(
+            "not every instance of {service} works with it: {cause}"
+        )))
+    }
+
+    /// A second rollback would commit the withdrawn version again.
+    fn remedy(&self, service: &str) -> String {
+        match self.is_rollback {
+            true => format!("check the instance's log, and `skein services {service}`"),
+            false => "fix the change, or undo it with `skein config rollback`".to_owned(),
         }
     }
 
-    fn error(&self, service: &str, cause: &str) -> CommandError {
-        let message = format!(
-            "config revision {} was committed, but not every instance of {service} runs its settings: {cause}",
-            self.config_revision
-        );
+    fn unchecked(&self, cause: &CommandError) -> CommandError {
+        self.error(&format!("its instances could not be checked: {cause}"))
+    }
+
+    fn error(&self, problem: &str) -> CommandError {
+        let revision = self.config_revision;
+        let message = format!("config revision {revision} was committed, but {problem}");
         CommandError::new(ErrorKind::NotApplied, message)
     }
 }
 
-/// How far the instance is with the version in its node's config.
-fn state(row: &SettingsRow) -> SettingsState {
-    match row.report.offered == row.report.wanted {
-        true => row.report.state,
-        false => SettingsState::Waiting,
-    }
-}
-
-fn count(rows: &[&SettingsRow], wanted: SettingsState) -> usize {
-    rows.iter().filter(|it| state(it) == wanted).count()
-}
-
-fn describe(row: &SettingsRow) -> String {
-    let verb = match state(row) {
-        SettingsState::Failed => "failed",
-        SettingsState::Restarting => "is still trying them",
-        _ => "is still waiting",
-    };
-    let reason = row.report.reason.as_ref().map(|it| format!(" ({it})"));
-    format!(
-        "{} on {} {verb}{}",
-        row.report.id,
-        row.node,
-        reason.unwrap_or_default()
-    )
-}
-
-fn progress(service: &str, rows: &[&SettingsRow]) -> String {
-    let (current, all) = (count(rows, SettingsState::Current), rows.len());
-    let line = format!("{service}: {current} of {all} instances run the settings");
-    match count(rows, SettingsState::AwaitsStart) {
-        0 => line,
-        later => format!("{line}; {later} will take them at the next start"),
-    }
-}
-
-/// The Services of the Settings among `changes`, and of those that use a Secret among them.
-async fn services(session: &Session, changes: &[Change]) -> Result<BTreeSet<String>, CommandError> {
+/// The Services whose probe changes, or whose Settings are among `changes` or use a Secret that is.
+async fn services(
+    session: &Session,
+    changes: &[Change],
+) -> Result<BTreeMap<String, Scope>, CommandError> {
     let resources = changes.iter().flat_map(Change::versions);
     let settings = resources.clone().filter(|it| it["kind"] == "Settings");
-    let mut services = BTreeSet::from_iter(settings.filter_map(service_of));
-    let secrets = resources.filter(|it| it["kind"] == "Secret" && !it["values"].is_null());
-    for namespace in BTreeSet::from_iter(secrets.clone().map(namespace_of)) {
+    let mut configured = Vec::from_iter(settings.filter_map(|it| qualified(it, "service")));
+    let secrets = BTreeSet::from_iter(resources.filter_map(secret_with_values));
+    for namespace in BTreeSet::from_iter(secrets.iter().map(|it| &it.name.namespace)) {
         let prefix = format!("{CONFIG_PREFIX}{namespace}/Settings/");
         let request = RangeRequest {
             range_end: prefix_end(prefix.as_bytes()),
@@ -168,36 +155,45 @@ async fn services(session: &Session, changes: &[Change]) -> Result<BTreeSet<Stri
             ..RangeRequest::default()
         };
         for stored in session.store().range(request).await?.kvs {
-            let settings: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
-            if secrets
-                .clone()
-                .any(|it| namespace_of(it) == namespace && uses(&settings, &it["name"]))
-            {
-                services.extend(service_of(&settings));
+            let parsed = parse_value(&String::from_utf8_lossy(&stored.key), &stored.value).ok();
+            // Settings of a later release may use any Secret.
+            if parsed.is_none_or(|it| secrets.iter().any(|secret| it.refers_to(secret))) {
+                let settings: Value = serde_json::from_slice(&stored.value).unwrap_or_default();
+                configured.extend(qualified(&settings, "service"));
             }
         }
     }
+    let mut services = BTreeMap::<String, Scope>::new();
+    for service in configured {
+        services.entry(service).or_default().settings = true;
+    }
+    for service in changes.iter().filter_map(service_with_new_probe) {
+        services.entry(service).or_default().probe = true;
+    }
     Ok(services)
+}
+
+fn service_with_new_probe(change: &Change) -> Option<String> {
+    let mut versions = change.versions().filter(|it| it["kind"] == "Service");
+    let (before, after) = (versions.next()?, versions.next()?);
+    let differs = PROBE_FIELDS.iter().any(|it| before[*it] != after[*it]);
+    qualified(after, "name").filter(|_| differs)
+}
+
+fn secret_with_values(resource: &Value) -> Option<ResourceId> {
+    if resource["kind"] != "Secret" || resource["values"].is_null() {
+        return None;
+    }
+    let (namespace, name) = (namespace_of(resource), resource["name"].as_str()?);
+    ResourceId::from_key(&format!("{CONFIG_PREFIX}{namespace}/Secret/{name}"))
 }
 
 fn namespace_of(resource: &Value) -> &str {
     resource["namespace"].as_str().unwrap_or(DEFAULT_NAMESPACE)
 }
 
-fn service_of(settings: &Value) -> Option<String> {
-    Some(format!(
-        "{}/{}",
-        namespace_of(settings),
-        settings["service"].as_str()?
-    ))
-}
-
-fn uses(settings: &Value, secret: &Value) -> bool {
-    let overrides = settings["overrides"].as_array().into_iter().flatten();
-    let maps = overrides
-        .chain([settings])
-        .flat_map(|it| [&it["env"], &it["files"]]);
-    maps.filter_map(Value::as_object)
-        .flatten()
-        .any(|(_, value)| value["secret"] == *secret)
+/// The name in `field`, as `namespace/name`.
+fn qualified(resource: &Value, field: &str) -> Option<String> {
+    let name = resource[field].as_str()?;
+    Some(format!("{}/{name}", namespace_of(resource)))
 }

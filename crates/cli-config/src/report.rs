@@ -273,6 +273,7 @@ mod tests {
         report.set_applied(Applied {
             nodes: vec!["n1".into(), "n2".into()],
             waited_ms: 41,
+            warnings: Vec::new(),
         });
         report.warnings = vec![DiagnosticLine::from_text("Secret/s: it is old; renew it")];
         let (text, json) = rendered(&report);

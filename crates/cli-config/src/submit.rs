@@ -147,8 +147,15 @@ impl ChangeFlags {
         if outcome.is_ok() {
             output.note(&rollout.summary());
             if let Some(timeout) = self.wait.timeout {
-                let applied =
-                    wait::wait(session, version, &report.changes, timeout, output).await?;
+                let applied = wait::wait(
+                    session,
+                    version,
+                    &report.changes,
+                    report.restored_version.is_some(),
+                    timeout,
+                    output,
+                )
+                .await?;
                 output.note(&applied.to_string());
                 report.set_applied(applied);
             }
@@ -230,6 +237,7 @@ pub(crate) async fn wait_and_show(
             session,
             report.config_revision,
             &report.changes,
+            report.restored_version.is_some(),
             timeout,
             output,
         )

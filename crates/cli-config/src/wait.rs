@@ -26,7 +26,7 @@ const WHOLE_CONFIG: &str = "config";
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct WaitFlag {
     /// Wait up to DURATION until every live node is SYNCED, and as long for each instance to take
-    /// its Settings [default: 30s]
+    /// its Settings and be healthy [default: 30s]
     #[arg(
         id = "wait",
         long = "wait",
@@ -46,6 +46,9 @@ pub(crate) struct Applied {
     pub(crate) nodes: Vec<String>,
     /// Time since the change was acknowledged.
     pub(crate) waited_ms: u64,
+    /// One for each instance that had to be killed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 impl fmt::Display for Applied {
@@ -67,11 +70,12 @@ enum Progress {
 }
 
 /// Waits until all live nodes are SYNCED at `config_revision` or later, and then for the instances
-/// whose Settings are among `changes`.
+/// whose Settings or probe are among `changes`.
 pub(crate) async fn wait(
     session: &Session,
     config_revision: u64,
     changes: &[Change],
+    is_rollback: bool,
     timeout: Duration,
     output: &mut Output<'_>,
 ) -> Result<Applied, CommandError> {
@@ -87,11 +91,16 @@ pub(crate) async fn wait(
                     session,
                     config_revision,
                     live_nodes: &nodes,
+                    is_rollback,
                     timeout,
                 };
-                instances.run(changes, output).await?;
+                let warnings = Box::pin(instances.run(changes, output)).await?;
                 let waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-                return Ok(Applied { nodes, waited_ms });
+                return Ok(Applied {
+                    nodes,
+                    waited_ms,
+                    warnings,
+                });
             }
             Ok(Progress::Rejected(diagnostics)) => {
                 let message = format!(

@@ -1,6 +1,7 @@
 //! Queries a view of the mesh, as the dashboard does.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::builder::RangedI64ValueParser;
@@ -16,6 +17,9 @@ use crate::client::session::Session;
 use crate::error::CommandError;
 use crate::output::Output;
 
+/// How long an instance may be absent from its node's report before it has vanished. A holder needs
+/// a moment to reconnect to a node that has restarted.
+pub const ABSENCE_MAX: Duration = Duration::from_secs(5);
 /// Part of the error of a server whose version of a view takes no parameters.
 const NO_PARAMETERS: &str = "has no parameters";
 /// Why such a server is skipped.

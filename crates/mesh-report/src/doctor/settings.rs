@@ -50,7 +50,9 @@ fn check_service(own: &SettingsFacts, facts: &Facts, check: &mut Check) {
         if waiting > 0 {
             message += &format!("; instances that still wait: {waiting}");
         }
-        let remedy = "apply corrected Settings, or undo the change with `skein config rollback`";
+        // The last change may be a rollback, which another one would undo.
+        let remedy =
+            "apply corrected Settings, or a version that worked: see `skein config history`";
         check.add(Outcome::Failure, node_of(row), message, remedy);
     }
     if *has_static_instances && settings.version.is_some() {

@@ -152,6 +152,12 @@ impl Resource {
         self.id().key()
     }
 
+    /// Whether one of its fields refers to `target`.
+    pub fn refers_to(&self, target: &ResourceId) -> bool {
+        let references = self.spec.references(self.namespace());
+        references.iter().any(|it| it.target == *target)
+    }
+
     /// The owner's name, if the resource has one.
     pub fn owner(&self) -> Option<&str> {
         self.metadata.owner.as_ref().map(Name::as_str)
