@@ -7,6 +7,7 @@ mod identity;
 mod keys;
 mod outages;
 mod ports;
+mod restart;
 mod run;
 mod samples;
 mod settings_restarts;

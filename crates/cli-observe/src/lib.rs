@@ -1,4 +1,4 @@
-//! Commands that show the state of the mesh, and that follow and steer roll-outs.
+//! Commands that show the state of the mesh, follow and steer roll-outs, and restart instances.
 
 #![allow(missing_docs, reason = "items are public only for the crates above")]
 
@@ -10,6 +10,7 @@ pub mod explain;
 mod figures;
 pub mod graph;
 pub mod peers;
+pub mod restart;
 pub mod rollout;
 pub mod services;
 pub mod status;

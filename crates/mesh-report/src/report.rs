@@ -86,6 +86,25 @@ pub struct ReportRequest {
     pub assessments: bool,
     /// Selects [`Report::checkup`], with the ports to dial.
     pub checkup: Option<Vec<DialTarget>>,
+    /// Selects [`Report::restart`], with the restart to request. Only servers can ask for reports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Box<Restart>>,
+}
+
+/// A request of `skein restart` that a server has authorized.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restart {
+    /// The Service, as `namespace/name`.
+    pub service: String,
+    /// The holder's [`InstanceSettings::id`].
+    pub id: String,
+    /// Its [`InstanceSettings::restarts`], which makes the request idempotent.
+    pub restarts: u32,
+    /// Whether it needs no permit.
+    pub is_forced: bool,
+    /// Whether it tries a version of the Settings that has failed.
+    pub retries: bool,
 }
 
 /// What a node reports. Parts that were not requested are empty.
@@ -147,6 +166,9 @@ pub struct Report {
     /// The tests for `skein doctor`, which 0.2 does not run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkup: Option<Checkup>,
+    /// Whether the node has accepted the restart, or why not. 0.3 ignores the request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Result<(), String>>,
 }
 
 impl Report {

@@ -3,6 +3,7 @@
 mod assessor;
 pub(crate) mod changes;
 pub(crate) mod config;
+pub(crate) mod holders;
 pub(crate) mod keys;
 pub mod mesh;
 mod plan;

@@ -17,6 +17,7 @@ use control_api::change::namespaces_server::NamespacesServer;
 use control_api::change::proposals_server::ProposalsServer;
 use control_api::change::rollouts_server::RolloutsServer;
 use control_api::identity::adoption_server::AdoptionServer;
+use control_api::report::holders_server::HoldersServer;
 use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
@@ -54,6 +55,7 @@ use crate::control::changes::ChangeService;
 use crate::control::changes::namespaces::NamespaceService;
 use crate::control::changes::submit::ProposalService;
 use crate::control::config::ConfigService;
+use crate::control::holders::HolderService;
 use crate::control::keys::KeysService;
 use crate::control::mesh::MeshService;
 pub use guards::Guards;
@@ -299,6 +301,7 @@ impl Ports {
             changes: changes.clone(),
             records: certificates.records.clone(),
         };
+        let holders = HolderService::new(server.clone(), self.api.reporters.clone());
         let pages = Arc::clone(&self.api.admin_pages);
         let views = UserViews {
             views: pages.views.clone(),
@@ -313,6 +316,7 @@ impl Ports {
             .with(NamespacesServer::new(namespaces).with_limits(CONTROL_MESSAGES))
             .with(CertificatesServer::new(certificates).with_limits(CONTROL_MESSAGES))
             .with(RolloutsServer::new(rollouts).with_limits(CONTROL_MESSAGES))
+            .with(HoldersServer::new(holders))
             .with(KeysServer::new(keys.clone()))
             .with(RecoveryServer::new(keys))
             .with(AdoptionServer::new(adoption))

@@ -9,6 +9,7 @@
 //! | `registration`, `registrar` | Writing them to the store: the server's side and the node's |
 //! | `health`, `catalog`, `dns` | The instances of all nodes, and their names |
 //! | `settings` | The variables and files of instances, and their restarts |
+//! | `restart` | Taking the requests of `skein restart` |
 //! | `keys` | A service's access to the store |
 //! | `oidc` | Storing the sessions of `oidc` filters, through any server |
 //! | `problems` | What keeps services from working, for metrics and `skein doctor` |
@@ -30,6 +31,7 @@ mod permission;
 pub mod problems;
 mod registrar;
 pub mod registration;
+pub mod restart;
 pub(crate) mod servers;
 pub mod sessions;
 pub mod settings;

@@ -37,6 +37,7 @@ use node_proxy::tickets;
 use node_proxy::tickets::rotation::TicketRotation;
 use node_services::certificates::Issuer;
 use node_services::oidc::{self, SessionService};
+use node_services::restart::RestartPart;
 use node_trust::identity::keeper::{Keeper, Source};
 use node_trust::identity::own_record;
 use node_trust::records::{self, Records};
@@ -367,6 +368,7 @@ fn start_service_tasks(node: &Node) {
     reports.add_part(Arc::new(host.instances.clone()));
     reports.add_part(Arc::new(host.problems.clone()));
     reports.add_part(Arc::new(host.settings.clone()));
+    reports.add_part(Arc::new(RestartPart(host.settings.clone())));
     let tasks = host.tasks.clone();
     monitor(node, "service monitor", async move {
         tasks.first_failure().await

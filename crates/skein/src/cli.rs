@@ -33,6 +33,7 @@ use cli_observe::events::EventsCommand;
 use cli_observe::explain::Explain;
 use cli_observe::graph::GraphCommand;
 use cli_observe::peers::Peers;
+use cli_observe::restart::RestartCommand;
 use cli_observe::rollout::RolloutCommand;
 use cli_observe::services::ServicesCommand;
 use cli_observe::status::Status;
@@ -159,6 +160,7 @@ pub(crate) enum Command {
     Top(Remote<TopCommand>),
     Endpoints(Remote<EndpointsCommand>),
     Services(Remote<ServicesCommand>),
+    Restart(Remote<RestartCommand>),
     Errors(Remote<ErrorsCommand>),
     Events(Remote<EventsCommand>),
     Doctor(Remote<DoctorCommand>),
@@ -234,6 +236,7 @@ impl Command {
             Self::Top(command) => command.run(),
             Self::Endpoints(command) => command.run(),
             Self::Services(command) => command.run(),
+            Self::Restart(command) => command.run(),
             Self::Errors(command) => command.run(),
             Self::Events(command) => command.run(),
             Self::Doctor(command) => command.run(),

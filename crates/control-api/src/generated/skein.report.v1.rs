@@ -67,6 +67,35 @@ pub struct ReportReply {
     #[prost(string, tag = "3")]
     pub error: ::prost::alloc::string::String,
 }
+/// Selects the holder that is to restart its command.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestartRequest {
+    /// The Service, as "namespace/name".
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The name of the holder's node.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// The holder's `id` in the view.
+    #[prost(string, tag = "3")]
+    pub holder: ::prost::alloc::string::String,
+    /// Its `restarts` in the view. The request has no effect once that has grown.
+    #[prost(uint32, tag = "4")]
+    pub restarts: u32,
+    /// Restart without the Service's permit, even the last healthy instance.
+    #[prost(bool, tag = "5")]
+    pub force: bool,
+    /// Try a version of the Settings that has failed.
+    #[prost(bool, tag = "6")]
+    pub retry: bool,
+}
+/// The node has accepted the request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestartResponse {
+    /// The caller has just sent the same request to this server.
+    #[prost(bool, tag = "1")]
+    pub repeated: bool,
+}
 /// Generated server implementations.
 pub mod reports_server {
     #![allow(missing_docs)]
@@ -77,9 +106,7 @@ pub mod reports_server {
         fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::GetResponse>, tonic::Status>,
-        > + Send;
+        ) -> impl Future<Output = Result<tonic::Response<super::GetResponse>, tonic::Status>> + Send;
     }
     /// Dispatches the calls of the service to a [`Reports`].
     #[derive(Debug)]
@@ -116,13 +143,9 @@ pub mod reports_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Get" => {
-                    rpc::unary(
-                        call,
-                        limits,
-                        move |request| async move { inner.get(request).await },
-                    )
-                }
+                "Get" => rpc::unary(call, limits, move |request| async move {
+                    inner.get(request).await
+                }),
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -135,10 +158,10 @@ pub mod reports_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     /// A server's own report. Served on the peer port.
     #[derive(Debug, Clone)]
     pub struct ReportsClient<T> {
@@ -178,14 +201,13 @@ pub mod reports_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ReportsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -225,18 +247,11 @@ pub mod reports_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.report.v1.Reports/Get",
-            );
+            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Reports/Get");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Reports", "Get"));
@@ -252,9 +267,7 @@ pub mod reporting_server {
     /// built-in CA, to agent identities only.
     pub trait Reporting: Send + Sync + 'static {
         /// The response stream of [`Self::attach`].
-        type AttachStream: tonic::codegen::tokio_stream::Stream<
-                Item = Result<super::ReportCall, tonic::Status>,
-            >
+        type AttachStream: tonic::codegen::tokio_stream::Stream<Item = Result<super::ReportCall, tonic::Status>>
             + Send
             + 'static;
         /// Stays open, so that the server can ask the calling agent for its report. An agent attaches to
@@ -262,9 +275,7 @@ pub mod reporting_server {
         fn attach(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReportReply>>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<Self::AttachStream>, tonic::Status>,
-        > + Send;
+        ) -> impl Future<Output = Result<tonic::Response<Self::AttachStream>, tonic::Status>> + Send;
     }
     /// Dispatches the calls of the service to a [`Reporting`].
     #[derive(Debug)]
@@ -301,13 +312,9 @@ pub mod reporting_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Attach" => {
-                    rpc::both_stream(
-                        call,
-                        limits,
-                        move |request| async move { inner.attach(request).await },
-                    )
-                }
+                "Attach" => rpc::both_stream(call, limits, move |request| async move {
+                    inner.attach(request).await
+                }),
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -320,10 +327,10 @@ pub mod reporting_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     /// The reports of agents, which accept no calls. Served on the client port of a mesh with the
     /// built-in CA, to agent identities only.
     #[derive(Debug, Clone)]
@@ -364,14 +371,13 @@ pub mod reporting_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ReportingClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -415,18 +421,11 @@ pub mod reporting_client {
             tonic::Response<tonic::codec::Streaming<super::ReportCall>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.report.v1.Reporting/Attach",
-            );
+            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Reporting/Attach");
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Reporting", "Attach"));
@@ -439,16 +438,14 @@ pub mod views_server {
     #![allow(missing_docs)]
     use std::sync::Arc;
     /// The merged state of the mesh, as the dashboard shows it. Served on a server's client port, to
-    /// callers that may read the whole config.
+    /// callers that may read the whole config. The readers of a namespace get its part of "instances".
     pub trait Views: Send + Sync + 'static {
         /// Returns one view. Fails with NOT_FOUND for an unknown view, and with INVALID_ARGUMENT for an
         /// invalid parameter.
         fn query(
             &self,
             request: tonic::Request<super::QueryRequest>,
-        ) -> impl Future<
-            Output = Result<tonic::Response<super::QueryResponse>, tonic::Status>,
-        > + Send;
+        ) -> impl Future<Output = Result<tonic::Response<super::QueryResponse>, tonic::Status>> + Send;
     }
     /// Dispatches the calls of the service to a [`Views`].
     #[derive(Debug)]
@@ -485,13 +482,9 @@ pub mod views_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Query" => {
-                    rpc::unary(
-                        call,
-                        limits,
-                        move |request| async move { inner.query(request).await },
-                    )
-                }
+                "Query" => rpc::unary(call, limits, move |request| async move {
+                    inner.query(request).await
+                }),
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -504,12 +497,12 @@ pub mod views_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value,
+        clippy::let_unit_value
     )]
-    use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
     /// The merged state of the mesh, as the dashboard shows it. Served on a server's client port, to
-    /// callers that may read the whole config.
+    /// callers that may read the whole config. The readers of a namespace get its part of "instances".
     #[derive(Debug, Clone)]
     pub struct ViewsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -548,14 +541,13 @@ pub mod views_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
                 >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ViewsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -596,21 +588,183 @@ pub mod views_client {
             &mut self,
             request: impl tonic::IntoRequest<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::QueryResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/skein.report.v1.Views/Query",
-            );
+            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Views/Query");
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Views", "Query"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod holders_server {
+    #![allow(missing_docs)]
+    use std::sync::Arc;
+    /// The `skein run` processes of a Service. Served on a server's client port, to callers that may
+    /// write that Service.
+    pub trait Holders: Send + Sync + 'static {
+        /// Passes a request for a restart to the holder's node, which forgets it after 10 s. Repeat it
+        /// until the holder's `restarts` in the view "instances" has grown. Fails with UNAVAILABLE if the
+        /// node does not respond, and with FAILED_PRECONDITION if it refuses.
+        fn restart(
+            &self,
+            request: tonic::Request<super::RestartRequest>,
+        ) -> impl Future<Output = Result<tonic::Response<super::RestartResponse>, tonic::Status>> + Send;
+    }
+    /// Dispatches the calls of the service to a [`Holders`].
+    #[derive(Debug)]
+    pub struct HoldersServer<T> {
+        inner: Arc<T>,
+        limits: rpc::MessageLimits,
+    }
+    impl<T> HoldersServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                limits: rpc::MessageLimits::default(),
+            }
+        }
+        /// Overrides the default message size limits.
+        #[must_use]
+        pub fn with_limits(self, limits: rpc::MessageLimits) -> Self {
+            Self { limits, ..self }
+        }
+    }
+    impl<T> Clone for HoldersServer<T> {
+        fn clone(&self) -> Self {
+            Self {
+                inner: Arc::clone(&self.inner),
+                limits: self.limits,
+            }
+        }
+    }
+    impl<T: Holders> rpc::Service for HoldersServer<T> {
+        const NAME: &'static str = "skein.report.v1.Holders";
+        fn call(&self, call: rpc::Call) -> rpc::Answering {
+            let (inner, limits) = (Arc::clone(&self.inner), self.limits);
+            match rpc::method(&call) {
+                "Restart" => rpc::unary(call, limits, move |request| async move {
+                    inner.restart(request).await
+                }),
+                _ => rpc::no_such_method(&call),
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod holders_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value
+    )]
+    use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
+    /// The `skein run` processes of a Service. Served on a server's client port, to callers that may
+    /// write that Service.
+    #[derive(Debug, Clone)]
+    pub struct HoldersClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl HoldersClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> HoldersClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> HoldersClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<
+                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                    >,
+                >,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            HoldersClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Passes a request for a restart to the holder's node, which forgets it after 10 s. Repeat it
+        /// until the holder's `restarts` in the view "instances" has grown. Fails with UNAVAILABLE if the
+        /// node does not respond, and with FAILED_PRECONDITION if it refuses.
+        pub async fn restart(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestartRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestartResponse>, tonic::Status> {
+            self.inner.ready().await.map_err(|e| {
+                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
+            })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Holders/Restart");
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("skein.report.v1.Holders", "Restart"));
             self.inner.unary(req, path, codec).await
         }
     }

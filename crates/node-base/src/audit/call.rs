@@ -131,7 +131,9 @@ impl CallRecord {
             && error
                 .as_ref()
                 .is_some_and(|it| it.code() != Code::Unavailable);
-        let is_routine = self.page.is_some() || methods::is_routine(&self.action, request.as_ref());
+        let is_routine = self.page.is_some()
+            || methods::is_routine(&self.action, request.as_ref())
+            || response.is_some_and(methods::is_repetition);
         if is_routine && outcome != Outcome::Denied && !is_refused_join {
             return;
         }

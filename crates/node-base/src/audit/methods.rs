@@ -14,7 +14,7 @@ use prost::Message;
 use serde_json::Value;
 use store_api::etcdserverpb as pb;
 
-pub(super) use self::control::refusal_in;
+pub(super) use self::control::{is_repetition, refusal_in};
 
 /// Reads, and what nodes and lease holders repeat on a timer.
 const ROUTINE: &[(&str, &[&str])] = &[

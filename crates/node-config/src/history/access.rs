@@ -123,6 +123,11 @@ impl<'a> Access<'a> {
         self.require(self.is_administrator(), action, "readwrite", &keys)
     }
 
+    /// Checks an `action` that needs the right to change `key`.
+    pub fn check_control(&self, action: &str, key: &str) -> Result<(), Status> {
+        self.require(self.controls(key.as_bytes()), action, "readwrite", key)
+    }
+
     /// Checks that the caller may read a key that it wants to change.
     pub fn check_read(&self, key: &[u8]) -> Result<(), Status> {
         self.require_key(self.may_read(key), key)

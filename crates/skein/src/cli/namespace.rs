@@ -26,6 +26,7 @@ pub(super) const NAMESPACED: &[(&str, &[&str])] = &[
     ("skein plugin remove", &[]),
     ("skein register", &[]),
     ("skein render", &[]),
+    ("skein restart", &[]),
     ("skein run", &[]),
     ("skein secret create", &[]),
     ("skein services", &["service"]),

@@ -39,6 +39,15 @@ pub(super) fn config(action: &str, request: Bytes, succeeded: bool) -> Option<Va
             request,
             |it: change::SteerRequest| json!({ "step": it.action().as_str_name().strip_prefix("STEER_ACTION_") }),
         ),
+        "Holders/Restart" => read(request, |it: report::RestartRequest| {
+            json!({
+                "service": text(it.service),
+                "node": text(it.node),
+                "holder": text(it.holder),
+                "force": it.force.then_some(true),
+                "retry": it.retry.then_some(true),
+            })
+        }),
         "Certificates/Renew" => read(
             request,
             |it: certificate::RenewRequest| json!({ "host": text(it.host) }),
@@ -150,6 +159,12 @@ pub(in crate::audit) fn refusal_in(response: &dyn Any) -> Option<Status> {
         .is_some_and(|it| it.certificates.iter().any(|it| !it.refusal.is_empty()))
         || registered.is_some_and(|it| !it.refusals.is_empty());
     is_denied.then(|| Status::permission_denied(""))
+}
+
+/// Whether the call only kept alive a request that is recorded already.
+pub(in crate::audit) fn is_repetition(response: &dyn Any) -> bool {
+    let restart = response.downcast_ref::<report::RestartResponse>();
+    restart.is_some_and(|it| it.repeated)
 }
 
 /// The fields that identify a document.

@@ -199,6 +199,7 @@ mod tests {
             ("/skein.v1.Mesh/Status", "tfsavmg"),
             ("/skein.v1.Mesh/Explain", "tfsav"),
             ("/skein.report.v1.Views/Query", "tfsavm"),
+            ("/skein.report.v1.Holders/Restart", "tfsa"),
             ("/skein.change.v1.Changes/Diff", "tfsav"),
             ("/skein.change.v1.Changes/Rollback", "tfsa"),
             ("/skein.change.v1.Proposals/Submit", "tfsa"),

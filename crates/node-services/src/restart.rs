@@ -1,0 +1,29 @@
+//! Takes the requests of `skein restart`, which a server sends with a request for a report.
+
+use mesh_report::report::{Report, ReportRequest};
+use node_mesh::reports::ReportPart;
+use proxy_config::compiled::ResourceName;
+
+use crate::settings::{LocalSettings, RestartRequest};
+
+/// Passes each request on to the holder's session.
+pub struct RestartPart(pub LocalSettings);
+
+impl ReportPart for RestartPart {
+    fn fill(&self, request: &ReportRequest, report: &mut Report) {
+        let Some(restart) = &request.restart else {
+            return;
+        };
+        let (namespace, name) = restart.service.split_once('/').unwrap_or_default();
+        let service = ResourceName {
+            namespace: namespace.into(),
+            name: name.into(),
+        };
+        let request = RestartRequest {
+            restarts: restart.restarts,
+            is_forced: restart.is_forced,
+            retries: restart.retries,
+        };
+        report.restart = Some(self.0.request_restart(&service, &restart.id, request));
+    }
+}
