@@ -9,6 +9,7 @@ mod coordinator;
 mod local;
 mod report;
 mod restarts;
+mod values;
 
 pub use coordinator::Coordinator;
 pub use local::LocalSettings;

@@ -13,6 +13,7 @@ use crate::inspect::explain::request::ExplainRequest;
 use crate::inspect::graph::graph;
 use crate::kind::Kind;
 use crate::kind::authorization::pattern::CallerPattern;
+use crate::kind::settings::template::SettingTemplate;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
 use crate::matching::conditions::{Conditions, PathCondition};
@@ -280,6 +281,7 @@ fn values(bytes: &[u8]) {
     round_trip::<AlpnName>(text);
     round_trip::<CookieName>(text);
     round_trip::<HeaderTemplate>(text);
+    round_trip::<SettingTemplate>(text);
     if let Ok(template) = PageTemplate::parse(text, Format::Json) {
         template.render(text.as_bytes(), &|_, out| out.extend(text.bytes()));
     }

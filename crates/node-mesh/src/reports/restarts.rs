@@ -1,5 +1,6 @@
 //! Predicts what a proposed config would do to this node's instances.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use mesh_report::report::{InstanceImpact, InstanceSettings};
@@ -57,12 +58,9 @@ fn action(old: Option<&Settings>, new: Option<&Settings>, is_command: bool) -> O
 }
 
 /// A proposal has only the fingerprints of secret values.
-fn contents(values: Option<&Values>) -> impl Iterator<Item = (&String, &str)> {
+fn contents(values: Option<&Values>) -> impl Iterator<Item = (&String, Cow<'_, str>)> {
     values
         .into_iter()
         .flatten()
-        .map(|(name, value)| match value {
-            SettingValue::Text(text) => (name, &**text),
-            SettingValue::Secret(secret) => (name, secret.fingerprint()),
-        })
+        .map(|(name, value)| (name, value.redacted()))
 }

@@ -16,15 +16,14 @@ use node_trust::secrets::data_keys::DataKeys;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use proxy_config::compiled::ResourceName;
-use proxy_config::secret::trim_value;
-use proxy_config::settings::{self as config, SettingValue};
-use service_local::protocol::{OnChange, SettingBytes, Settings, SettingsPhase, SettingsState};
 use service_settings::group::{Audience, Group};
 use service_settings::member::{Condition, Member, Offer};
+use service_local::protocol::{SettingsPhase, SettingsState};
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
+use super::values::open;
 use crate::instances::RESUME_TIME;
 
 /// How often a Secret that could not be opened is tried again, and a missing canary is chosen.
@@ -358,38 +357,6 @@ impl Drop for Subscription {
             group.members.insert(self.key, member);
         }
     }
-}
-
-/// Decrypts the values of `source`.
-fn open(source: &config::Settings, keys: &DataKeys) -> Result<Settings, String> {
-    let entry = |(name, value): (&String, &SettingValue), is_variable: bool| -> Result<_, String> {
-        let bytes = match value {
-            SettingValue::Text(text) => text.as_bytes().to_vec(),
-            SettingValue::Secret(secret) => {
-                let bytes = keys.open_value(secret).map_err(|it| it.to_string())?;
-                if is_variable {
-                    trim_value(&bytes).to_vec()
-                } else {
-                    bytes
-                }
-            }
-        };
-        Ok((name.clone(), SettingBytes(bytes)))
-    };
-    let env = source.env.iter().map(|it| entry(it, true));
-    let files = source.files.iter().map(|it| entry(it, false));
-    Ok(Settings {
-        version: Some(source.version.to_string()),
-        env: env.collect::<Result<_, _>>()?,
-        files: files.collect::<Result<_, _>>()?,
-        on_change: match &source.on_change {
-            config::OnChange::Restart => OnChange::Restart,
-            config::OnChange::Signal(signal) => OnChange::Signal(signal.as_str().to_owned()),
-            config::OnChange::None => OnChange::None,
-        },
-        start_timeout: source.start_timeout,
-        min_healthy_time: source.min_healthy_time,
-    })
 }
 
 fn title(version: &str) -> String {

@@ -24,7 +24,10 @@ use crate::value::secret::{
 };
 
 /// The maximum number of values in one Secret.
-const VALUES_MAX: usize = 256;
+const VALUES_MAX: usize = 1000;
+/// The maximum of version 0.3. More values get half the bytes, so that they fit into one resource
+/// with their keys and seals.
+pub(crate) const FULL_SIZE_VALUES_MAX: usize = 256;
 
 /// A certificate with its private key, a bundle of trusted CAs, or values such as passwords, for
 /// resources in the same namespace.
@@ -47,8 +50,8 @@ pub struct SecretSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trusted_ca: Option<CertificatePem>,
-    /// Values for Settings and headers, by key: at most 256, with 512 KiB in total. Each is sealed
-    /// like `private_key`. Cannot be combined with the other fields.
+    /// Values for Settings and headers, by key: at most 256 with 512 KiB in total, or 1000 with
+    /// 256 KiB. Each is sealed like `private_key`. Cannot be combined with the other fields.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -110,16 +113,24 @@ fn validate_values(values: &BTreeMap<String, SecretValue>, at: Validator<'_>) {
         format_args!("a key is invalid; {KEY_REMEDY}"),
     );
     let bytes: usize = values.values().map(SecretValue::len).sum();
+    let limit = match values.len() {
+        0..=FULL_SIZE_VALUES_MAX => SECRET_BYTES_MAX,
+        _ => SECRET_BYTES_MAX / 2,
+    };
     at.reject_if(
-        bytes > SECRET_BYTES_MAX,
+        bytes > limit,
         format_args!(
             "they have {bytes} bytes, more than the limit of {} KiB; split the Secret",
-            SECRET_BYTES_MAX >> 10
+            limit >> 10
         ),
     );
 }
 
-fn dependency_on<'a>(name: &'a Name, path: String, namespace: &Arc<str>) -> Dependency<'a> {
+pub(crate) fn dependency_on<'a>(
+    name: &'a Name,
+    path: String,
+    namespace: &Arc<str>,
+) -> Dependency<'a> {
     Dependency {
         target: ResourceId {
             kind: Kind::Secret,
@@ -153,6 +164,12 @@ fn require_value<'a>(
     })
 }
 
+/// Why a variable cannot hold `value`.
+pub(crate) fn variable_problem(value: &SecretValue) -> Option<&'static str> {
+    (value.shape() == Shape::Binary)
+        .then_some("has a NUL byte, which a variable cannot hold; save it as UTF-8, or use a file")
+}
+
 impl SecretValueRef {
     /// The dependency of a field that takes any bytes.
     pub(crate) fn dependency(&self, path: String, namespace: &Arc<str>) -> Dependency<'_> {
@@ -180,11 +197,7 @@ impl SecretValueRef {
     /// The dependency of an environment variable.
     pub(crate) fn variable_dependency(&self, path: String, namespace: &Arc<str>) -> Dependency<'_> {
         let dependency = dependency_on(&self.secret, path, namespace);
-        require_value(dependency, &self.key, |value| {
-            (value.shape() == Shape::Binary).then_some(
-                "has a NUL byte, which a variable cannot hold; save it as UTF-8, or use a file",
-            )
-        })
+        require_value(dependency, &self.key, variable_problem)
     }
 
     pub(crate) fn resolve(&self, context: &CompileContext<'_>) -> Option<SecretValueSource> {

@@ -3,11 +3,13 @@
 mod budget;
 pub(crate) mod compiled;
 mod content;
+pub(crate) mod env_from;
 mod format;
 pub(crate) mod lines;
 pub(crate) mod names;
 pub(crate) mod on_change;
 mod schema;
+pub(crate) mod template;
 pub(crate) mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +28,9 @@ use crate::value::is_default;
 use crate::value::name::{Name, ResourceName};
 use crate::value::selector::NodeSelector;
 use crate::value::units::Time;
-use compiled::MeshSettings;
-use names::{is_valid_file_name, is_valid_variable_name};
+use compiled::{MeshSettings, SettingValue};
+use env_from::EnvFromSpec;
+use names::{VARIABLE_NAME_REMEDY, is_valid_file_name, is_valid_variable_name};
 use on_change::OnChange;
 use value::{FileSchema, SettingSpec};
 
@@ -38,6 +41,9 @@ pub const VARIABLES_MAX: usize = 1000;
 /// The number of files of one Settings, including those that overrides add.
 pub const FILES_MAX: usize = 256;
 const OVERRIDES_MAX: usize = 256;
+const ENV_FROM_MAX: usize = 32;
+/// The number of references in all templates of one Settings. A node decrypts a value for each.
+const TEMPLATE_REFERENCES_MAX: usize = 4096;
 /// The size of a name and its value. Linux starts no program that has a variable of 128 KiB.
 const VARIABLE_BYTES_MAX: usize = 131_000;
 
@@ -58,9 +64,16 @@ pub struct SettingsSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, SettingSpec>,
+    /// Secrets whose values all become variables; at most 32. A later Secret wins over an earlier
+    /// one, and `env` over all.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub env_from: Vec<EnvFromSpec>,
     /// Files, by their path below `$SKEIN_SETTINGS_DIR`; at most 256. They are delivered byte for
     /// byte. One whose name ends in `.json`, `.yaml`, `.yml` or `.toml` must parse, unless it comes
-    /// from a Secret.
+    /// from a Secret or is a template.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -117,15 +130,19 @@ pub struct OverrideSpec {
 }
 
 /// One variable or file, of the resource itself or of an override.
-struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     override_index: Option<usize>,
-    is_file: bool,
-    name: &'a str,
+    pub(crate) is_file: bool,
+    pub(crate) name: &'a str,
     value: &'a SettingSpec,
 }
 
 impl Entry<'_> {
-    fn path(&self) -> String {
+    pub(crate) fn is_template(&self) -> bool {
+        matches!(self.value, SettingSpec::Template { .. })
+    }
+
+    pub(crate) fn path(&self) -> String {
         let field = if self.is_file { "files" } else { "env" };
         match self.override_index {
             Some(index) => format!("overrides[{index}].{field}.{}", self.name),
@@ -134,7 +151,10 @@ impl Entry<'_> {
     }
 
     fn validate(&self, files: &BTreeSet<&str>, at: Validator<'_>) {
-        let text = self.value.text().unwrap_or_default();
+        let text = match self.value {
+            SettingSpec::Template { template } => &*template.text,
+            other => other.text().unwrap_or_default(),
+        };
         at.reject_if(
             text.contains("PRIVATE KEY-----"),
             "this contains a private key and is not secret; put it into a Secret's `values`, and \
@@ -143,8 +163,7 @@ impl Entry<'_> {
         if !self.is_file {
             at.reject_if(
                 !is_valid_variable_name(self.name),
-                "invalid variable name; use 1 to 255 letters, digits or `_`, not starting with a \
-                 digit",
+                format_args!("invalid variable name; {VARIABLE_NAME_REMEDY}"),
             );
             at.reject_if(
                 text.contains('\0'),
@@ -172,6 +191,7 @@ impl ResourceKind for SettingsSpec {
         let Self {
             service: _,
             env: _,
+            env_from,
             files: _,
             // These two are checked with the content of the files.
             schemas: _,
@@ -194,6 +214,16 @@ impl ResourceKind for SettingsSpec {
             .max_entries(files.len(), FILES_MAX, "merge some files");
         at.field("overrides")
             .max_entries(overrides.len(), OVERRIDES_MAX, "select nodes by label");
+        at.field("env_from")
+            .max_entries(env_from.len(), ENV_FROM_MAX, "merge some Secrets");
+        let templates = self.entries().filter(Entry::is_template);
+        at.reject_if(
+            templates.flat_map(|it| it.value.secrets()).count() > TEMPLATE_REFERENCES_MAX,
+            format_args!(
+                "the templates have more than {TEMPLATE_REFERENCES_MAX} references; put whole \
+                 files into a Secret"
+            ),
+        );
         for entry in self.entries() {
             entry.validate(&files, at.field(&entry.path()));
         }
@@ -218,16 +248,18 @@ impl ResourceKind for SettingsSpec {
             is_namespace_local: true,
             rules: Vec::new(),
         });
-        let secrets = self.entries().filter_map(|entry| match entry.value {
-            SettingSpec::Secret(secret) if entry.is_file => {
-                Some(secret.dependency(entry.path(), namespace))
+        let mut all: Vec<_> = service.collect();
+        for entry in self.entries() {
+            for secret in entry.value.secrets() {
+                all.push(match entry.is_file {
+                    true => secret.dependency(entry.path(), namespace),
+                    false => secret.variable_dependency(entry.path(), namespace),
+                });
             }
-            SettingSpec::Secret(secret) => {
-                Some(secret.variable_dependency(entry.path(), namespace))
-            }
-            SettingSpec::Text(_) => None,
-        });
-        service.chain(secrets).collect()
+        }
+        let sources = self.env_from.iter().enumerate();
+        all.extend(sources.map(|(index, it)| it.dependency(index, namespace)));
+        all
     }
 
     fn claims(&self) -> Vec<Claim<'_>> {
@@ -253,13 +285,21 @@ impl ResourceKind for SettingsSpec {
     /// Checks the sizes, which depend on Secrets. Each name counts with its largest value, so the
     /// limit holds for any combination of overrides.
     fn verify(&self, context: &CompileContext<'_>, at: Validator<'_>) {
+        let imported = env_from::variables(self, context).unwrap_or_default();
         let mut largest = BTreeMap::new();
+        for (name, secret) in &imported {
+            let size = name.len() + secret.len();
+            at.field("env_from").reject_if(
+                size > VARIABLE_BYTES_MAX,
+                format_args!(
+                    "`{name}` exceeds the limit of {VARIABLE_BYTES_MAX} bytes; use a file"
+                ),
+            );
+            largest.insert((false, name.as_str()), size);
+        }
         for entry in self.entries() {
-            let value_size = match entry.value {
-                SettingSpec::Text(text) => text.len(),
-                SettingSpec::Secret(secret) => secret.resolve(context).map_or(0, |it| it.len()),
-            };
-            let size = entry.name.len() + value_size;
+            let value = SettingValue::new(entry.value, context);
+            let size = entry.name.len() + value.map_or(0, |it| it.max_len());
             if !entry.is_file && size > VARIABLE_BYTES_MAX {
                 at.field(&entry.path()).reject(format_args!(
                     "the variable exceeds the limit of {VARIABLE_BYTES_MAX} bytes; use a file"
@@ -268,6 +308,10 @@ impl ResourceKind for SettingsSpec {
             let known = largest.entry((entry.is_file, entry.name)).or_insert(0);
             *known = size.max(*known);
         }
+        at.field("env_from").reject_if(
+            largest.keys().filter(|(is_file, _)| !is_file).count() > VARIABLES_MAX,
+            format_args!("there are more than {VARIABLES_MAX} variables; move some into a file"),
+        );
         let size: usize = largest.values().sum();
         at.reject_if(
             size > SETTINGS_BYTES_MAX,
@@ -281,7 +325,7 @@ impl ResourceKind for SettingsSpec {
 }
 
 impl SettingsSpec {
-    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         let overrides = self.overrides.iter().enumerate();
         let overrides = overrides.map(|(index, it)| (Some(index), &it.env, &it.files));
         let layers = [(None, &self.env, &self.files)]

@@ -16,6 +16,7 @@ use serde_json::Value as Json;
 use crate::diagnostic::Diagnostic;
 use crate::kind::Spec;
 use crate::kind::resource::ResourceId;
+use crate::kind::secret::FULL_SIZE_VALUES_MAX;
 use crate::pipeline::parse::parse_value;
 use crate::pipeline::schema::JSON_SCHEMA;
 use crate::syntax::tree::json::parse_json;
@@ -60,6 +61,34 @@ pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     let mut errors = search(&ADDITIONS, mesh, key, value);
     errors.extend(newer_variables(mesh, key, value));
     errors.extend(newer_password_hashes(mesh, key, value));
+    errors.extend(newer_values(mesh, key, value));
+    errors
+}
+
+/// The search of the schema does not reach the keys, the values or the size of a map.
+fn newer_values(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
+    let since = Version { major: 0, minor: 4 };
+    let Some(resource) = parse_value(key, value).ok().filter(|_| since > mesh) else {
+        return Vec::new();
+    };
+    let error = |path: &str, what: &str| resource.diagnostic(path, &message(what, since, mesh));
+    let mut errors = Vec::new();
+    match &resource.spec {
+        Spec::Secret(spec) if spec.values.len() > FULL_SIZE_VALUES_MAX => {
+            let what = format!("a Secret with more than {FULL_SIZE_VALUES_MAX} values");
+            errors.push(error("values", &what));
+        }
+        Spec::Settings(spec) => {
+            for entry in spec.entries() {
+                if entry.is_template() {
+                    errors.push(error(&entry.path(), "a template"));
+                } else if !entry.is_file && entry.name.contains(['.', '-']) {
+                    errors.push(error(&entry.path(), "a variable name with `.` or `-`"));
+                }
+            }
+        }
+        _ => {}
+    }
     errors
 }
 

@@ -1,6 +1,7 @@
 //! The `Settings` kind: validation, versions, overrides, and what agents receive.
 
 mod files;
+mod values;
 
 use std::sync::Arc;
 

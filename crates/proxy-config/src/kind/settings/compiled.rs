@@ -1,14 +1,16 @@
 //! Compiled Settings: their version, and the values that apply on one node.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::SettingsSpec;
 use super::on_change::OnChange;
+use super::template::TemplatePart;
 use super::value::SettingSpec;
+use super::{SettingsSpec, env_from};
 use crate::kind::context::CompileContext;
 use crate::value::name::ResourceName;
 use crate::value::secret::SecretValueSource;
@@ -46,6 +48,58 @@ pub enum SettingValue {
     Text(Arc<str>),
     /// A value of a Secret, still sealed.
     Secret(SecretValueSource),
+    /// Text and sealed values, to be joined.
+    Template(Vec<TemplatePart<SecretValueSource>>),
+}
+
+impl SettingValue {
+    pub(super) fn new(spec: &SettingSpec, context: &CompileContext<'_>) -> Option<Self> {
+        Some(match spec {
+            SettingSpec::Text(text) => Self::Text(text.clone()),
+            SettingSpec::Secret(secret) => Self::Secret(secret.resolve(context)?),
+            SettingSpec::Template { template } => {
+                let parts = template.parts.iter().map(|part| match part {
+                    TemplatePart::Text(text) => Some(TemplatePart::Text(text.clone())),
+                    TemplatePart::Secret(secret, encoding) => {
+                        Some(TemplatePart::Secret(secret.resolve(context)?, *encoding))
+                    }
+                });
+                Self::Template(parts.collect::<Option<_>>()?)
+            }
+        })
+    }
+
+    /// The most bytes that the opened value can have.
+    pub(super) fn max_len(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Secret(secret) => secret.len(),
+            Self::Template(parts) => {
+                let sizes = parts.iter().map(|part| match part {
+                    TemplatePart::Text(text) => text.len(),
+                    TemplatePart::Secret(secret, encoding) => encoding.max_len(secret.len()),
+                });
+                sizes.sum()
+            }
+        }
+    }
+
+    /// The text with a fingerprint in place of each secret value, to compare without a data key.
+    pub fn redacted(&self) -> Cow<'_, str> {
+        match self {
+            Self::Text(text) => Cow::Borrowed(&**text),
+            Self::Secret(secret) => Cow::Borrowed(secret.fingerprint()),
+            Self::Template(parts) => {
+                let texts = parts.iter().map(|part| match part {
+                    TemplatePart::Text(text) => text.to_string(),
+                    TemplatePart::Secret(secret, encoding) => {
+                        format!("{}|{encoding:?}", secret.fingerprint())
+                    }
+                });
+                Cow::Owned(texts.collect::<String>())
+            }
+        }
+    }
 }
 
 /// The settings of all nodes.
@@ -71,13 +125,17 @@ impl MeshSettings {
                 files: resolve(&it.files, context)?,
             })
         });
+        let mut env = resolve(&spec.env, context)?;
+        for (name, secret) in env_from::variables(spec, context)? {
+            env.insert(name, SettingValue::Secret(secret));
+        }
         Some(Self {
             overrides: overrides.collect::<Option<_>>()?,
             base: Settings {
                 name: context.resource.name(),
                 service: context.resource.settings_service()?,
                 version: version(spec, context)?,
-                env: resolve(&spec.env, context)?,
+                env,
                 files: resolve(&spec.files, context)?,
                 on_change: spec.on_change,
                 start_timeout: spec.start_timeout.map_or(START_TIMEOUT, |it| it.0),
@@ -100,13 +158,9 @@ fn resolve(
     values: &BTreeMap<String, SettingSpec>,
     context: &CompileContext<'_>,
 ) -> Option<BTreeMap<String, SettingValue>> {
-    let resolved = values.iter().map(|(name, value)| {
-        let value = match value {
-            SettingSpec::Text(text) => SettingValue::Text(text.clone()),
-            SettingSpec::Secret(secret) => SettingValue::Secret(secret.resolve(context)?),
-        };
-        Some((name.clone(), value))
-    });
+    let resolved = values
+        .iter()
+        .map(|(name, value)| Some((name.clone(), SettingValue::new(value, context)?)));
     resolved.collect()
 }
 
@@ -116,10 +170,11 @@ fn version(spec: &SettingsSpec, context: &CompileContext<'_>) -> Option<Arc<str>
     // Schemas that differ only in the order of their keywords are equal.
     json.sort_all_objects();
     let mut digest = Sha256::new_with_prefix(json.to_string());
-    for entry in spec.entries() {
-        if let SettingSpec::Secret(secret) = entry.value {
-            digest.update(secret.resolve(context)?.fingerprint());
-        }
+    for secret in spec.entries().flat_map(|it| it.value.secrets()) {
+        digest.update(secret.resolve(context)?.fingerprint());
+    }
+    for (name, secret) in env_from::variables(spec, context)? {
+        digest.update(format!("\n{name}={}", secret.fingerprint()));
     }
     let digest = digest.finalize();
     let start = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);

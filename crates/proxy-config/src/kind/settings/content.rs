@@ -63,7 +63,7 @@ fn check_files(spec: &SettingsSpec, budget: &mut Budget, at: Validator<'_>) {
         at.reject_if(
             files.iter().all(|(_, _, file)| file.name != name),
             "this file is never parsed; a schema needs a .json, .yaml, .yml or .toml file that is \
-             neither `unchecked` nor from a Secret",
+             not `unchecked`, a template or from a Secret",
         );
         match Schema::compile(&written.0, budget) {
             Ok(schema) => drop(schemas.insert(name.as_str(), schema)),

@@ -1,14 +1,16 @@
 //! The names of variables and files. The holder of an instance checks them again before it uses them.
 
 const NAME_BYTES_MAX: usize = 255;
+pub(super) const VARIABLE_NAME_REMEDY: &str =
+    "use 1 to 255 letters, digits, `_`, `.` or `-`, starting with a letter or `_`";
 
-/// Whether `name` is a portable name of an environment variable.
+/// Whether `name` can name an environment variable.
 pub fn is_valid_variable_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
-        && !name.starts_with(|first: char| first.is_ascii_digit())
+        && name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
         && name
             .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || it == b'_')
+            .all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it))
 }
 
 /// Whether `name` is a relative path that stays inside its directory, in its only spelling. Names

@@ -1,17 +1,23 @@
-//! The values of a Settings as they are written: text, references to Secrets, and schemas.
+//! The values of a Settings as they are written: text, references to Secrets, templates and schemas.
 
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
+use super::template::{SettingTemplate, TemplatePart};
 use crate::syntax::decode::json::any_value;
+use crate::value::name::Name;
 use crate::value::secret::SecretValueRef;
+
+/// The usual mistake is a JSON or YAML file that is not quoted.
+const INVALID_MAP: &str = "this map is not a valid reference to a Secret; write `{ secret: NAME, \
+     key: KEY }`, `{ template: TEXT }` or `{ from_file: PATH }`, or put text in quotes or in a \
+     block after `|`";
 
 /// The value of a variable, or the content of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -21,13 +27,32 @@ pub enum SettingSpec {
     Text(Arc<str>),
     /// A value of a Secret.
     Secret(SecretValueRef),
+    /// Text that contains values of Secrets.
+    Template {
+        /// The text, with its references.
+        template: SettingTemplate,
+    },
 }
 
 impl SettingSpec {
     pub(super) fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),
-            Self::Secret(_) => None,
+            Self::Secret(_) | Self::Template { .. } => None,
+        }
+    }
+
+    pub(super) fn secrets(&self) -> Vec<&SecretValueRef> {
+        match self {
+            Self::Text(_) => Vec::new(),
+            Self::Secret(secret) => vec![secret],
+            Self::Template { template } => {
+                let secrets = template.parts.iter().filter_map(|part| match part {
+                    TemplatePart::Text(_) => None,
+                    TemplatePart::Secret(secret, _) => Some(secret),
+                });
+                secrets.collect()
+            }
         }
     }
 }
@@ -47,15 +72,28 @@ impl<'de> Deserialize<'de> for SettingSpec {
                 Ok(SettingSpec::Text(text.into()))
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, input: A) -> Result<SettingSpec, A::Error> {
-                // The usual mistake is a JSON or YAML file that is not quoted.
-                let secret = SecretValueRef::deserialize(MapAccessDeserializer::new(input));
-                secret.map(SettingSpec::Secret).map_err(|_| {
-                    A::Error::custom(
-                        "this map is not a valid reference to a Secret; write `{ secret: NAME, \
-                         key: KEY }`, or put text in quotes or in a block after `|`",
-                    )
-                })
+            fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<SettingSpec, A::Error> {
+                let invalid = |_: A::Error| A::Error::custom(INVALID_MAP);
+                let (mut secret, mut key, mut template) = (None, None, None);
+                while let Some(field) = input.next_key::<String>()? {
+                    match field.as_str() {
+                        "secret" => secret = Some(input.next_value::<Name>().map_err(invalid)?),
+                        "key" => key = Some(input.next_value::<String>().map_err(invalid)?),
+                        "template" => {
+                            template = Some(input.next_value::<String>().map_err(invalid)?)
+                        }
+                        _ => return Err(A::Error::custom(INVALID_MAP)),
+                    }
+                }
+                match (secret, key, template) {
+                    (Some(secret), Some(key), None) => {
+                        Ok(SettingSpec::Secret(SecretValueRef { secret, key }))
+                    }
+                    (None, None, Some(text)) => Ok(SettingSpec::Template {
+                        template: text.parse::<SettingTemplate>().map_err(A::Error::custom)?,
+                    }),
+                    _ => Err(A::Error::custom(INVALID_MAP)),
+                }
             }
         }
 
@@ -69,11 +107,24 @@ impl JsonSchema for SettingSpec {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let only = |field: &str, value: Json| {
+            json!({
+                "type": "object", "required": [field], "maxProperties": 1,
+                "additionalProperties": value, "x-since": "0.4",
+            })
+        };
+        let file = only("from_file", json!({ "type": "string" }));
+        let text = generator.subschema_for::<SettingTemplate>();
+        let template = only("template", json!({ "anyOf": [text, file] }));
         json_schema!({
-            "description": "Text, or a value of a Secret in the same namespace.",
+            "description": "Text, a value of a Secret in the same namespace, or `{ template: TEXT }`, \
+                which requires version 0.4 on all nodes. In place of either text, \
+                `{ from_file: PATH }` names a file in or below the manifest's directory.",
             "anyOf": [
                 { "type": ["string", "number", "boolean"] },
                 generator.subschema_for::<SecretValueRef>(),
+                file,
+                template,
             ],
         })
     }
