@@ -1,31 +1,9 @@
 //! Which variables the machine's administrator lets Settings set.
 
-use proxy_config::settings::is_valid_variable_name;
+use proxy_config::settings::{is_protected_variable, is_valid_variable_name, matches_variable};
 
 /// Linux passes at most 128 KiB in one variable, which here has a prefix.
 const MAX_VARIABLE_BYTES: usize = 131_000;
-
-/// The well-known variables that load code or redirect a process, in any case.
-const PROTECTED: &str = "\
-    LD_* GLIBC_TUNABLES GCONV_PATH GETCONF_DIR LOCPATH NLSPATH MALLOC_TRACE HOSTALIASES \
-    LOCALDOMAIN RES_OPTIONS RESOLV_HOST_CONF TZDIR TERMINFO* TERMCAP \
-    PATH HOME SHELL TMPDIR XDG_* EDITOR VISUAL PAGER BROWSER LESSOPEN LESSCLOSE *_ASKPASS \
-    BASH* SHELLOPTS IFS CDPATH FPATH GLOBIGNORE PS4 PROMPT_COMMAND ZDOTDIR \
-    NODE_OPTIONS NODE_PATH NODE_EXTRA_CA_CERTS NODE_TLS_REJECT_UNAUTHORIZED NPM_CONFIG_* BUN_OPTIONS \
-    PYTHON* GUNICORN_CMD_ARGS PERL* RUBYOPT RUBYLIB RUBYPATH GEM_HOME GEM_PATH BUNDLE_GEMFILE \
-    PHPRC PHP_INI_SCAN_DIR LUA_* TCLLIBPATH R_PROFILE* ERL_*FLAGS ERL_LIBS ELIXIR_ERL_OPTIONS \
-    JAVA_TOOL_OPTIONS *JAVA_OPTIONS *JAVA_OPTS JVM_OPTS CATALINA_OPTS JAVA_HOME CLASSPATH \
-    DOTNET_STARTUP_HOOKS DOTNET_ADDITIONAL_DEPS DOTNET_ROOT* DOTNET_PROFILER* CORECLR_* \
-    GOFLAGS RUSTC* GIT_CONFIG* GIT_SSH* GIT_EXEC_PATH GIT_PROXY_COMMAND GIT_EXTERNAL_DIFF \
-    GTK_MODULES GIO_EXTRA_MODULES QT_PLUGIN_PATH SASL_PATH KRB5_CONFIG DOCKER_HOST DOCKER_CONFIG \
-    OPENSSL_* SSL_CERT_FILE SSL_CERT_DIR SSLKEYLOGFILE *_CA_BUNDLE \
-    *HTTP_PROXY *HTTPS_PROXY *FTP_PROXY *GRPC_PROXY ALL_PROXY NO_PROXY SOCKS*_PROXY WS*_PROXY RSYNC_PROXY \
-    NOTIFY_SOCKET LISTEN_PID* LISTEN_FD* WATCHDOG_PID WATCHDOG_USEC SKEIN_*";
-/// The exceptions: common variables that only set a mode.
-const HARMLESS: &str = "\
-    PYTHONUNBUFFERED PYTHONDONTWRITEBYTECODE PYTHONFAULTHANDLER PYTHONHASHSEED PYTHONIOENCODING \
-    PYTHONUTF8 PYTHONOPTIMIZE PYTHONASYNCIODEBUG PYTHONTRACEMALLOC PYTHON_ENV \
-    NPM_CONFIG_LOGLEVEL NPM_CONFIG_PRODUCTION LD_SDK_KEY";
 
 /// Parses one entry of `--settings-env`. An empty one matches nothing.
 pub(crate) fn pattern(text: &str) -> Result<String, &'static str> {
@@ -37,9 +15,7 @@ pub(crate) fn pattern(text: &str) -> Result<String, &'static str> {
 
 /// Fails with the reason, which never contains the value. `allowed` is `--settings-env`.
 pub(super) fn check(name: &str, value: &[u8], allowed: Option<&[String]>) -> Result<(), String> {
-    let upper = name.to_ascii_uppercase();
-    let is_in = |list: &str| list.split(' ').any(|it| matches(it, &upper));
-    let is_protected = is_in(PROTECTED) && !is_in(HARMLESS);
+    let is_protected = is_protected_variable(name);
     let problem = if !is_valid_variable_name(name) {
         "has an invalid name"
     } else if is_protected && !allowed.is_some_and(|all| all.iter().any(|it| it == name)) {
@@ -48,7 +24,7 @@ pub(super) fn check(name: &str, value: &[u8], allowed: Option<&[String]>) -> Res
         &format!(
             "can load code or redirect the command; to allow it, use `skein run --settings-env '{others},{name}'`"
         )
-    } else if allowed.is_some_and(|all| !all.iter().any(|it| matches(it, name))) {
+    } else if allowed.is_some_and(|all| !all.iter().any(|it| matches_variable(it, name))) {
         "is not allowed by `skein run --settings-env`"
     } else if value.contains(&0) {
         "contains a NUL byte; put it in a file"
@@ -58,13 +34,6 @@ pub(super) fn check(name: &str, value: &[u8], allowed: Option<&[String]>) -> Res
         return Ok(());
     };
     Err(format!("the variable {} {problem}", name.escape_debug()))
-}
-
-fn matches(pattern: &str, name: &str) -> bool {
-    match pattern.split_once('*') {
-        Some((start, end)) => name.strip_prefix(start).is_some_and(|it| it.ends_with(end)),
-        None => pattern == name,
-    }
 }
 
 #[cfg(test)]

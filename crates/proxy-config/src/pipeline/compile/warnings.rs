@@ -9,6 +9,7 @@ mod selectors;
 mod telemetry;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -97,6 +98,11 @@ impl Validated {
         warnings.extend(mismatches::unused_hashes(set));
         warnings.extend(mismatches::unusable_h2(set));
         warnings.extend(telemetry::missing_outputs(set));
+        if has_kind(ids, &[Kind::Settings, Kind::Secret]) {
+            for resource in set.of_kind(Kind::Settings) {
+                warnings.extend(variables::protected(resource, set, ids));
+            }
+        }
         if has_kind(ids, &[Kind::Authorization, Kind::Segment, Kind::Service]) {
             warnings.extend(authorization::warnings(set));
         }
