@@ -4,6 +4,7 @@
 //! that later diagnostics can be given a line and column.
 
 mod files;
+mod from_file;
 mod omissions;
 mod positions;
 #[cfg(test)]
@@ -15,7 +16,7 @@ use std::time::SystemTime;
 use cli_base::error::{CommandError, DiagnosticLine};
 use cli_base::output::age;
 use control_api::v1;
-use proxy_config::{DEFAULT_NAMESPACE, Name, Resource, parse_sources};
+use proxy_config::{DEFAULT_NAMESPACE, Name, Resource, parse_manifests};
 use proxy_secrets::secret_warning;
 
 use self::files::{Files, STDIN, is_stdin};
@@ -97,10 +98,11 @@ impl Inputs {
     ) -> Result<Documents, CommandError> {
         let namespace = namespace.map(parse_namespace).transpose()?;
         let files = Files::find(&self.inputs)?;
-        let texts = files.read()?;
+        let mut texts = files.read()?;
+        from_file::retain_manifests(&mut texts);
         let sources = texts.iter().map(|(source, text)| (&**source, &**text));
-        let mut resources =
-            parse_sources(sources).map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
+        let mut resources = parse_manifests(sources, &from_file::read)
+            .map_err(|diagnostics| CommandError::invalid(&diagnostics))?;
         let omissions = omissions::warnings(&files, &texts, &resources);
         if let Some(namespace) = namespace {
             for metadata in resources.iter_mut().map(|resource| &mut resource.metadata) {

@@ -273,3 +273,51 @@ fn warns_of_config_that_is_not_loaded() {
         assert_eq!(loaded.omissions.len(), warnings, "{entry}");
     }
 }
+
+#[test]
+fn from_file_reads_only_visible_files_below_the_manifest() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = dir.path().join("config");
+    fs::create_dir(&root).unwrap();
+    for name in ["app.yaml", ".hidden", "../outside"] {
+        fs::write(root.join(name), "workers: 4\n").unwrap();
+    }
+    symlink("../outside", root.join("out")).unwrap();
+    symlink(".hidden", root.join("in")).unwrap();
+    let manifest = |variable: &str, file: &str| {
+        format!(
+            "kind: Settings\nname: a\nenv: {{A: {variable}}}\nfiles: {{a.yaml: {file}}}\n\
+             overrides: [{{nodes: [n], files: {{b: {{template: {file}}}}}}}]"
+        )
+    };
+    let load_text = |text: &str| {
+        fs::write(root.join("settings.yaml"), text).unwrap();
+        load(&[&root], None)
+    };
+    let parse = |text: &str| proxy_config::parse_documents("in", text);
+    let file = "{from_file: ./app.yaml}";
+    let (named, pasted) = (
+        manifest(file, file),
+        manifest("'workers: 4'", r#""workers: 4\n""#),
+    );
+    assert_eq!(load_text(&named).unwrap(), parse(&pasted).unwrap());
+    // These are the parsers of a server.
+    assert!(parse(&named).is_err());
+    assert!(proxy_config::parse_put("/skein/config/default/Settings/a", named.as_bytes()).is_err());
+
+    let absolute = dir.path().join("outside").display().to_string();
+    for path in [
+        "../outside",
+        absolute.as_str(),
+        "out",
+        "in",
+        ".hidden",
+        ".",
+        "missing",
+    ] {
+        let error = load_text(&manifest(file, &format!("{{from_file: '{path}'}}"))).unwrap_err();
+        assert!(error.diagnostics[0].text.contains("cannot read"), "{path}");
+        assert_eq!(error.diagnostics[0].line, Some(4));
+    }
+    assert!(from_file::read(STDIN, "Cargo.toml").is_err());
+}

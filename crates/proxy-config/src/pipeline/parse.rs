@@ -2,6 +2,7 @@
 //!
 //! Each resource is validated on its own here. Rules between resources are in `link`.
 
+pub(crate) mod from_file;
 pub(crate) mod lenient;
 #[cfg(test)]
 mod spelling_tests;
@@ -24,6 +25,7 @@ use crate::syntax::tree::yaml::parse_yaml;
 use crate::syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
 use crate::value::name::DEFAULT_NAMESPACE;
 use crate::value::secret::redact_error;
+use from_file::{ReadFile, Resolver};
 
 /// A longer name is invalid, and is not quoted in errors.
 const NAME_BYTES_REPORTED_MAX: usize = 64;
@@ -55,10 +57,22 @@ pub fn parse_documents(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Di
 pub fn parse_sources<'a>(
     sources: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Result<Vec<Resource>, Vec<Diagnostic>> {
+    let refusal = "`from_file` is not available here; use `skein apply -f FILE`, or write the text";
+    parse_manifests(sources, &|_, _| Err(refusal.to_owned()))
+}
+
+/// Like [`parse_sources`], with `read` for the files that Settings name in `from_file`.
+///
+/// # Errors
+/// The diagnostics of all inputs.
+pub fn parse_manifests<'a>(
+    sources: impl IntoIterator<Item = (&'a str, &'a str)>,
+    read: ReadFile<'_>,
+) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let mut resources = Vec::new();
     let mut errors = Vec::new();
     for (source, text) in sources {
-        match with_root_cause(source, text, |text| read_source(source, text)) {
+        match with_root_cause(source, text, |text| read_source(source, text, read)) {
             Ok(mut found) => {
                 errors.append(&mut file_errors(source, text, &found));
                 resources.append(&mut found);
@@ -105,11 +119,20 @@ fn file_errors(source: &str, text: &str, resources: &[Resource]) -> Vec<Diagnost
     errors
 }
 
-fn read_source(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
+fn read_source(
+    source: &str,
+    text: &str,
+    read: ReadFile<'_>,
+) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     let reader = Reader::lenient(source);
     let documents = unwrapped(parse_trees(source, text)?);
     let (mut resources, mut errors) = (Vec::new(), Vec::new());
-    for (index, document) in documents.into_iter().enumerate() {
+    let mut files = Resolver::new(source, read);
+    for (index, mut document) in documents.into_iter().enumerate() {
+        if let Err(error) = files.document(&mut document) {
+            errors.push(reader.syntax(source, &error));
+            continue;
+        }
         match reader.read(document, &format!("{source}: document {}", index + 1)) {
             Ok(resource) => {
                 errors.append(&mut resource.ignored_fields());

@@ -18,6 +18,8 @@ use crate::value::secret::SecretValueRef;
 const INVALID_MAP: &str = "this map is not a valid reference to a Secret; write `{ secret: NAME, \
      key: KEY }`, `{ template: TEXT }` or `{ from_file: PATH }`, or put text in quotes or in a \
      block after `|`";
+const UNREAD_FILE: &str = "`from_file` must stand alone, in a manifest for `skein apply`; write \
+     `{ from_file: PATH }` or `{ template: { from_file: PATH } }` there";
 
 /// The value of a variable, or the content of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -82,6 +84,7 @@ impl<'de> Deserialize<'de> for SettingSpec {
                         "template" => {
                             template = Some(input.next_value::<String>().map_err(invalid)?)
                         }
+                        "from_file" => return Err(A::Error::custom(UNREAD_FILE)),
                         _ => return Err(A::Error::custom(INVALID_MAP)),
                     }
                 }
