@@ -11,3 +11,4 @@ mod restart;
 mod run;
 mod samples;
 mod settings_restarts;
+mod settings_values;

@@ -29,8 +29,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Create Secrets, and rotate the data key that seals them
 #[derive(Debug, clap::Subcommand)]
 pub enum SecretCommand {
-    Create(Remote<create::Create>),
-    RotateKey(Remote<RotateKey>),
+    Create(Box<Remote<create::Create>>),
+    RotateKey(Box<Remote<RotateKey>>),
 }
 
 impl SecretCommand {

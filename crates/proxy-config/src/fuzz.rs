@@ -32,6 +32,7 @@ use crate::policy::hash::CookieName;
 use crate::policy::headers::template::HeaderTemplate;
 use crate::policy::rewrite::substitution::{SearchPattern, TemplateText};
 use crate::registration::{Registry, check_registration};
+use crate::syntax::env_file::parse_env_file;
 use crate::value::address::Address;
 use crate::value::bind::Bind;
 use crate::value::host::{Authority, normalize_host};
@@ -58,6 +59,7 @@ pub const TARGETS: &[(&str, Feed)] = &[
     ("config_words", values),
     ("log_format", log_format),
     ("routes", routes),
+    ("env_file", env_file),
     ("hosts_and_paths", hosts_and_paths),
     ("response_rewrite", crate::policy::rewrite::response::fuzz),
     ("registration", registration),
@@ -374,6 +376,15 @@ fn registration(bytes: &[u8]) {
         mod_revision: 2,
     });
     assert!(registry.is_empty() && registry.errors().next().is_none());
+}
+
+/// The line endings of a `.env` file change neither its values nor its errors.
+fn env_file(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes).replace('\r', "");
+    assert_eq!(
+        parse_env_file(&text),
+        parse_env_file(&text.replace('\n', "\r\n"))
+    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 pub(crate) mod decode;
 pub(crate) mod documents;
+pub(crate) mod env_file;
 pub(crate) mod locate;
 pub(crate) mod root_cause;
 pub(crate) mod tree;

@@ -12,9 +12,11 @@ use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, age};
 use control_api::{change, v1};
 use proxy_config::resource::{Metadata, SecretSpec, Spec};
-use proxy_config::secret::{KEY_REMEDY, SECRET_BYTES_MAX, SecretValue, is_valid_key};
+use proxy_config::secret::{
+    KEY_REMEDY, SECRET_BYTES_MAX, SecretValue, is_valid_key, parse_env_file,
+};
 use proxy_config::{
-    DEFAULT_NAMESPACE, Name, RESOURCE_BYTES_MAX, Resource, ValueError, parse_value,
+    DEFAULT_NAMESPACE, Name, RESOURCE_BYTES_MAX, Resource, ValueError, decode_text, parse_value,
 };
 use proxy_secrets::secret_warning;
 use store_api::etcdserverpb::RangeRequest;
@@ -28,6 +30,7 @@ Examples:
   skein secret create shop --cert-file fullchain.pem --key-file privkey.pem
   skein secret create clients --ca-file ca.pem
   skein secret create db --from-file password=db.txt --from-file client.p12
+  skein secret create app --from-env-file .env
   openssl rand -hex 32 | skein secret create api --from-file token=- --rollout
 
 A listener serves the certificate with `tls: { certificates: [shop] }`. Run the command again after
@@ -43,7 +46,7 @@ pub struct Create {
         long,
         value_name = "FILE",
         requires = "key_file",
-        required_unless_present_any = ["ca_file", "from_file"]
+        required_unless_present_any = ["ca_file", "from_file", "from_env_file"]
     )]
     cert_file: Option<PathBuf>,
     /// The certificate's unencrypted private key
@@ -56,6 +59,9 @@ pub struct Create {
     /// (repeatable)
     #[arg(long, value_name = "[KEY=]FILE", conflicts_with_all = ["cert_file", "key_file", "ca_file"])]
     from_file: Vec<String>,
+    /// A value for each variable of a .env file, or of stdin for `-`
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["cert_file", "key_file", "ca_file", "from_file"])]
+    from_env_file: Option<PathBuf>,
     /// Keep the Secret's other values
     #[arg(long, conflicts_with_all = ["cert_file", "key_file", "ca_file"])]
     merge: bool,
@@ -78,7 +84,10 @@ impl MeshCommand for Create {
                 certificate_chain: read_pem("--cert-file", self.cert_file.as_deref())?,
                 private_key: read_pem("--key-file", self.key_file.as_deref())?,
                 trusted_ca: read_pem("--ca-file", self.ca_file.as_deref())?,
-                values: read_values(&self.from_file)?,
+                values: match &self.from_env_file {
+                    Some(path) => read_env_file(path)?,
+                    None => read_values(&self.from_file)?,
+                },
             }),
             location: None,
         };
@@ -187,6 +196,35 @@ fn read_values(arguments: &[String]) -> Result<BTreeMap<String, SecretValue>, Co
         values.insert(key.to_owned(), SecretValue::new(&bytes));
     }
     Ok(values)
+}
+
+/// Reads the argument of `--from-env-file`. No error quotes its contents.
+fn read_env_file(path: &Path) -> Result<BTreeMap<String, SecretValue>, CommandError> {
+    let source = path.display().to_string();
+    let describe = |problem: &str| format!("--from-env-file {source}: {problem}");
+    let refused = |problem: &str| CommandError::new(ErrorKind::Refused, describe(problem));
+    let bytes = match source.as_str() {
+        "-" => read_bounded(Ok(io::stdin()), describe)?,
+        _ => read_bounded(File::open(path), describe)?,
+    };
+    if bytes.len() > RESOURCE_BYTES_MAX {
+        return Err(refused("the file is larger than a Secret can be; split it"));
+    }
+    let text = decode_text(&source, &bytes).map_err(|errors| CommandError::invalid(&errors))?;
+    let variables = parse_env_file(&text).map_err(|error| refused(&error.to_string()))?;
+    if variables.is_empty() {
+        return Err(refused(
+            "it sets no variable; check that it is the right file",
+        ));
+    }
+    let values = variables.into_iter().map(|(key, mut value)| {
+        // A variable loses one final line ending when it is delivered.
+        if value.ends_with('\n') {
+            value.push('\n');
+        }
+        (key, SecretValue::new(value.as_bytes()))
+    });
+    Ok(values.collect())
 }
 
 /// Reads at most one byte more than a resource can hold.
