@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::unistd::Gid;
 use proxy_config::settings::is_valid_file_name;
 use rustix::fs::{Mode, OFlags};
 use service_local::protocol::SettingBytes;
@@ -39,6 +40,7 @@ pub(crate) struct Directory {
     path: PathBuf,
     lock: File,
     readers: Readers,
+    group: Option<Gid>,
     is_created: bool,
     files: Values,
 }
@@ -102,6 +104,7 @@ impl Directory {
             path,
             lock,
             readers,
+            group: None,
             is_created,
             files: files.into(),
         })
@@ -115,19 +118,39 @@ impl Directory {
         &self.files
     }
 
-    /// Replaces all files, or none.
+    /// Lets `group` enter the directory, and read the files that are written from now on.
+    pub(crate) fn share_with(&mut self, group: Gid) -> io::Result<()> {
+        fchown(&self.lock, None, Some(group.as_raw()))?;
+        let mode = self.lock.metadata()?.mode() | 0o050;
+        self.lock.set_permissions(Permissions::from_mode(mode))?;
+        self.group = Some(group);
+        Ok(())
+    }
+
+    /// Like [`Self::rewrite`], but a running command keeps its edits if no file has changed.
     pub(crate) fn write(&mut self, files: &Values) -> io::Result<()> {
+        if self.files == *files && files.keys().all(|it| self.path.join(it).exists()) {
+            return Ok(());
+        }
+        self.rewrite(files)
+    }
+
+    /// Replaces all files, including those that the command has edited, or none.
+    pub(crate) fn rewrite(&mut self, files: &Values) -> io::Result<()> {
         files
             .keys()
             .try_for_each(|it| check_name(it))
             .map_err(io::Error::other)?;
-        if self.files == *files && files.keys().all(|it| self.path.join(it).exists()) {
+        if self.files.is_empty() && files.is_empty() {
             return Ok(());
         }
         // systemd-logind, for one, removes a user's files from /dev/shm at logout.
         if !is_at(&self.lock, &self.path) {
             self.is_created = create_private(&self.path)?;
             self.lock = lock(&self.path)?;
+            if let Some(group) = self.group {
+                self.share_with(group)?;
+            }
         }
         let (old, new) = (generation(&self.path), unique(INTERNAL_PREFIX));
         let result = self.publish(&new, files);
@@ -150,13 +173,17 @@ impl Directory {
         self.write_tree(&self.path.join(generation), files)?;
         let names: BTreeSet<_> = files.keys().filter_map(|it| it.split('/').next()).collect();
         let target = |name| Path::new(CURRENT).join(name);
+        let edited = edited_files(&self.path);
         // The link of a new file dangles until the swap.
         for name in names
             .iter()
-            .filter(|it| !is_entry_link(&self.path.join(it)))
+            .filter(|it| !is_entry_link(&self.path.join(it)) && !edited.contains(**it))
         {
             symlink(target(name), self.path.join(name))
                 .map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+        }
+        for name in &edited {
+            self.replace_link(name, &Path::new(CURRENT).join(name))?;
         }
         self.replace_link(CURRENT, Path::new(generation))?;
         for name in &names {
@@ -167,23 +194,32 @@ impl Directory {
     }
 
     fn write_tree(&self, root: &Path, files: &Values) -> io::Result<()> {
-        let mode = |mode: u32| match self.readers {
-            Readers::Command => Permissions::from_mode(mode & 0o700),
-            Readers::Containers => Permissions::from_mode(mode),
-        };
         create_private(root)?;
         for (name, content) in files.iter() {
             for (end, _) in name.match_indices('/') {
                 let parent = root.join(&name[..end]);
                 if create_private(&parent)? {
-                    fs::set_permissions(parent, mode(0o755))?;
+                    self.grant(&File::open(parent)?, 0o755)?;
                 }
             }
             let mut file = File::create_new(root.join(name))?;
             file.write_all(&content.0)?;
-            file.set_permissions(mode(0o444))?;
+            self.grant(&file, 0o444)?;
         }
-        fs::set_permissions(root, mode(0o755))
+        self.grant(&File::open(root)?, 0o755)
+    }
+
+    /// Gives the readers, and no other user, their part of `mode`.
+    fn grant(&self, file: &File, mode: u32) -> io::Result<()> {
+        let mask = match (self.readers, self.group) {
+            (Readers::Containers, _) => 0o777,
+            (Readers::Command, None) => 0o700,
+            (Readers::Command, Some(group)) => {
+                fchown(file, None, Some(group.as_raw()))?;
+                0o750
+            }
+        };
+        file.set_permissions(Permissions::from_mode(mode & mask))
     }
 
     fn replace_link(&self, name: &str, target: &Path) -> io::Result<()> {
@@ -275,7 +311,26 @@ fn read_tree(
     Ok(())
 }
 
+/// The delivered files whose links have become plain files, as after `sed -i`. The current
+/// generation has their names, even if the process that wrote it was killed.
+fn edited_files(directory: &Path) -> BTreeSet<String> {
+    let delivered = generation(directory)
+        .into_iter()
+        .flat_map(|it| entries(&it));
+    let names = delivered.filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()));
+    let is_plain = |name: &String| {
+        directory
+            .join(name)
+            .symlink_metadata()
+            .is_ok_and(|it| it.is_file())
+    };
+    names.filter(is_plain).collect()
+}
+
 fn clear(directory: &Path) {
+    for name in edited_files(directory) {
+        let _ = fs::remove_file(directory.join(name));
+    }
     if generation(directory).is_some() {
         let _ = fs::remove_file(directory.join(CURRENT));
     }
@@ -326,6 +381,55 @@ mod tests {
         assert_eq!(resolved.metadata().unwrap().mode() & 0o077, 0);
         drop(directory);
         assert_eq!(Vec::from_iter(entries(&path)), [path.join("mine")]);
+    }
+
+    #[tokio::test]
+    async fn edited_files_are_replaced_and_removed() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("settings");
+        let read = |name: &str| fs::read_to_string(path.join(name)).unwrap();
+        let edit = |names: &[&str]| {
+            for name in names {
+                fs::write(path.join("sed"), "edited").unwrap();
+                fs::rename(path.join("sed"), path.join(name)).unwrap();
+            }
+        };
+        // These readers leave the files behind, as a killed process does.
+        let mut directory = Directory::open(&path, Readers::Containers).unwrap();
+        let first = files(&["a", "b/c", "gone"], "1");
+        directory.write(&first).unwrap();
+        edit(&["a", "b/c", "mine"]);
+        directory.rewrite(&first).unwrap();
+        assert_eq!(read("a") + &read("b/c"), "11");
+        edit(&["a", "gone"]);
+        directory.write(&files(&["a"], "2")).unwrap();
+        assert_eq!(read("a"), "2");
+        edit(&["a"]);
+        // A child that another test has just forked would keep the lock.
+        directory.lock.unlock().unwrap();
+        drop(Directory::open(&path, Readers::Command).unwrap());
+        assert_eq!(Vec::from_iter(entries(&path)), [path.join("mine")]);
+    }
+
+    #[tokio::test]
+    async fn a_group_can_read_even_a_directory_that_was_made_again() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("settings");
+        let group = match rustix::process::geteuid().is_root() {
+            true => Gid::from_raw(33),
+            false => Gid::effective(),
+        };
+        let mut directory = Directory::open(&path, Readers::Command).unwrap();
+        directory.share_with(group).unwrap();
+        fs::remove_dir(&path).unwrap();
+        directory.write(&files(&["a/b"], "1")).unwrap();
+        for (name, mode) in [("", 0o750), (CURRENT, 0o750), ("a", 0o750), ("a/b", 0o440)] {
+            let status = path.join(name).metadata().unwrap();
+            assert_eq!(
+                (status.gid(), status.mode() & 0o777),
+                (group.as_raw(), mode)
+            );
+        }
     }
 
     #[test]
