@@ -18,7 +18,7 @@ use proxy_config::compiled::{Cluster, CompiledConfig, Instance, Service};
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
-use crate::instances::{Phase, RESUME_TIME, Table};
+use crate::instances::{Phase, RESUME_TIME, Table, holder};
 
 /// The condition of each instance, by outbound cluster and endpoint address.
 pub type Conditions = ClusterMap<BTreeMap<SocketAddr, InstanceHealth>>;
@@ -70,7 +70,9 @@ impl HealthTracker {
                     continue;
                 };
                 let condition = if instance.node == self.node {
-                    let entry = table.get(&target.name).and_then(|it| it.get(&instance.id));
+                    let entry = table
+                        .get(&target.name)
+                        .and_then(|it| holder(it, &instance.id));
                     let phase = entry.map(|entry| entry.phase);
                     let verdict = local_verdict(phase, self.resuming_until.is_some());
                     if let Some(verdict) = verdict {

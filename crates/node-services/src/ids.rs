@@ -3,7 +3,7 @@
 //! Both follow from the node's name. So they survive a restart while the store is down, and a
 //! server can derive them from the caller's identity, which confines a node to its own keys.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 use model::NodeName;
@@ -13,6 +13,8 @@ use sha2::{Digest as _, Sha256};
 
 /// How much of the node's name an id starts with, so that it fits into a DNS label.
 const NAME_BYTES_MAX: usize = 30;
+/// How many workloads with the same description have distinct addresses.
+pub(crate) const SLOTS: u64 = 1024;
 
 /// The id of the instance that listens at `address` on `node`.
 pub(crate) fn instance_id(node: &NodeName, address: &Address) -> Arc<str> {
@@ -24,9 +26,25 @@ pub(crate) fn instance_id(node: &NodeName, address: &Address) -> Arc<str> {
     id.trim_start_matches('-').into()
 }
 
-/// The address that stands for a workload. Its holder chooses `id`, and so must not be able to
-/// choose the address of another user's or service's workload.
-pub(crate) fn workload_address(service: &ResourceName, uid: u32, id: &str) -> IpAddr {
+/// The address that stands for a workload. Its holder chooses `description`, and so must not be
+/// able to choose the address of another user's or service's workload.
+pub(crate) fn slot_address(
+    service: &ResourceName,
+    uid: u32,
+    description: &str,
+    slot: u64,
+) -> IpAddr {
+    let bits = hash(&format!("slot {service} {uid} {description}")) >> 64;
+    workload_ip(u64::try_from(bits).expect("64 bits") / SLOTS * SLOTS + slot)
+}
+
+/// The slot in a result of [`slot_address`].
+pub(crate) fn slot_in(address: Ipv6Addr) -> u64 {
+    u64::from(address.segments()[7]) % SLOTS
+}
+
+/// The address with which a node of release 0.3 registered the workload `id`.
+pub(crate) fn session_address(service: &ResourceName, uid: u32, id: &str) -> IpAddr {
     let bits = hash(&format!("workload {service} {uid} {id}")) >> 64;
     workload_ip(u64::try_from(bits).expect("64 bits"))
 }

@@ -4,6 +4,7 @@
 //! and the health reports follow the table.
 
 mod report;
+mod identity;
 mod spec;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use mesh_health::{EndpointKey, Verdict};
 use model::NodeName;
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::compiled::{
-    DiscoveryTarget, Endpoint, HealthCheck, ProbeMode, ResourceName, Service,
+    DiscoveryTarget, Endpoint, HealthCheck, Instance, ProbeMode, ResourceName, Service,
 };
 use proxy_server::health_check::{HealthChecker, LastCheck};
 use proxy_server::{ClaimGuard, HostedInstance, ProxyServer};
@@ -22,7 +23,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use crate::ids::instance_id;
+use identity::Entries;
+pub(crate) use identity::holder;
 pub(crate) use spec::{AddError, INSTANCES_MAX, InstanceSpec, OfferedPort, Workload};
 
 /// How long instances get to return after the node has restarted, before they count as gone.
@@ -40,8 +42,10 @@ const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub enum InstanceState {
     /// Its probe has not passed yet, or its first registration is in flight.
     Starting,
-    /// Its registration failed for this reason, and is being retried.
+    /// Its registration was refused for this reason, and is being retried.
     Unregistered(String),
+    /// No server could store its registration, for this reason. It is being retried.
+    StoreUnavailable(String),
     Registered,
     /// It is draining, and the store no longer lists it.
     Deregistered,
@@ -69,10 +73,14 @@ pub struct Entry {
     is_static: bool,
     /// Shared with this entry's [`Row`]. A later instance at the same address has an equal id.
     id: Arc<str>,
+    /// The id of another registration that it serves until its own is listed.
+    inherited: Option<Arc<str>>,
+    /// Another instance has inherited its id, and it has not taken that back yet.
+    is_displaced: bool,
 }
 
 /// The instances by service and id.
-pub(crate) type Table = BTreeMap<ResourceName, BTreeMap<Arc<str>, Entry>>;
+pub(crate) type Table = BTreeMap<ResourceName, Entries>;
 
 /// The instances of this node. Clones share the table.
 #[derive(Clone)]
@@ -88,7 +96,8 @@ struct Shared {
 /// An instance in the table. Dropping it removes the instance without draining it.
 pub struct LocalInstance {
     row: Row,
-    hosted: HostedInstance,
+    /// One for each id under which it has taken calls.
+    hosted: Vec<(Arc<str>, HostedInstance)>,
     state: watch::Receiver<InstanceState>,
     probe: AbortHandle,
 }
@@ -136,42 +145,48 @@ impl LocalInstances {
         self.0.table.subscribe()
     }
 
-    fn insert(&self, spec: InstanceSpec, is_static: bool) -> Result<LocalInstance, AddError> {
-        let id = instance_id(&self.0.node, &spec.registered_address());
-        let endpoints = spec.endpoints(&id)?;
-        let address = endpoints[0].address;
+    fn insert(&self, mut spec: InstanceSpec, is_static: bool) -> Result<LocalInstance, AddError> {
+        let listed = self.0.listed(&spec.service);
         let (sender, state) = watch::channel(InstanceState::Starting);
         let last_check = LastCheck::default();
-        let mut result = Ok(());
+        let add = |table: &mut Table| -> Result<_, AddError> {
+            let none = Entries::new();
+            let entries = table.get(&spec.service).unwrap_or(&none);
+            let id = identity::assign(&mut spec, &self.0.node, entries, &listed);
+            let id = id.ok_or_else(|| AddError::Duplicate(spec.address.clone()))?;
+            let endpoints = spec.endpoints(&id)?;
+            let address = endpoints[0].address;
+            let entry = Entry {
+                spec: spec.clone(),
+                phase: if is_static {
+                    Phase::Unhealthy
+                } else {
+                    Phase::Starting
+                },
+                state: sender,
+                last_check: last_check.clone(),
+                claims: self.0.claim(&spec, &endpoints, is_static),
+                endpoints,
+                is_static,
+                id: Arc::clone(&id),
+                inherited: None,
+                is_displaced: false,
+            };
+            let entries = table.entry(spec.service.clone()).or_default();
+            entries.insert(Arc::clone(&id), entry);
+            self.0.update_local_cluster(table, &spec.service);
+            Ok((id, address))
+        };
+        let mut result = Err(AddError::Full);
         self.0.table.send_if_modified(|table| {
-            if (table.get(&spec.service)).is_some_and(|entries| entries.contains_key(&id)) {
-                result = Err(AddError::Duplicate(spec.address.clone()));
-            } else if table.values().map(BTreeMap::len).sum::<usize>() >= INSTANCES_MAX {
-                result = Err(AddError::Full);
-            } else {
-                let entry = Entry {
-                    spec: spec.clone(),
-                    phase: if is_static {
-                        Phase::Unhealthy
-                    } else {
-                        Phase::Starting
-                    },
-                    state: sender,
-                    last_check: last_check.clone(),
-                    claims: self.0.claim(&spec, &endpoints, is_static),
-                    endpoints,
-                    is_static,
-                    id: Arc::clone(&id),
-                };
-                let entries = table.entry(spec.service.clone()).or_default();
-                entries.insert(Arc::clone(&id), entry);
-                self.0.update_local_cluster(table, &spec.service);
+            if table.values().map(BTreeMap::len).sum::<usize>() < INSTANCES_MAX {
+                result = add(table);
             }
             result.is_ok()
         });
-        result?;
+        let (id, address) = result?;
         let hosted = self.0.proxy.hosted_instances();
-        let hosted = hosted.add(spec.service.clone(), &id, address);
+        let hosted = vec![(id.clone(), hosted.add(spec.service.clone(), &id, address))];
         let row = Row {
             shared: Arc::clone(&self.0),
             service: spec.service,
@@ -188,6 +203,25 @@ impl LocalInstances {
 }
 
 impl Shared {
+    /// The registrations of `service` on this node as callers know them, once for each port.
+    fn listed(&self, service: &ResourceName) -> Vec<Arc<Instance>> {
+        let config = Arc::clone(&self.active.borrow().compiled.config);
+        let ports = config
+            .services
+            .get(service)
+            .into_iter()
+            .flat_map(|it| it.all_ports.iter());
+        let mut listed = Vec::new();
+        for cluster in ports.filter_map(|it| self.proxy.cluster(&it.outbound.key)) {
+            let instances = cluster
+                .endpoints
+                .iter()
+                .filter_map(|it| it.instance.as_ref());
+            listed.extend(instances.filter(|it| it.node == self.node).cloned());
+        }
+        listed
+    }
+
     fn claim(
         &self,
         spec: &InstanceSpec,
@@ -229,13 +263,14 @@ impl LocalInstance {
     }
 
     /// Takes a new `spec` with the same first address, without interrupting calls.
-    pub fn update(&self, spec: InstanceSpec) -> Result<(), AddError> {
+    pub fn update(&self, mut spec: InstanceSpec) -> Result<(), AddError> {
         let Row {
             shared,
             service,
             id,
             updated,
         } = &self.row;
+        self.row.keep_identity(&mut spec);
         let endpoints = spec.endpoints(id)?;
         shared.table.send_if_modified(|table| {
             let Some(entry) = self.row.entry(table).filter(|it| it.spec != spec) else {
@@ -248,6 +283,42 @@ impl LocalInstance {
             true
         });
         Ok(())
+    }
+
+    /// Takes over a registration that no healthy instance serves if the store is unavailable, and
+    /// returns to its own id when it can.
+    pub(crate) fn inherit(&mut self, is_store_unavailable: bool) {
+        let Row {
+            shared,
+            service,
+            id,
+            ..
+        } = &self.row;
+        let is_unsettled = (shared.table.borrow().get(service))
+            .and_then(|entries| entries.get(id))
+            .is_some_and(|it| it.is_displaced || it.inherited.is_some());
+        if !is_store_unavailable && !is_unsettled {
+            return;
+        }
+        let listed = shared.listed(service);
+        shared.table.send_if_modified(|table| {
+            let Some(entries) = table.get_mut(service) else {
+                return false;
+            };
+            let before = entries[id].inherited.clone();
+            let Some(taken) = identity::inherit(id, entries, &listed) else {
+                return entries[id].inherited != before;
+            };
+            let address = entries[id].endpoints[0].address;
+            let hosted = shared
+                .proxy
+                .hosted_instances()
+                .add(service.clone(), &taken, address);
+            self.hosted
+                .retain(|(id, it)| *id != taken || it.in_flight() > 0);
+            self.hosted.push((taken, hosted));
+            true
+        });
     }
 
     /// The offered ports that no port of the Service leads to.
@@ -284,19 +355,22 @@ impl LocalInstance {
         let deregistered = states.wait_for(|state| *state != InstanceState::Registered);
         drop(timeout(DEREGISTER_TIMEOUT, deregistered).await);
         let quiet = async {
+            let started = || self.hosted.iter().map(|(_, it)| it.started()).sum::<u64>();
             let mut before = None;
-            while before != Some(self.hosted.started()) {
-                before = Some(self.hosted.started());
+            while before != Some(started()) {
+                before = Some(started());
                 sleep(QUIET_PERIOD).await;
             }
         };
         drop(timeout(QUIET_TIMEOUT, quiet).await);
-        self.hosted.close();
+        for (_, hosted) in &self.hosted {
+            hosted.close();
+        }
     }
 
     /// Waits until no call is in flight.
     pub(crate) async fn finished(&self) {
-        while self.hosted.in_flight() > 0 {
+        while self.hosted.iter().any(|(_, it)| it.in_flight() > 0) {
             sleep(IN_FLIGHT_POLL_INTERVAL).await;
         }
     }

@@ -62,10 +62,12 @@ impl Problems {
         let table = self.table.borrow();
         let entries = table.values().flat_map(|entries| entries.values());
         let failed = entries.filter_map(|entry| match &*entry.state.borrow() {
-            InstanceState::Unregistered(reason) => Some(format!(
-                "the instance of {} at {} is not registered: {reason}",
-                entry.spec.service, entry.spec.address
-            )),
+            InstanceState::Unregistered(reason) | InstanceState::StoreUnavailable(reason) => {
+                Some(format!(
+                    "the instance of {} at {} is not registered: {reason}",
+                    entry.spec.service, entry.spec.address
+                ))
+            }
             _ => None,
         });
         failed.collect()

@@ -167,7 +167,7 @@ impl Desired {
     fn report_failure(&self, error: &str) {
         for state in &self.included {
             if *state.borrow() != InstanceState::Registered {
-                set(state, InstanceState::Unregistered(error.to_owned()));
+                set(state, InstanceState::StoreUnavailable(error.to_owned()));
             }
         }
     }

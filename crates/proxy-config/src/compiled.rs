@@ -10,7 +10,7 @@ pub use crate::kind::cluster::endpoint::{
 };
 pub use crate::kind::cluster::instance::{
     Instance, InstanceDetails, LocalPort, ServiceProtocol, ServiceTarget, default_instance_name,
-    is_workload_ip, sole_offer, workload_ip,
+    is_workload_ip, numbered_instance_name, sole_offer, workload_ip,
 };
 pub use crate::kind::cluster::offer::{Offer, PortSelector};
 pub use crate::kind::defaults::Defaults;

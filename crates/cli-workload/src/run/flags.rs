@@ -53,7 +53,7 @@ pub struct Run {
     /// Address to dial and probe instead of a loopback port, such as a container's
     #[arg(long, value_name = "IP:PORT", value_parser = address)]
     address: Option<SocketAddr>,
-    /// Name of the instance, as in NAME.api.default.instances.skein [default: the node's name]
+    /// Name of the instance, as in NAME.api.default.instances.skein [default: NODE, NODE-i2, ...]
     #[arg(long, value_parser = instance_name, requires = "listen")]
     name: Option<String>,
     /// Shell command that exits with 0 while the instance is healthy; replaces the default probe

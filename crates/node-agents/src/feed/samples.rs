@@ -98,7 +98,9 @@ impl InstanceKind {
         Some(Self {
             labels: endpoint.labels,
             zone: endpoint.zone,
-            name: instance.and_then(|it| it.details.name.clone()),
+            name: instance
+                .filter(|it| !it.has_default_name())
+                .and_then(|it| it.details.name.clone()),
             ports: offers.iter().map(port).collect(),
             is_draining: draining,
         })

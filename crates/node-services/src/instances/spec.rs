@@ -1,7 +1,7 @@
 //! The description of an instance of this node, and the endpoints and registration that follow.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use proxy_config::Address;
@@ -11,7 +11,7 @@ use proxy_config::compiled::{
 use proxy_server::{AddressClaim, PortOwner, SocketSource};
 use service_local::owner::of_listener;
 
-use crate::ids::workload_address;
+use crate::ids::{session_address, slot_address, slot_in};
 use crate::permission::LocalUser;
 
 /// The most instances on one node.
@@ -37,6 +37,12 @@ pub struct InstanceSpec {
     /// The wildcard address that the first port is bound to, if it is.
     pub(crate) bound: Option<IpAddr>,
     pub(crate) other_ports: Vec<OfferedPort>,
+    /// The ports that a workload will offer, including those on which it does not listen yet.
+    pub(crate) declared_ports: Vec<Offer>,
+    /// Distinguishes workloads with the same user, name, ports and labels. The table sets it.
+    pub(crate) slot: u64,
+    /// Its default name, unless that is the node's. The table sets it.
+    pub(crate) numbered_name: Option<Arc<str>>,
     /// With a workload, only the port numbers of the addresses count.
     pub(crate) workload: Option<Workload>,
     /// The Unix user that runs it.
@@ -100,6 +106,9 @@ impl InstanceSpec {
             port_name: None,
             bound: None,
             other_ports: Vec::new(),
+            declared_ports: Vec::new(),
+            slot: 0,
+            numbered_name: None,
             workload: None,
             user,
             checks_owner: false,
@@ -116,11 +125,34 @@ impl InstanceSpec {
         self.located(&self.address)
     }
 
+    /// The name in its registration; `None` stands for the node's.
+    pub(super) fn registered_name(&self) -> Option<&Arc<str>> {
+        self.name.as_ref().or(self.numbered_name.as_ref())
+    }
+
+    /// The slot in which this workload would be registered with `address`, if there is one.
+    pub(super) fn slot_of(&self, address: &Address) -> Option<u64> {
+        let (Some(_), Address::Ip(SocketAddr::V6(socket))) = (&self.workload, address) else {
+            return None;
+        };
+        let slot = slot_in(*socket.ip());
+        (self.slot_address(slot) == IpAddr::V6(*socket.ip())).then_some(slot)
+    }
+
+    /// Whether the registration with `address` describes this workload.
+    pub(super) fn may_serve(&self, address: &Address) -> bool {
+        let (Some(workload), Address::Ip(socket)) = (&self.workload, address) else {
+            return false;
+        };
+        self.slot_of(address).is_some()
+            || socket.ip() == session_address(&self.service, self.user.uid, &workload.id)
+    }
+
     /// The labels in its registration, which include its details.
     pub(crate) fn registered_labels(&self) -> BTreeMap<String, String> {
         let is_plain = self.port_name.is_none() && self.other_ports.is_empty();
         let details = InstanceDetails {
-            name: self.name.clone(),
+            name: self.registered_name().cloned(),
             ports: if is_plain { Vec::new() } else { self.offers() },
             bound: self.bound,
         };
@@ -198,11 +230,19 @@ impl InstanceSpec {
     }
 
     fn located(&self, address: &Address) -> Address {
-        let Some(workload) = &self.workload else {
+        if self.workload.is_none() {
             return address.clone();
-        };
-        let ip = workload_address(&self.service, self.user.uid, &workload.id);
-        Address::Ip((ip, sole_offer(address).number).into())
+        }
+        Address::Ip((self.slot_address(self.slot), sole_offer(address).number).into())
+    }
+
+    /// Covers everything by which callers select an instance. Registrations outlast an upgrade, so
+    /// the description must stay the same in later releases.
+    fn slot_address(&self, slot: u64) -> IpAddr {
+        let ports = self.declared_ports.iter();
+        let ports = Vec::from_iter(ports.map(|it| (it.name.as_deref(), it.number)));
+        let description = serde_json::json!([self.name.as_deref(), ports, self.labels]);
+        slot_address(&self.service, self.user.uid, &description.to_string(), slot)
     }
 
     fn check_size(&self) -> Result<(), AddError> {

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use proxy_config::Address;
-use proxy_config::compiled::{ProbeMode, ResourceName, ServiceProtocol};
+use proxy_config::compiled::{self, ProbeMode, ResourceName, ServiceProtocol};
 use service_local::protocol::{Instance, Listen, NodeMessage};
 use tokio::time::{Instant, sleep};
 
@@ -28,6 +28,8 @@ const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The user is told what the instance is waiting for after this long.
 const SLOW_START: Duration = Duration::from_secs(5);
+/// How long a healthy instance waits for a response from the store before it starts without one.
+const REGISTRATION_WAIT: Duration = Duration::from_secs(3);
 /// How long the connections of the last instance of a TCP service delay its stop.
 const LAST_INSTANCE_DRAIN: Duration = Duration::from_secs(1);
 
@@ -49,6 +51,23 @@ struct Hosted {
     /// That of its main port.
     socket: OwnSocket,
     instance: LocalInstance,
+    /// When its probe first passed.
+    passed_at: Option<Instant>,
+}
+
+impl Hosted {
+    fn state(&self) -> InstanceState {
+        self.instance.states().borrow().clone()
+    }
+
+    fn is_store_unavailable(&self) -> bool {
+        match self.state() {
+            InstanceState::Starting => self
+                .passed_at
+                .is_some_and(|it| it.elapsed() >= REGISTRATION_WAIT),
+            state => matches!(state, InstanceState::StoreUnavailable(_)),
+        }
+    }
 }
 
 /// An offered port, and what listens on it.
@@ -136,7 +155,10 @@ impl Hosting<'_> {
             let condition = Condition {
                 instance: hosted.as_ref().map(|it| it.instance.id()),
                 is_healthy: hosted.iter().any(|it| it.instance.passes_probe()),
-                is_registered: status.is_ok(),
+                is_registered: status.is_ok()
+                    && hosted
+                        .iter()
+                        .any(|it| it.state() == InstanceState::Registered),
             };
             self.report(condition, &mut reported).await;
             let is_complete = status.is_ok() && ports.iter().all(|it| it.socket().is_ok());
@@ -195,15 +217,25 @@ impl Hosting<'_> {
             None => {
                 let socket = main.socket()?.clone();
                 let instance = self.instances.add(spec(&socket)).map_err(failed)?;
-                Hosted { socket, instance }
+                Hosted {
+                    socket,
+                    instance,
+                    passed_at: None,
+                }
             }
         });
         let socket = main.socket().unwrap_or(&hosted.socket);
         hosted.instance.update(spec(socket)).map_err(failed)?;
+        let passes_probe = hosted.instance.passes_probe();
+        hosted.passed_at = hosted.passed_at.or_else(|| passes_probe.then(Instant::now));
+        let is_store_unavailable = hosted.is_store_unavailable();
+        hosted.instance.inherit(is_store_unavailable);
         readiness?;
-        match &*hosted.instance.states().borrow() {
+        match hosted.state() {
             InstanceState::Registered => Ok(()),
             InstanceState::Unregistered(reason) => Err(format!("the registration: {reason}")),
+            // The holder reports readiness to its service manager, which must not need the store.
+            _ if is_store_unavailable && passes_probe => Ok(()),
             _ => Err(format!("the probe of {} to pass", self.service)),
         }
     }
@@ -247,6 +279,13 @@ impl Hosting<'_> {
                 bound: wildcard(socket),
             })
         });
+        let declared_ports = ports.iter().filter_map(|port| match port.offer.listen {
+            Listen::Port(number) => Some(compiled::Offer {
+                name: port.offer.name.clone(),
+                number,
+            }),
+            Listen::Unix(_) | Listen::Address(_) => None,
+        });
         InstanceSpec {
             name: self.instance.name.as_deref().map(Into::into),
             labels: self.instance.labels.clone(),
@@ -254,6 +293,7 @@ impl Hosting<'_> {
             pinned_socket: socket.pinned.clone(),
             port_name: ports[0].offer.name.clone(),
             other_ports: other_ports.collect(),
+            declared_ports: declared_ports.collect(),
             bound: wildcard(socket),
             workload: self.workload.clone(),
             // Root's command may switch its user, and NAT may publish an address without a listener.
@@ -284,6 +324,12 @@ impl Hosting<'_> {
             problems.push(format!(
                 "an instance of {service} offers {port}, to which no port of the Service leads; \
                  add it to the Service's `ports`"
+            ));
+        }
+        if hosted.is_some_and(Hosted::is_store_unavailable) {
+            problems.push(format!(
+                "the store is unavailable; until it returns, a new instance of {service} gets calls \
+                 only in place of one that was registered on this node"
             ));
         }
         if is_slow && ports[0].socket().is_ok() {

@@ -85,7 +85,7 @@ pub struct Instance {
 /// The optional parts of an instance's registration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct InstanceDetails {
-    /// The name that its owner gave it.
+    /// Its name, unless that is its node's.
     pub name: Option<Arc<str>>,
     /// Its ports, starting with that of its address; empty if that is unnamed and the only one.
     pub ports: Vec<Offer>,
@@ -117,7 +117,7 @@ pub fn is_workload_ip(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.to_bits() >> 64 == WORKLOAD_PREFIX)
 }
 
-/// The name of the unnamed instances of `node`: its own, as a DNS label.
+/// The name of the first unnamed instance of a Service on `node`: its own, as a DNS label.
 pub fn default_instance_name(node: &NodeName) -> String {
     let fit = |it: char| {
         if it.is_ascii_alphanumeric() {
@@ -135,6 +135,14 @@ pub fn default_instance_name(node: &NodeName) -> String {
     name.trim_matches('-').to_owned()
 }
 
+/// The name of a further unnamed instance. The `i` keeps the second instance on `web` apart from the
+/// first on `web-2`.
+pub fn numbered_instance_name(node: &NodeName, number: u16) -> String {
+    let (name, suffix) = (default_instance_name(node), format!("-i{number}"));
+    let kept = &name[..name.len().min(LABEL_BYTES_MAX - suffix.len())];
+    format!("{kept}{suffix}").trim_start_matches('-').to_owned()
+}
+
 /// The unnamed offer of the port of `address`.
 pub fn sole_offer(address: &Address) -> Offer {
     let number = match address {
@@ -149,6 +157,14 @@ impl Instance {
     pub fn name(&self) -> Cow<'_, str> {
         let given = self.details.name.as_deref();
         given.map_or_else(|| default_instance_name(&self.node).into(), Cow::Borrowed)
+    }
+
+    /// Whether its name follows from its node's.
+    pub fn has_default_name(&self) -> bool {
+        self.details.name.as_deref().is_none_or(|name| {
+            let number = name.rsplit_once('i').and_then(|(_, it)| it.parse().ok());
+            number.is_some_and(|it| name == numbered_instance_name(&self.node, it))
+        })
     }
 
     /// Whether it runs in a network namespace of its own.

@@ -40,7 +40,7 @@ pub struct StaticInstanceSpec {
     pub ports: BTreeMap<PortName, u16>,
     /// Its name in `NAME.SERVICE.NAMESPACE.instances.skein`.
     ///
-    /// Default: the node's name.
+    /// Default: the node's name, numbered from the second instance on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub name: Option<String>,
