@@ -190,7 +190,7 @@ impl Run {
                          call that Service by its .{SERVICE_DOMAIN} name"
                     ));
                 }
-                if let Some(warning) = environment::loopback_proxy(current) {
+                if let Some(warning) = environment::loopback_proxy(&self.host_ports, current) {
                     progress.warn(&warning);
                 }
                 let hosts = [environment::inside_hosts(&accepted.short_names), keys_host].concat();

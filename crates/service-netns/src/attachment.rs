@@ -58,7 +58,7 @@ impl Attachment {
     ) -> io::Result<Self> {
         let ports = offered_ports.clone();
         let mut workload = match network {
-            Network::Relayed => setup::relayed(&namespace, ports).await?,
+            Network::Relayed(host_ports) => setup::relayed(&namespace, host_ports, ports).await?,
             Network::Container(container) => setup::container(&namespace, container, ports).await?,
         };
         let (directory, questions) = Directory::new();

@@ -11,6 +11,7 @@ mod dns;
 mod egress;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod host_port;
 pub mod labels;
 mod namespace;
 mod packet;
@@ -22,5 +23,6 @@ mod sockets;
 
 pub use addresses::WORKLOAD_ADDRESS;
 pub use attachment::Attachment;
+pub use host_port::HostPort;
 pub use namespace::Namespace;
 pub use setup::{Container, Network, seal};

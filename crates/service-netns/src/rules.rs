@@ -10,6 +10,7 @@ use crate::addresses::{
     HOLDER_MARK, NODE_SOURCE, NODE_SOURCE_V6, RELAY_INTERFACE, SERVICE_RANGE, WORKLOAD_ADDRESS,
     WORKLOAD_ADDRESS_V6,
 };
+use crate::host_port::HostPort;
 use crate::socket_table::Connection;
 use crate::sockets::Listeners;
 
@@ -140,10 +141,18 @@ pub(crate) fn relayed(
     listeners: &Listeners,
     resolvers: &[IpAddr],
     relays: &[SocketAddr],
+    host_ports: &[HostPort],
 ) -> String {
     let mut resolvers: Vec<String> = resolvers.iter().copied().map(to).collect();
     resolvers.extend(["ip daddr 127.0.0.0/8".into(), "ip6 daddr ::1".into()]);
-    let mut tracking = format!("oif lo meta mark {HOLDER_MARK} notrack\noif lo accept\n");
+    let (mut tracking, mut diverted) = (String::new(), String::new());
+    let mut released = "oif != lo jump to_relay\n".to_owned();
+    for packets in host_ports.iter().copied().flat_map(to_host_port) {
+        tracking += &format!("{packets} meta mark != {HOLDER_MARK} notrack\n{packets} accept\n");
+        diverted += &format!("{packets} meta mark != {HOLDER_MARK} fwd to eth0\n");
+        released += &format!("{packets} jump to_relay\n");
+    }
+    tracking += &format!("oif lo meta mark {HOLDER_MARK} notrack\noif lo accept\n");
     for resolver in &resolvers {
         tracking += &format!("{resolver} th dport 53 accept\n");
     }
@@ -153,9 +162,7 @@ pub(crate) fn relayed(
         icmp type echo-request reject with icmpx type admin-prohibited
         icmpv6 type echo-request reject with icmpx type admin-prohibited"
     );
-    let relays = relays
-        .iter()
-        .map(|it| format!("oif != lo {}", redirect("tcp", *it)));
+    let relays = relays.iter().map(|it| redirect("tcp", *it));
     [
         chain(
             "inbound",
@@ -163,9 +170,28 @@ pub(crate) fn relayed(
             "iif lo accept",
         ),
         chain("tracking", BEFORE_TRACKING, &tracking),
-        redirects(listeners, &resolvers, &relays.collect::<String>()),
+        chain("to_relay", "", &relays.collect::<String>()),
+        redirects(listeners, &resolvers, &released),
+        loopback_ingress(&diverted),
     ]
     .concat()
+}
+
+/// Matches the SYNs or datagrams to `port`, for each address family.
+fn to_host_port(port: HostPort) -> [String; 2] {
+    HostPort::ADDRESSES.map(|address| match port {
+        HostPort::Tcp(number) => format!("{} tcp dport {number} {SYN}", to(address)),
+        HostPort::Udp(number) => format!("{} udp dport {number}", to(address)),
+    })
+}
+
+/// No route takes a loopback address to `eth0`, so such packets are moved there as they arrive.
+fn loopback_ingress(rules: &str) -> String {
+    if rules.is_empty() {
+        return String::new();
+    }
+    let hook = "type filter hook ingress device lo priority 0;";
+    format!("table netdev skein {{\nchain host_ports {{\n{hook}\n{rules}}}\n}}\n")
 }
 
 /// The rules of a container, besides [`input`]. Docker's resolver queries `forwarders` from inside.

@@ -16,6 +16,7 @@ use tracing::Instrument as _;
 use crate::addresses::{DOCKER_RESOLVER, is_outside};
 use crate::dns::OutsideResolver;
 use crate::egress::{Egress, icmp_sockets};
+use crate::host_port::HostPort;
 use crate::namespace::{Namespace, failed_to};
 use crate::relay::{Dialer, Flusher, Link, Relay};
 use crate::rules::{self, OpenPorts};
@@ -30,8 +31,8 @@ const OPEN_RAW_SOCKETS: &str = "open raw sockets in the network namespace, which
 /// How a workload reaches outside hosts.
 #[derive(Debug)]
 pub enum Network {
-    /// The namespace is empty, and the holder relays to the machine's network.
-    Relayed,
+    /// The namespace is empty, and the holder relays to the machine's network and these ports.
+    Relayed(Vec<HostPort>),
     /// The namespace keeps its engine's network.
     Container(Container),
 }
@@ -79,7 +80,12 @@ async fn cut_inbound(namespace: &Namespace) -> io::Result<()> {
         .await
 }
 
-pub(crate) async fn relayed(namespace: &Namespace, ports: Vec<u16>) -> io::Result<Workload> {
+pub(crate) async fn relayed(
+    namespace: &Namespace,
+    host_ports: Vec<HostPort>,
+    mut ports: Vec<u16>,
+) -> io::Result<Workload> {
+    ports.extend(host_ports.iter().map(|it| it.number()));
     namespace.ip(rules::interfaces()).await?;
     let listeners = open_listeners(namespace, Vec::new(), ports.clone()).await?;
     let routes = rules::default_routes(listeners.has_ipv6(), machine_has_ipv6()?);
@@ -96,14 +102,14 @@ pub(crate) async fn relayed(namespace: &Namespace, ports: Vec<u16>) -> io::Resul
         Arc::clone(&egress),
     );
     let (servers, resolver) = (ips(&resolver.settings().servers), Arc::new(resolver));
-    namespace
-        .nft(rules::relayed(&listeners, &servers, &link.addresses()))
-        .await?;
+    let script = rules::relayed(&listeners, &servers, &link.addresses(), &host_ports);
+    namespace.nft(script).await?;
 
     let dialer = Dialer {
         egress: Arc::clone(&egress),
         resolver: Arc::clone(&resolver),
         namespace: namespace.clone(),
+        host_ports,
     };
     let (relay, flusher) = Relay::new(link, dialer)?;
     let mut tasks = JoinSet::new();

@@ -219,6 +219,33 @@ def check_company_proxy(box: Sandbox) -> None:
     passed("a company proxy gets the requests for outside hosts, and no others")
 
 
+def check_host_ports(box: Sandbox, node: Node) -> None:
+    node.apply("{ kind: Service, name: closed, egress: [] }", "--wait")
+    for family, ip in (socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"):
+        with socket.create_server((ip, 25), family=family) as smtp, socket.socket(family, socket.SOCK_DGRAM) as statsd:
+            statsd.bind((ip, 8125))
+            for server in smtp, statsd:
+                server.settimeout(TIMEOUT_SECONDS)
+            script = f"exec 3<> /dev/udp/{ip}/8125; echo ping >&3; head -n1 <&3 > /dev/tcp/{ip}/25; echo last >&3"
+            sender = box.start("sender", *isolated("closed", script, "--host-port=25", "--host-port=8125/udp"))
+            statsd.sendto(b"pong\n", statsd.recvfrom(99)[1])
+            check_equal("the exit code", sender.wait(TIMEOUT_SECONDS), 0)
+            with smtp.accept()[0] as connection:
+                check_equal(f"what reached {ip}", (connection.recv(99), statsd.recv(99)), (b"pong\n", b"last\n"))
+    passed("host ports carry TCP and UDP, also just before an exit")
+
+    proxy, in_range = Upstream("proxy"), Upstream("other", "127.77.0.1")
+    script = f"for to in {proxy.address} {in_range.address} localhost:25; do {CURL} $to || echo $?; done"
+    flags = f"--host-port={proxy.port}/udp", f"--host-port={in_range.port}", "--host-port=25"
+    check_equal("curl's exit codes", box.run(*isolated("web", script, *flags)).split(), ["7"] * 3)
+    passed("another protocol, the node's address and a closed port are refused")
+
+    env, flag = {"http_proxy": f"http://{proxy.address}"}, f"--host-port {proxy.port}"
+    confirm(flag in box.attempt(*isolated("web", "true"), env=env).stderr, "a loopback proxy's warning names the flag")
+    done = box.attempt(*isolated("web", f"{CURL} outside.test", *flag.split()), env=env)
+    check_equal("the output with that flag", (done.stdout, done.stderr), ("proxy", ""))
+
+
 def check_unit(box: Sandbox) -> None:
     """Stands in for systemd."""
     server = f"{PYTHON} {box.write('api_server.py', API_SERVER)}"
@@ -301,6 +328,7 @@ def main() -> None:
         check_root_server(box, neighbour)
         check_privileges(box)
         check_company_proxy(box)
+        check_host_ports(box, node)
         check_unit(box)
         check_start_script(box)
         check_revocation(box, node)

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use nix::ifaddrs::getifaddrs;
 use service_local::protocol::Keys;
+use service_netns::HostPort;
 
 /// Go's `httputil.ReverseProxy`, for one, puts the `Host` header into the request line.
 pub(super) const HOST_HEADER_WARNING: &str = "http_proxy is set: if the command forwards its clients' Host headers, they can choose what \
@@ -185,20 +186,34 @@ pub(super) fn conflict(
     Some(format!("{name} {effect}; use --isolate or --no-proxy-env"))
 }
 
-/// A warning if an inherited proxy is on the machine's loopback interface.
-pub(super) fn loopback_proxy(current: impl Fn(&str) -> Option<String>) -> Option<String> {
-    let is_loopback = |url: &str| {
-        let url = url.parse::<hyper::Uri>().unwrap_or_default();
-        let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-        host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+/// A warning if an inherited proxy is at a loopback port of the machine that is not passed in.
+pub(super) fn loopback_proxy(
+    host_ports: &[HostPort],
+    current: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
+    let warning = |(name, url): (String, String)| {
+        let url = url.parse::<hyper::Uri>().ok()?;
+        let ip: IpAddr = match url.host()?.trim_matches(['[', ']']) {
+            "localhost" => [127, 0, 0, 1].into(),
+            host => host.parse().ok().filter(IpAddr::is_loopback)?,
+        };
+        let port = match (url.port_u16(), url.scheme_str()) {
+            (Some(port), _) => port,
+            (None, None | Some("http")) => 80,
+            (None, Some("https")) => 443,
+            (None, Some(_)) => 1080,
+        };
+        let remedy = match HostPort::ADDRESSES.contains(&ip) {
+            true if host_ports.contains(&HostPort::Tcp(port)) => return None,
+            true => "pass",
+            false => "move the proxy to 127.0.0.1, and pass",
+        };
+        Some(format!(
+            "{name} names the machine's loopback interface, which an isolated command cannot \
+             reach; {remedy} --host-port {port}"
+        ))
     };
-    let (name, _) = inherited_proxies(&current)
-        .into_iter()
-        .find(|(_, url)| is_loopback(url))?;
-    Some(format!(
-        "{name} names the machine's loopback interface, which an isolated command cannot reach; \
-         use another address of the machine, or make the proxy a `tcp` Service"
-    ))
+    inherited_proxies(&current).into_iter().find_map(warning)
 }
 
 /// The proxy variables that are set, with their values.
@@ -251,9 +266,12 @@ mod tests {
             "http://a:b@127.0.0.1/",
             "socks5://[::1]:1",
         ] {
-            assert!(loopback_proxy(set(&format!("all_proxy={url}"))).is_some());
+            assert!(loopback_proxy(&[], set(&format!("all_proxy={url}"))).is_some());
         }
-        assert_eq!(loopback_proxy(set("http_proxy=http://a.test:3128")), None);
+        let passed = |variables| loopback_proxy(&[HostPort::Tcp(3128)], set(variables));
+        assert_eq!(passed("http_proxy=http://a.test:1"), None);
+        assert_eq!(passed("http_proxy=localhost:3128"), None);
+        assert!(passed("http_proxy=127.0.0.2:3128").is_some());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use cli_base::error::CommandError;
 use cli_base::output::Format;
 use proxy_config::compiled::is_dns_label;
 use service_local::protocol::{Instance, Listen, Open, Port, Workload};
+use service_netns::HostPort;
 
 use super::session::Node;
 use super::settings::variables;
@@ -38,6 +39,14 @@ pub struct Run {
     /// Run the command in a network namespace of its own; needs `nft` and `ip`
     #[arg(long, conflicts_with_all = ["any_process", "unix", "address"])]
     pub(super) isolate: bool,
+    /// Loopback port of the machine that the isolated command reaches at localhost; repeatable
+    #[arg(
+        long = "host-port",
+        value_name = "PORT[/tcp|/udp]",
+        requires = "isolate"
+    )]
+    #[arg(conflicts_with_all = ["any_process", "unix", "address"])]
+    pub(super) host_ports: Vec<HostPort>,
     /// Switch from root to this user, by name or number, before contacting the node
     #[arg(long, value_name = "USER[:GROUP]", value_parser = Account::parse)]
     pub(super) user: Option<Account>,
@@ -160,6 +169,12 @@ impl Run {
     fn instance(&self) -> Result<Option<Instance>, CommandError> {
         let mut seen = std::collections::BTreeSet::new();
         for port in &self.ports {
+            if self.host_ports.contains(&HostPort::Tcp(port.number)) {
+                return Err(CommandError::usage(format!(
+                    "{} is both a --port and a --host-port; let the command listen on another port",
+                    port.number
+                )));
+            }
             let key = (port.name.clone()).unwrap_or_else(|| port.number.to_string());
             if let Some(key) = seen.replace(key) {
                 return Err(CommandError::usage(format!("--port {key} is given twice")));
@@ -273,6 +288,11 @@ mod tests {
         for (line, expected) in [
             ("api", "<COMMAND>"),
             ("api --port 0 -- a", "--port"),
+            ("api --host-port 25 -- a", "--isolate"),
+            ("api --isolate --host-port 0 -- a", "expected a port"),
+            ("api --isolate --host-port 1/sctp -- a", "expected a port"),
+            ("api --isolate --host-port 53/udp -- a", "resolver"),
+            ("api --isolate --port a=1 --host-port 1/tcp -- a", "both"),
             ("api --port 1 --unix s -- a", "cannot be used with"),
             ("api --port 1=2 -- a", "a letter first"),
             ("api --port a=1 --port a=2 -- a", "--port a is given twice"),

@@ -38,7 +38,8 @@ pub(super) async fn set_up(
     let mut ports: Vec<u16> = run.ports.iter().map(|port| port.number).collect();
     ports.sort_unstable();
     ports.dedup();
-    let attachment = Attachment::attach(namespace.clone(), Network::Relayed, ports).await;
+    let network = Network::Relayed(run.host_ports.clone());
+    let attachment = Attachment::attach(namespace.clone(), network, ports).await;
     let attachment = attachment.map_err(failed)?;
 
     let uid = run.user.as_ref().map_or_else(geteuid, |user| user.uid);

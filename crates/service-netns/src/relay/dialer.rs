@@ -11,6 +11,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use crate::addresses::is_outside;
 use crate::dns::OutsideResolver;
 use crate::egress::Egress;
+use crate::host_port::HostPort;
 use crate::namespace::Namespace;
 use crate::sockets;
 
@@ -22,6 +23,7 @@ pub(crate) struct Dialer {
     pub(crate) egress: Arc<Egress>,
     pub(crate) resolver: Arc<OutsideResolver>,
     pub(crate) namespace: Namespace,
+    pub(crate) host_ports: Vec<HostPort>,
 }
 
 impl Dialer {
@@ -49,10 +51,15 @@ impl Dialer {
 
     /// Completes when `destination` is no longer permitted.
     pub(super) async fn denied(&self, destination: SocketAddr) {
-        match self.is_name_server(destination) {
+        match self.is_name_server(destination) || self.is_host_port(destination) {
             true => std::future::pending().await,
             false => self.egress.denied(destination).await,
         }
+    }
+
+    /// The rules send the relay only the protocol that was chosen.
+    fn is_host_port(&self, destination: SocketAddr) -> bool {
+        self.host_ports.iter().any(|it| it.covers(destination))
     }
 
     /// The rules redirect only the servers that `resolv.conf` had at the start.
@@ -64,6 +71,9 @@ impl Dialer {
         if self.is_name_server(destination) {
             let redirected = SocketAddr::from(([127, 0, 0, 1], 53));
             return self.namespace.call(move || connect(redirected, kind)).await;
+        }
+        if self.is_host_port(destination) {
+            return connect(destination, kind);
         }
         if !is_outside(destination.ip()) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
