@@ -11,7 +11,7 @@ use proxy_dns::server::{Answer, Server};
 use rustix::event::PollFlags;
 use service_local::Channel;
 use service_local::protocol::{MAX_DESCRIPTORS, NodeMessage, RunMessage};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
@@ -39,7 +39,7 @@ pub struct Attachment {
     directory: Arc<Directory>,
     questions: mpsc::Receiver<Question>,
     /// The questions that the node has not answered, by id.
-    asked: HashMap<u64, oneshot::Sender<Answer>>,
+    asked: HashMap<u64, Question>,
     last_id: u64,
     listening: watch::Receiver<Vec<SocketAddr>>,
     found: watch::Sender<Vec<SocketAddr>>,
@@ -159,7 +159,13 @@ impl Attachment {
 
     fn handle(&mut self, message: NodeMessage) -> Option<NodeMessage> {
         match message {
-            NodeMessage::Attached { ref egress, .. } => {
+            NodeMessage::Attached {
+                ref egress,
+                ref short_names,
+            } => {
+                if let Some(names) = &self.workload.service_names {
+                    names.replace(short_names);
+                }
                 self.workload.egress.set(egress.as_deref());
                 self.directory.set_connected(true);
                 self.listening.mark_changed();
@@ -172,8 +178,17 @@ impl Attachment {
             }
             NodeMessage::Resolved { id, answer } => {
                 let answer = serde_json::from_value(answer).unwrap_or(Answer::Unavailable);
+                let Question { name, reply } = self.asked.remove(&id)?;
+                if let Some(names) = &self.workload.service_names
+                    && !matches!(answer, Answer::Unavailable)
+                {
+                    names.record(
+                        name,
+                        matches!(answer, Answer::Found(_) | Answer::Fallback(_)),
+                    );
+                }
                 // The query may have timed out.
-                drop(self.asked.remove(&id)?.send(answer));
+                drop(reply.send(answer));
             }
             other => return Some(other),
         }
@@ -181,14 +196,13 @@ impl Attachment {
     }
 
     fn ask(&mut self, question: Question, channel: &mut Channel) -> io::Result<()> {
-        let Question { name, reply } = question;
-        if reply.is_closed() || channel.is_congested() {
+        if question.reply.is_closed() || channel.is_congested() {
             return Ok(());
         }
-        self.asked.retain(|_, reply| !reply.is_closed());
+        self.asked.retain(|_, it| !it.reply.is_closed());
         self.last_id += 1;
-        let id = self.last_id;
-        self.asked.insert(id, reply);
+        let (id, name) = (self.last_id, question.name.clone());
+        self.asked.insert(id, question);
         channel.send(&RunMessage::Resolve { id, name })
     }
 }

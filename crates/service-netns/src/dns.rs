@@ -1,5 +1,6 @@
 //! A workload's DNS server: decides between the node's answer and the outside resolver's.
 
+pub(crate) mod bypass;
 mod directory;
 mod outside;
 

@@ -18,6 +18,8 @@ pub(crate) const TABLE: &str = "inet skein";
 const BEFORE_TRACKING: &str = "type filter hook output priority -300;";
 /// Before Docker's translation of 127.0.0.11, which has priority -100.
 const NAT: &str = "type nat hook output priority -110;";
+/// How long after the holder's last heartbeat queries bypass it. Clients retry after 5 s.
+const HEARTBEAT_TIMEOUT: &str = "3s";
 const SYN: &str = "tcp flags & (syn | ack) == syn";
 const NEIGHBOUR_DISCOVERY: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, \
     nd-router-solicit, nd-router-advert, mld-listener-query, mld-listener-report, mld2-listener-report }";
@@ -204,10 +206,6 @@ pub(crate) fn container(
     forwarders: &[IpAddr],
 ) -> String {
     let resolvers: Vec<String> = resolvers.iter().copied().map(to).collect();
-    // A resolver that keeps its socket, as nginx does, would otherwise keep its earlier translation.
-    let zone = listeners.dns[0].udp.address.port();
-    let tracking = resolvers.iter();
-    let tracking = tracking.map(|it| format!("{it} udp dport 53 ct original zone set {zone}\n"));
     let mut outbound = format!(
         "oif lo accept
         ip daddr 127.0.0.0/8 accept
@@ -220,6 +218,10 @@ pub(crate) fn container(
         {NEIGHBOUR_DISCOVERY} accept
         meta mark {HOLDER_MARK} th dport 53 accept\n"
     );
+    // For queries that bypass the holder. TCP could carry anything, so the list decides on that.
+    for resolver in &resolvers {
+        outbound += &format!("{resolver} udp dport 53 accept\n");
+    }
     for forwarder in forwarders {
         outbound += &format!("{} th dport 53 meta skuid 0 accept\n", to(*forwarder));
     }
@@ -227,14 +229,45 @@ pub(crate) fn container(
         ct state established accept
         tcp sport . tcp dport @earlier_outbound accept";
     [
-        chain("tracking", BEFORE_TRACKING, &tracking.collect::<String>()),
-        redirects(listeners, &resolvers, ""),
+        container_redirects(listeners, &resolvers),
         format!("add chain {TABLE} permitted\n"),
         chain(
             "outbound",
             "type filter hook output priority 0; policy drop;",
             &outbound,
         ),
+    ]
+    .concat()
+}
+
+/// Redirects calls and queries. Without the holder's heartbeats, which are empty datagrams, only
+/// the queries that the chain `service_names` selects are redirected.
+fn container_redirects(listeners: &Listeners, resolvers: &[String]) -> String {
+    // A resolver that keeps its socket, as nginx does, would otherwise keep its earlier translation.
+    let zone = listeners.dns[0].udp.address.port();
+    let mut tracking = format!(
+        "meta mark {HOLDER_MARK} udp dport 53 udp length 8 update @alive {{ udp dport }} drop\n"
+    );
+    let mut redirected = Vec::new();
+    for resolver in resolvers {
+        tracking += &format!("{resolver} udp dport 53 jump lookups\n");
+        redirected.push(format!("{resolver} ct original zone {zone}"));
+        redirected.push(format!("{resolver} tcp dport @alive"));
+    }
+    let declarations = format!(
+        "add set {TABLE} alive {{ type inet_service; flags dynamic, timeout; \
+        timeout {HEARTBEAT_TIMEOUT}; size 64; }}
+        add chain {TABLE} service_names\n"
+    );
+    let to_holder = format!("ct original zone set {zone} accept");
+    let lookups = "udp dport @alive goto to_holder\njump service_names";
+    [
+        chain("to_holder", "", &to_holder),
+        declarations,
+        add_elements("alive", [53]),
+        chain("lookups", "", lookups),
+        chain("tracking", BEFORE_TRACKING, &tracking),
+        redirects(listeners, &redirected, ""),
     ]
     .concat()
 }

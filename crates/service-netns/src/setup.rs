@@ -15,6 +15,7 @@ use tracing::Instrument as _;
 
 use crate::addresses::{DOCKER_RESOLVER, is_outside};
 use crate::dns::OutsideResolver;
+use crate::dns::bypass::{ServiceNames, heartbeat_socket, send_heartbeats};
 use crate::egress::{Egress, icmp_sockets};
 use crate::host_port::HostPort;
 use crate::namespace::{Namespace, failed_to};
@@ -59,6 +60,8 @@ pub(crate) struct Workload {
     pub(crate) egress: Arc<Egress>,
     pub(crate) resolver: Arc<OutsideResolver>,
     pub(crate) relay: Option<Flusher>,
+    /// Only a container outlives its holder, and so needs them.
+    pub(crate) service_names: Option<ServiceNames>,
     pub(crate) tasks: JoinSet<()>,
 }
 
@@ -119,6 +122,7 @@ pub(crate) async fn relayed(
         egress,
         resolver,
         relay: Some(flusher),
+        service_names: None,
         tasks,
     })
 }
@@ -152,10 +156,14 @@ pub(crate) async fn container(
     }
     let script = rules::input(open) + &rules::container(&listeners, &servers, &forwarders);
     namespace.nft(script).await?;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(send_heartbeats(namespace.call(heartbeat_socket).await?));
     cut_inbound(namespace).await?;
     route_resolvers(namespace, servers).await?;
 
-    let mut tasks = JoinSet::new();
+    let service_names = ServiceNames::default();
+    let loading = service_names.load_changes(namespace.clone(), Arc::clone(&resolver));
+    tasks.spawn(loading.in_current_span());
     let icmp = namespace.call(icmp_sockets).await;
     for socket in icmp.map_err(failed_to(OPEN_RAW_SOCKETS))? {
         tasks.spawn(
@@ -173,6 +181,7 @@ pub(crate) async fn container(
         egress,
         resolver,
         relay: None,
+        service_names: Some(service_names),
         tasks,
     })
 }

@@ -13,17 +13,19 @@ import shutil
 import signal
 import socket
 import subprocess
-import threading
 from pathlib import Path
 
 from harness.checks import TIMEOUT_SECONDS, check, check_equal, confirm, eventually, passed, skip_part, until
 from harness.machines import Bridge, Machine
 from harness.manual import code_blocks
 from harness.nodes import LoopbackNode, Node
+from harness.resolver import start_resolver
 from harness.sandbox import Sandbox, sandbox
 from harness.upstreams import Upstream
 
 IP = "10.88.0.254"
+# The second is in the search domain, and is named like a Service.
+HOSTS = {"outside.test": IP, "site.example.test": IP}
 UID = 4242
 CURL = "curl --disable --silent --show-error --fail --max-time 60"
 PLAIN_USER = ("setpriv", "--reuid=api", "--regid=api", "--clear-groups")
@@ -96,24 +98,6 @@ def replace_system_files(box: Sandbox) -> Path:
     # As under systemd, so that a mount would leak from a careless command.
     box.run("mount", "--make-rshared", "/")
     return etc
-
-
-def start_resolver(ip: str) -> None:
-    """Serves outside.test, and a host in the search domain that is named like a Service."""
-    server = socket.socket(type=socket.SOCK_DGRAM)
-    server.bind((ip, 53))
-
-    def serve() -> None:
-        while True:
-            query, client = server.recvfrom(512)
-            question = query[12 : query.index(0, 12) + 5]
-            exists = question.lower().startswith((b"\7outside\4test\0", b"\4site\7example\4test\0"))
-            answers = int(exists and question.endswith(b"\0\1\0\1"))
-            header = query[:2] + bytes([0x81, 0x80 if exists else 0x83, 0, 1, 0, answers, 0, 0, 0, 0])
-            record = bytes.fromhex("c00c 0001 0001 00000005 0004") + socket.inet_aton(IP)
-            server.sendto(header + question + record * answers, client)
-
-    threading.Thread(target=serve, daemon=True).start()
 
 
 def machine_state(box: Sandbox) -> str:
@@ -233,7 +217,7 @@ def check_resolvers(box: Sandbox, etc: Path) -> None:
     script = f"echo started; read; {CURL} site.skein outside.test:8080"
     running = box.start("running", *isolated("web", script), stdin=subprocess.PIPE)
     running.wait_for("started")
-    start_resolver(IP)
+    start_resolver(IP, HOSTS)
     box.write("resolv.conf", f"nameserver {IP}\n").replace(etc / "resolv.conf")
     print(file=running.stdin, flush=True)
     running.wait_for("siteoutside")
@@ -354,8 +338,8 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         neighbour = Machine(Bridge(box), 2)
         etc = replace_system_files(box)
-        start_resolver("127.0.0.53")
-        start_resolver("127.0.0.1")
+        start_resolver("127.0.0.53", HOSTS)
+        start_resolver("127.0.0.1", HOSTS)
         Upstream("outside", IP, 8080)
         node = LoopbackNode(box, "n1", IP, "--workers=1").start("init").wait_until_ready()
         node.printed_token()

@@ -16,8 +16,10 @@ from harness.hosts import Process
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
+from harness.resolver import start_resolver
 from harness.sandbox import Sandbox, sandbox
 from harness.traffic import Traffic
+from harness.upstreams import Upstream
 
 CONFIG = """
 { kind: Service, name: web, keys: true }
@@ -203,6 +205,29 @@ def check_restarts(shop: Shop, traffic: Traffic) -> None:
     confirm(shop.is_served_by(shop.api), "the container returns to a restarted node")
 
 
+def check_without_watcher(box: Sandbox, shop: Shop) -> None:
+    ip = "10.88.0.254"
+    start_resolver(ip, dict.fromkeys(["api.outside.test", "db", "api", "api.example.test", "api.skein"], ip))
+    outside = f"api.outside.test:{Upstream('outside', ip).port}"
+    shop.server.apply("{ kind: Service, name: closed, egress: [] }", "--wait")
+    conf = box.write("closed.conf", f"nameserver {ip}\nsearch example.test\n")
+    closed = Container(shop.front, "closed", "service=closed", ResolvConfPath=str(conf))
+    until("its rules are loaded", lambda: "@th" in closed.host.run("nft", "list", "ruleset"))
+
+    def resolve(*names: str) -> str:
+        return closed.host.attempt("getent", "ahostsv4", *names, env={"RES_OPTIONS": "timeout:1 attempts:1"}).stdout
+
+    shop.watchers[0].stop(signal.SIGKILL)
+    eventually("outside names resolve without the watcher", lambda: ip in resolve("api.outside.test."))
+    confirm(ip in resolve("db."), "so do the engine's short names")
+    confirm(not resolve("API.", "api.example.test.", "api.skein."), "a Service's name leads to no outside host")
+    confirm(shop.call(outside) == "outside", "a container reaches an outside host")
+    denied = closed.host.attempt("bash", "-c", f"echo > /dev/tcp/{outside.replace(':', '/')}")
+    confirm("No route to host" in denied.stderr, "an egress list still applies")
+    shop.watchers[0] = watch(shop.front)
+    eventually("Services resolve again with the next watcher", lambda: resolve("api.").startswith("240."))
+
+
 def main() -> None:
     with sandbox(isolated=True) as box:
         shop = Shop(box)
@@ -216,6 +241,7 @@ def main() -> None:
         check_restarts(shop, traffic)
         traffic.finish()
         check_settings(shop)
+        check_without_watcher(box, shop)
 
 
 if __name__ == "__main__":
