@@ -50,6 +50,12 @@ impl Workloads {
         descriptors.map(OwnedFd::try_clone).collect()
     }
 
+    /// Whether any workload outlives its holder, as only containers do.
+    pub(super) fn has_containers(&self) -> bool {
+        let is_resumable = |it: &Entry| it.open.workload.as_ref().is_some_and(|it| it.is_resumable);
+        self.lock().values().any(is_resumable)
+    }
+
     /// The way to the session that was opened with the same request and descriptors, if any.
     pub(super) fn resumable(
         &self,

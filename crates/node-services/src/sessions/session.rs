@@ -144,6 +144,9 @@ impl Session {
                 source.set(&problems);
             }
         }
+        if self.workloads.has_containers() {
+            self.callers.warnings.add_missing_watcher();
+        }
     }
 
     async fn open(&self, mut channel: Channel, client: Client, open: Open, opening: Opening) {

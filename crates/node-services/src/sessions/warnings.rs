@@ -14,6 +14,10 @@ const MAX_WARNINGS: usize = 32;
 const MAX_WARNING_CHARS: usize = 400;
 /// How long an incident is listed after it last happened.
 const INCIDENT_LIFETIME: Duration = Duration::from_secs(600);
+/// The key of [`MISSING_WATCHER`], which no [`Source`] gets.
+const MISSING_WATCHER_KEY: (Origin, u64) = (Origin::Watcher, 0);
+const MISSING_WATCHER: &str = "`skein docker` has stopped, so its containers cannot make or receive \
+    service calls; start it again, as with `systemctl start skein-docker`";
 
 /// The current warnings, each as `problem; remedy`. A new one is also logged, and is an event.
 #[derive(Default)]
@@ -60,11 +64,21 @@ impl Warnings {
 
     pub(super) fn source(&self, origin: Origin) -> Source<'_> {
         let mut state = self.lock();
+        if origin == Origin::Watcher {
+            state.sources.remove(&MISSING_WATCHER_KEY);
+        }
         state.next_id += 1;
         Source {
             warnings: self,
             key: (origin, state.next_id),
         }
+    }
+
+    /// Lists a warning until a watcher connects.
+    pub(super) fn add_missing_watcher(&self) {
+        let texts = vec![MISSING_WATCHER.to_owned()];
+        self.lock().sources.insert(MISSING_WATCHER_KEY, texts);
+        self.announce(MISSING_WATCHER);
     }
 
     /// Lists something that has happened, for a while.

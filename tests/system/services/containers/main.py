@@ -224,7 +224,9 @@ def check_without_watcher(box: Sandbox, shop: Shop) -> None:
     confirm(shop.call(outside) == "outside", "a container reaches an outside host")
     denied = closed.host.attempt("bash", "-c", f"echo > /dev/tcp/{outside.replace(':', '/')}")
     confirm("No route to host" in denied.stderr, "an egress list still applies")
+    eventually("doctor names the watcher", lambda: "`skein docker` has stopped" in shop.findings())
     shop.watchers[0] = watch(shop.front)
+    eventually("that ends when it returns", lambda: "`skein docker` has stopped" not in shop.findings())
     eventually("Services resolve again with the next watcher", lambda: resolve("api.").startswith("240."))
 
 
