@@ -5,6 +5,7 @@
 pub use crate::inspect::suggest::{ObservedCall, suggest};
 pub use crate::kind::authorization::call::{Call, CallRequest};
 pub use crate::kind::authorization::decision::{Decision, Policy, Reason};
+pub use crate::kind::authorization::login::Login;
 pub use crate::kind::authorization::pattern::CallerPattern;
 pub use crate::kind::authorization::rule::{CallRuleSpec, Rule};
 pub use crate::kind::authorization::{Authorization, AuthorizationSpec};

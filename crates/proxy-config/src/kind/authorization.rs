@@ -2,6 +2,7 @@
 
 pub(crate) mod call;
 pub(crate) mod decision;
+pub(crate) mod login;
 pub(crate) mod pattern;
 pub(crate) mod rule;
 

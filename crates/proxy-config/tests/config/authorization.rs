@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use model::ConfigRevision;
 use proxy_config::authorization::{
-    Call, CallRequest, Decision, ObservedCall, Policy, suggest, unauthorized_routes,
+    Call, CallPort, CallRequest, Decision, Login, ObservedCall, Policy, suggest,
+    unauthorized_routes,
 };
 use proxy_config::compiled::{Caller, ResourceName};
 use proxy_config::{
@@ -349,4 +350,56 @@ fn routes_and_mirrors_from_a_service_host_to_a_cluster_are_reported() {
     assert_eq!(reported.len(), 2, "{reported:?}");
     assert!(reported.iter().all(|path| path.starts_with("routes[1]")));
     assert!(paths("api.test").is_empty());
+}
+
+#[test]
+fn only_rules_that_name_a_login_decide_about_it() {
+    // For an admin, a login that was granted its name, and one that chose it.
+    for (fields, expected) in [
+        (
+            "service: api, allow: [{logins: [ann]}]",
+            [true, false, false],
+        ),
+        (
+            "allow: [{from: ['*']}, {ports: [5432]}]",
+            [true, false, false],
+        ),
+        ("allow: [{logins: [bob]}]", [true, false, false]),
+        (
+            "allow: [{logins: [ann], ports: [80]}]",
+            [true, false, false],
+        ),
+        (
+            "allow: [{logins: [ann]}], dry_run: true",
+            [true, false, false],
+        ),
+        (
+            "allow: [{logins: [ann]}], deny: [{from: ['*']}]",
+            [true, true, false],
+        ),
+        (
+            "allow: [{logins: [ann]}], deny: [{logins: [ann]}]",
+            [false; 3],
+        ),
+    ] {
+        let policy = policy(&format!("{{kind: Authorization, name: a, {fields}}}"));
+        let admits = |(is_admin, is_name_granted)| {
+            let login = Login {
+                name: "ann",
+                is_name_granted,
+                is_admin,
+            };
+            let port = CallPort {
+                name: None,
+                numbers: &[5432],
+            };
+            policy.admit_login(login, &service_name("db"), port).is_ok()
+        };
+        let logins = [(true, false), (false, true), (false, false)];
+        assert_eq!(logins.map(admits), expected, "{fields}");
+    }
+    check(
+        "{kind: Authorization, name: a, allow: [{logins: [web, edge]}]}",
+        "deny web db\ndeny edge db",
+    );
 }

@@ -21,7 +21,7 @@ use crate::value::http::{Method, PathText};
 use crate::value::name::{DEFAULT_NAMESPACE, Name, ResourceName};
 
 /// A rule matches a call that meets all its conditions. It names callers with at most one of
-/// `from`, `namespaces` and `segments`.
+/// `from`, `namespaces`, `segments` and `logins`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CallRuleSpec {
@@ -40,6 +40,13 @@ pub struct CallRuleSpec {
     /// Default: any caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub segments: Option<Vec<Name>>,
+    /// The rule is about `skein forward` by one of these logins. To be allowed, a login must have
+    /// its name from a token with `--label name=NAME`.
+    ///
+    /// Default: the rule matches no login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub logins: Option<Vec<Name>>,
     /// The call must be for one of these ports of the Service. Its plain numbers are one port, so
     /// each of them stands for all.
     ///
@@ -86,6 +93,7 @@ impl CallRuleSpec {
             from,
             namespaces,
             segments,
+            logins,
             ports,
             methods,
             path,
@@ -99,7 +107,12 @@ impl CallRuleSpec {
             ("from", from.is_some()),
             ("namespaces", namespaces.is_some()),
             ("segments", segments.is_some()),
+            ("logins", logins.is_some()),
         ]);
+        at.reject_if(
+            logins.is_some() && self.needs_request(),
+            "a login forwards whole connections; remove the conditions on methods and paths",
+        );
         at.at_most_one(&[
             ("path", path.is_some()),
             ("path_prefix", path_prefix.is_some()),
@@ -107,6 +120,7 @@ impl CallRuleSpec {
         validate_list(from.as_deref(), at.field("from"));
         validate_list(namespaces.as_deref(), at.field("namespaces"));
         validate_list(segments.as_deref(), at.field("segments"));
+        validate_list(logins.as_deref(), at.field("logins"));
         validate_list(ports.as_deref(), at.field("ports"));
         validate_list(methods.as_deref(), at.field("methods"));
         for (index, method) in methods.iter().flatten().enumerate() {
@@ -162,6 +176,7 @@ impl CallRuleSpec {
             from,
             namespaces,
             segments,
+            logins,
             ports: _,
             methods,
             path,
@@ -169,7 +184,10 @@ impl CallRuleSpec {
         } = self;
         let namespace = context.resource.namespace();
         let mut callers = Callers {
-            is_any: from.is_none() && namespaces.is_none() && segments.is_none(),
+            is_any: from.is_none()
+                && namespaces.is_none()
+                && segments.is_none()
+                && logins.is_none(),
             namespaces: namespaces.clone().unwrap_or_default(),
             ..Callers::default()
         };
@@ -265,6 +283,14 @@ impl Rule {
             || workload.is_some_and(|it| callers.segments.iter().any(|group| group.contains(it)))
     }
 
+    pub(super) fn names_login(&self, name: &str) -> bool {
+        self.spec
+            .logins
+            .iter()
+            .flatten()
+            .any(|it| it.as_str() == name)
+    }
+
     pub(super) fn matches_port(&self, port: CallPort<'_>) -> bool {
         self.spec.covers_port(port)
     }
@@ -296,6 +322,7 @@ impl fmt::Display for Rule {
             from,
             namespaces,
             segments,
+            logins,
             ports,
             methods,
             path,
@@ -305,6 +332,7 @@ impl fmt::Display for Rule {
             from.as_deref().map(|it| listed("from", it)),
             namespaces.as_deref().map(|it| listed("namespaces", it)),
             segments.as_deref().map(|it| listed("segments", it)),
+            logins.as_deref().map(|it| listed("logins", it)),
             ports.as_deref().map(|it| listed("ports", it)),
             methods.as_deref().map(|it| listed("methods", it)),
             path.as_ref().map(|it| format!("path: {it}")),

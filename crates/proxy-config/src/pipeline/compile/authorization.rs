@@ -152,7 +152,7 @@ fn warn_about_rules(
     }
 }
 
-/// Deny rules suggest that the rest is allowed, but it is not.
+/// Deny rules, and rules for logins, suggest that other calls stay allowed, but they do not.
 fn deny_without_allow(
     set: &ConfigSet,
     resource: &Resource,
@@ -160,14 +160,20 @@ fn deny_without_allow(
 ) -> Option<Diagnostic> {
     let allows_some = |(other, rules): (&Resource, &AuthorizationSpec)| {
         other.namespace() == resource.namespace()
-            && !rules.allow.is_empty()
+            && rules.allow.iter().any(|it| it.logins.is_none())
             && (spec.service.is_none() || rules.service.is_none() || rules.service == spec.service)
     };
-    let denies_all =
-        !spec.deny.is_empty() && spec.allow.is_empty() && !authorizations(set).any(allows_some);
+    let denies_all = spec.rules().next().is_some()
+        && !allows_some((resource, spec))
+        && !authorizations(set).any(allows_some);
     let text = "a service with an Authorization accepts only what a rule allows, so this denies \
                 every call; to allow the rest, add `allow: [{ from: [\"*\"] }]`";
-    denies_all.then(|| resource.diagnostic("deny", text))
+    let field = if spec.deny.is_empty() {
+        "allow"
+    } else {
+        "deny"
+    };
+    denies_all.then(|| resource.diagnostic(field, text))
 }
 
 /// A Service that has a segment's labels, but is outside of the namespace that the segment implies.
