@@ -56,6 +56,10 @@ package! {
     /// Certificates and instances of services: `proto/service.proto`.
     service, "generated/skein.service.v1.rs"
 }
+package! {
+    /// Connections from logins to Services: `proto/forward.proto`.
+    forward, "generated/skein.forward.v1.rs"
+}
 
 /// The prefix of the error message for a rejected config. The resource, path, error and remedy
 /// follow.

@@ -53,6 +53,7 @@ const CRATES: &[ProtoCrate] = &[
             "certificate.proto",
             "backup.proto",
             "change.proto",
+            "forward.proto",
             "report.proto",
             "service.proto",
         ],
