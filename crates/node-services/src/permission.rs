@@ -84,14 +84,14 @@ pub(crate) fn check_stored(
     check_user(name, spec.user.as_ref(), user)
 }
 
-/// The Service that `id` names; `None` for the edge.
+/// The Service that `id` names, if any.
 pub(crate) fn service_name(id: &ServiceId) -> Option<ResourceName> {
     match id {
         ServiceId::Service { namespace, name } => Some(ResourceName {
             namespace: Arc::clone(namespace),
             name: Arc::clone(name),
         }),
-        ServiceId::Edge => None,
+        ServiceId::Edge | ServiceId::Forward => None,
     }
 }
 

@@ -50,6 +50,7 @@ pub use cluster::{
     AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, PortOwner, SocketSource,
     UsedServices,
 };
+pub use downstream::tcp::forwarded::{ForwardError, ForwardedConnection};
 pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;

@@ -161,7 +161,7 @@ impl Check {
         let request = self.request(config, &service, port)?;
         let caller_address = match &caller {
             Caller::Service(name) => address(config, name, self.caller_address, "caller")?,
-            Caller::Edge => ANY_ADDRESS,
+            Caller::Edge | Caller::Forward => ANY_ADDRESS,
         };
         let decision = config.policy.decide(&Call {
             caller: &caller,

@@ -37,7 +37,7 @@ fn policy(documents: &str) -> Arc<Policy> {
 fn service_name(text: &str) -> ResourceName {
     match text.parse().unwrap() {
         Caller::Service(name) => name,
-        Caller::Edge => panic!("the edge is not a service"),
+        other => panic!("{other} is not a service"),
     }
 }
 

@@ -4,6 +4,7 @@
 //! stays open.
 
 mod copy;
+pub(crate) mod forwarded;
 mod link;
 
 use std::cell::{Cell, OnceCell, RefCell};

@@ -241,7 +241,7 @@ fn namespaces(old: &Trace<'_>, scope: Scope) -> Vec<String> {
     let owners = match old.shape.call() {
         Some(call) => match &call.caller {
             Caller::Service(caller) => [Some(&call.service), Some(caller)],
-            Caller::Edge => [Some(&call.service), None],
+            Caller::Edge | Caller::Forward => [Some(&call.service), None],
         },
         None => {
             let listener = old

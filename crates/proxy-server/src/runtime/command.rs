@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::context::Snapshot;
+use crate::downstream::tcp::forwarded::ForwardRelay;
 use crate::filters::FilterChanges;
 use crate::net::bind::{BindAddress, ListenSocket};
 use crate::net::timer::earlier;
@@ -21,6 +22,8 @@ pub(crate) enum Command {
     Apply(Apply),
     /// Send a copy of the traffic sample, if sampling is enabled.
     ReadSample(oneshot::Sender<Option<Sample>>),
+    /// Serve a connection of `skein forward`.
+    Forward(ForwardRelay),
     /// Take a step of the shutdown.
     Drain(DrainStep, oneshot::Sender<DrainProgress>),
     /// Close all connections, and end the thread.

@@ -4,6 +4,7 @@
 //! caller's runtime and is not on the request path. Dropping it does not stop traffic;
 //! [`ProxyServer::drain`] does.
 
+mod forward;
 mod impact;
 mod inspect;
 mod services;

@@ -94,6 +94,7 @@ impl WorkerThread {
                         listeners.apply(apply).await;
                     }
                     Command::ReadSample(reply) => drop(reply.send(worker.sampler.read())),
+                    Command::Forward(relay) => drop(spawn_local(relay.run(worker.clone()))),
                     Command::Drain(step, reply) => {
                         heartbeat.set_draining();
                         let _ = reply.send(listeners.drain(step).await);

@@ -115,7 +115,7 @@ impl CallStats {
     pub(crate) fn retain(&self, exists: impl Fn(&ResourceName) -> bool) {
         let is_current = |key: &PairKey| match &key.caller {
             Caller::Service(caller) => exists(caller) && exists(&key.service),
-            Caller::Edge => exists(&key.service),
+            Caller::Edge | Caller::Forward => exists(&key.service),
         };
         self.pairs
             .lock()

@@ -15,6 +15,8 @@ pub enum ServiceId {
     },
     /// `spiffe://DOMAIN/edge`: a listener that routes to a Service.
     Edge,
+    /// `spiffe://DOMAIN/forward`: a server that relays for a login, which it has authorized.
+    Forward,
 }
 
 impl ServiceId {
@@ -33,6 +35,7 @@ impl ServiceId {
                 format!("spiffe://{trust_domain}/ns/{namespace}/service/{name}")
             }
             Self::Edge => format!("spiffe://{trust_domain}/edge"),
+            Self::Forward => format!("spiffe://{trust_domain}/forward"),
         }
     }
 
@@ -41,6 +44,9 @@ impl ServiceId {
         let path = uri.strip_prefix("spiffe://")?.strip_prefix(trust_domain)?;
         if path == "/edge" {
             return Some(Self::Edge);
+        }
+        if path == "/forward" {
+            return Some(Self::Forward);
         }
         let (namespace, name) = path.strip_prefix("/ns/")?.split_once("/service/")?;
         (is_label(namespace) && is_label(name)).then(|| Self::service(namespace, name))
@@ -54,6 +60,7 @@ impl fmt::Display for ServiceId {
             Self::Service { namespace, name } if &**namespace == "default" => f.write_str(name),
             Self::Service { namespace, name } => write!(f, "{namespace}/{name}"),
             Self::Edge => f.write_str("edge"),
+            Self::Forward => f.write_str("skein:forward"),
         }
     }
 }

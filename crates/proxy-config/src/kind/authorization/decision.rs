@@ -98,6 +98,14 @@ impl Policy {
             caller: match call.caller {
                 Caller::Service(name) => self.workload(name, call.caller_address),
                 Caller::Edge => None,
+                // The server, which alone knows the login, has applied `admit_login`.
+                Caller::Forward => {
+                    return Decision {
+                        is_allowed: true,
+                        reason: Reason::NoPolicy,
+                        would_deny: None,
+                    };
+                }
             },
             service: self.workload(call.service, call.local_address),
             includes_dry_runs: false,

@@ -29,6 +29,7 @@ impl CallerPattern {
     pub(crate) fn exactly(caller: &Caller, namespace: &str) -> Option<Self> {
         let text = match caller {
             Caller::Edge => return Some(Self::Edge),
+            Caller::Forward => return None,
             Caller::Service(name) if *name.namespace == *namespace => name.name.to_string(),
             Caller::Service(name) => format!("{}/{}", name.namespace, name.name),
         };

@@ -16,6 +16,8 @@ pub enum Caller {
     Service(ResourceName),
     /// A listener that forwards traffic from outside the mesh.
     Edge,
+    /// A server that relays `skein forward`. No config can name it.
+    Forward,
 }
 
 impl FromStr for Caller {
@@ -36,6 +38,7 @@ impl fmt::Display for Caller {
         match self {
             Self::Service(name) => name.fmt(f),
             Self::Edge => f.write_str(EDGE),
+            Self::Forward => f.write_str("skein:forward"),
         }
     }
 }

@@ -86,6 +86,7 @@ pub(crate) fn caller_id(caller: &Caller) -> ServiceId {
     match caller {
         Caller::Service(name) => service_id(name),
         Caller::Edge => ServiceId::Edge,
+        Caller::Forward => ServiceId::Forward,
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use http::{Method, StatusCode};
 use proxy_config::authorization::{Call, CallRequest, Reason};
-use proxy_config::compiled::{CompiledConfig, ServiceProtocol};
+use proxy_config::compiled::{Caller, CompiledConfig, ServiceProtocol};
 use proxy_config::filter::FilterId;
 use proxy_config::{Kind, ResourceId};
 use proxy_filters::{FilterLog, Verdict};
@@ -135,6 +135,7 @@ impl<'a> InboundCall<'a> {
         let service = (config.services.get(name)).ok_or("the Service was deleted")?;
         let port = self.peer.port(service).ok_or("the port was removed")?;
         match (port.protocol == ServiceProtocol::Tcp, &self.request) {
+            (false, None) if self.peer.caller == Caller::Forward => {}
             // A tunnel would bypass the rules on paths, and let the caller write its own identity.
             (false, None) => return Err("an HTTP service accepts no TCP connections".to_owned()),
             (true, Some(_)) => return Err("a TCP service accepts no HTTP requests".to_owned()),

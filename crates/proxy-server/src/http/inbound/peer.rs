@@ -48,6 +48,7 @@ impl Peer {
                 name: name.clone(),
             }),
             ServiceId::Edge => Caller::Edge,
+            ServiceId::Forward => Caller::Forward,
         };
         Self {
             counters: (worker.calls).counters(&caller, &instance.service, worker.index),
