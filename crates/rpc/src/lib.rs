@@ -36,7 +36,7 @@ pub use metrics::{CallMetrics, MethodInfo};
 pub use observer::{CallObserver, Observer, observer};
 pub use serve::{Port, client_address, serve};
 pub use service::{
-    Answering, Call, Handler, InProcess, MessageLimits, Revoked, Service, Services, method,
-    no_such_method, reject,
+    Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,
+    Services, method, no_such_method, reject,
 };
 pub use timeout::{TIMEOUT_HEADER, response_timeout};

@@ -13,6 +13,11 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
+/// As an extension of an HTTP/2 response, resets its stream at shutdown. A body cannot do that,
+/// because it is not polled while the client does not read.
+#[derive(Debug, Clone)]
+pub struct ResetOnShutdown(pub lifecycle::Shutdown);
+
 /// An incoming call. Its path names the service and the method.
 pub type Call = http::Request<Body>;
 

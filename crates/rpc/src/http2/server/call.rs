@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body::{Body as _, Frame};
 use http_head::{HeaderList, Key, Token};
 use proxy_http2::{Flaw, Reason, Request, StreamError};
@@ -18,7 +19,7 @@ use tonic::codegen::http::{self, StatusCode, Uri, header};
 use crate::http2::Stream;
 use crate::http2::body::{self, BodySender};
 use crate::memory::backlog::{BacklogGuard, TrackedRequestBody};
-use crate::service::{Answering, Call, Handler};
+use crate::service::{Answering, Call, Handler, ResetOnShutdown};
 
 /// The overhead of a field in a header map.
 const ENTRY_BYTES: usize = 256;
@@ -42,6 +43,8 @@ pub(super) enum Outcome {
 pub(super) struct RunningCall {
     stream: Stream,
     step: Step,
+    /// Completes when the response must be cut off.
+    reset: Option<BoxFuture<'static, ()>>,
     _metadata: Option<BacklogGuard>,
 }
 
@@ -75,6 +78,7 @@ impl RunningCall {
         Self {
             stream,
             step: Step::Handling(responding),
+            reset: None,
             _metadata,
         }
     }
@@ -86,6 +90,10 @@ impl RunningCall {
                     let Poll::Ready(response) = responding.as_mut().poll(context) else {
                         return self.stream.poll_error(context).map(|_| Outcome::Cancelled);
                     };
+                    if let Some(reset) = response.extensions().get::<ResetOnShutdown>() {
+                        let mut shutdown = reset.0.clone();
+                        self.reset = Some(Box::pin(async move { shutdown.requested().await }));
+                    }
                     match send_head(&self.stream, response) {
                         Ok(Some(body)) => self.step = Step::Sending(BodySender::new(body)),
                         Ok(None) => return Poll::Ready(Outcome::Responded),
@@ -93,6 +101,12 @@ impl RunningCall {
                     }
                 }
                 Step::Sending(sender) => {
+                    if let Some(reset) = &mut self.reset
+                        && reset.as_mut().poll(context).is_ready()
+                    {
+                        self.stream.reset(Reason::CANCEL);
+                        return Poll::Ready(Outcome::Responded);
+                    }
                     ready!(sender.poll(&self.stream, context));
                     return Poll::Ready(Outcome::Responded);
                 }
