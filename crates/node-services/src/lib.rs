@@ -11,6 +11,7 @@
 //! | `settings` | The variables and files of instances, and their restarts |
 //! | `restart` | Taking the requests of `skein restart` |
 //! | `keys` | A service's access to the store |
+//! | `forward` | Relaying a login's connections to a Service |
 //! | `oidc` | Storing the sessions of `oidc` filters, through any server |
 //! | `problems` | What keeps services from working, for metrics and `skein doctor` |
 //! | `host` | Assembling and starting these parts |
@@ -20,6 +21,7 @@
 pub mod catalog;
 pub mod certificates;
 mod dns;
+pub mod forward;
 pub mod health;
 pub mod host;
 mod ids;

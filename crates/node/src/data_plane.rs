@@ -54,6 +54,7 @@ pub(crate) struct DataPlane {
     pub(crate) supervisor: Arc<ConfigSupervisor>,
     pub(crate) events: EventLog,
     pub(crate) services: Arc<ServiceHost>,
+    pub(crate) service_tls: ServiceCertificates,
 }
 
 impl DataPlane {
@@ -104,7 +105,11 @@ impl DataPlane {
             active: active.subscribe(),
             sessions,
             settings: LocalSettings::new(name, active.subscribe(), keys, events.clone()),
-            certificates: CertificateKeeper::restore(options, service_tls, active.subscribe()),
+            certificates: CertificateKeeper::restore(
+                options,
+                service_tls.clone(),
+                active.subscribe(),
+            ),
         };
         Ok(Self {
             services: Arc::new(ServiceHost::start(options, sources)?),
@@ -121,6 +126,7 @@ impl DataPlane {
             dns: Arc::new(dns),
             supervisor,
             events,
+            service_tls,
         })
     }
 

@@ -4,12 +4,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use control_api::forward::forwarding_server::ForwardingServer;
 use control_api::service::issuance_server::IssuanceServer;
 use lifecycle::Shutdown;
 use node_api::ports::Ports;
 use node_base::state::store::StoreState;
 use node_mesh::membership::liveness::MemberLiveness;
 use node_mesh::membership::rejoin;
+use node_services::forward::{ForwardService, ForwardSources};
 use node_services::registration::RegistrationService;
 use node_services::settings::RestartService;
 use node_trust::secrets::envelope;
@@ -175,6 +177,7 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
                 let services = (identity.services(&authority, config.clone(), shutdown))
                     .with(RestartService::server(authority.clone(), config))
                     .with(oidc_sessions)
+                    .with(forwarding(node, identity, shutdown))
                     .with(IssuanceServer::new(tasks::issuer(node)))
                     .with(registration.into_server());
                 let reporting = node.reporters.agent_service(shutdown);
@@ -190,6 +193,21 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
         () = store.stopped_by_disk() => {}
         () = serve_clients => {}
     }
+}
+
+fn forwarding(
+    node: &Node,
+    identity: &NodeIdentity,
+    shutdown: &Shutdown,
+) -> ForwardingServer<ForwardService> {
+    ForwardService::server(ForwardSources {
+        proxy: Arc::clone(&node.data_plane.proxy),
+        active: node.data_plane.active.subscribe(),
+        tls: node.data_plane.service_tls.clone(),
+        issuer: tasks::issuer(node),
+        identity: identity.local.clone(),
+        shutdown: shutdown.clone(),
+    })
 }
 
 /// Waits until it is safe to serve clients, who may already have read up to `previously_applied`.

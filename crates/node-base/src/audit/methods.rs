@@ -92,8 +92,8 @@ fn change_options(action: &str, request: Bytes) -> Option<change::ChangeOptions>
 
 /// Whether the method has a single request, which names its target.
 pub(super) fn is_in_request(action: &str) -> bool {
-    // Every message can be decoded from no bytes.
-    of_request(action, Bytes::new(), None).is_some()
+    // Every message can be decoded from no bytes. `Open` is a stream, and reports its own target.
+    action != "Forwarding/Open" && of_request(action, Bytes::new(), None).is_some()
 }
 
 /// What a call concerns, as an object without empty fields. Those of the response take precedence.

@@ -2,11 +2,12 @@
 
 use control_api::service as api;
 use control_api::service::issuance_server::Issuance;
-use mesh_identity::{IdentityId, PublicKey, ServiceSubject, unix_now};
+use mesh_identity::{IdentityId, KeyPair, PublicKey, ServiceCredentials, ServiceSubject, unix_now};
 use node_base::blocking;
 use node_base::state::store::StoreHandle;
 use node_config::cache::ConfigCache;
 use node_trust::identity::ca_state;
+use node_trust::identity::local::LocalIdentity;
 use node_trust::identity::verifier::MeshCaller;
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::ConfigSet;
@@ -49,6 +50,34 @@ impl Issuer {
         }
         let issuer = self.clone();
         blocking::run(move || issuer.sign(id, &node, &requests)).await
+    }
+
+    /// Issues this server's own certificate for `skein forward`. It passes every policy, so no
+    /// request can ask for it.
+    pub(crate) fn issue_forward(
+        &self,
+        identity: &LocalIdentity,
+    ) -> Result<ServiceCredentials, Status> {
+        let store = self.store.get();
+        let image = store
+            .ok_or_else(|| self.store.state().unavailable())?
+            .image();
+        let ca = ca_state::ca(&image)?;
+        let keys = ca.open(&self.keys)?;
+        let (profile, key) = (identity.profile(), KeyPair::generate());
+        let subject = ServiceSubject {
+            id: &ServiceId::Forward,
+            holder: &Holder {
+                id: profile.id.0,
+                name: profile.name.to_string(),
+                ..Holder::default()
+            },
+            public_key: &key.public_key(),
+        };
+        let issued = ca.value.issue_to_service(&keys, subject, unix_now());
+        let issued = issued.map_err(|error| Status::unavailable(error.to_string()))?;
+        ServiceCredentials::new(issued, key, &identity.trust())
+            .map_err(|error| Status::unavailable(error.to_string()))
     }
 
     fn sign(

@@ -156,6 +156,12 @@ impl Verifier {
 }
 
 impl MeshCaller {
+    /// Whether its token prescribed its name. Otherwise it chose the name itself.
+    pub fn is_name_granted(&self) -> bool {
+        let granted = self.record.labels.get(super::tokens::NAME_LABEL);
+        granted.is_some_and(|name| name == self.record.name.as_str())
+    }
+
     fn of(record: Arc<IdentityRecord>) -> Self {
         let id = record.id;
         Self { id, record }

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use control_api::{backup, certificate, change, identity as api, report, service, v1};
+use control_api::{backup, certificate, change, forward, identity as api, report, service, v1};
 use mesh_identity::{IdentityId, Role, TokenId};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -59,6 +59,10 @@ pub(super) fn config(action: &str, request: Bytes, succeeded: bool) -> Option<Va
         "Views/Query" => read(
             request,
             |it: report::QueryRequest| json!({ "view": text(it.view) }),
+        ),
+        "Forwarding/Check" | "Forwarding/Open" => read(
+            request,
+            |it: forward::Target| json!({ "service": text(it.service), "port": it.port }),
         ),
         "Issuance/Issue" => read(request, |it: service::IssueRequest| {
             services(it.certificates.into_iter().filter_map(|it| it.service))

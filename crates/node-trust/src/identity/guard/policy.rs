@@ -12,6 +12,7 @@ const SERVICE_PACKAGE: &str = "skein.service.v1.";
 const REPORTING: &str = "skein.report.v1.Reporting";
 const MESH: &str = "skein.v1.Mesh";
 const VIEWS: &str = "skein.report.v1.Views";
+const FORWARDING: &str = "skein.forward.v1.Forwarding";
 const AUTH: &str = "etcdserverpb.Auth";
 
 type Methods = &'static [(&'static str, &'static [&'static str])];
@@ -122,7 +123,8 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
         || (service, name) == (FLEET, "UpdateAddresses");
     let is_for_nodes =
         (service, name) == (IDENTITY, "Watch") || service.starts_with(SERVICE_PACKAGE);
-    let needs_identity = is_for_agents || is_for_nodes || service == IDENTITY || service == FLEET;
+    let needs_identity =
+        is_for_agents || is_for_nodes || [IDENTITY, FLEET, FORWARDING].contains(&service);
     let role = match principal {
         Principal::Anonymous => return Err(Denial::NoCredentials),
         _ if (service, name) == (AUTH, "AuthDisable") => return Err(Denial::AuthRequired),
@@ -139,6 +141,8 @@ pub(super) fn route(principal: Principal, operation: Operation<'_>) -> Result<Ro
         Role::Server if !is_for_agents => Ok(route),
         Role::Admin if !is_for_agents && !is_for_nodes => Ok(route),
         Role::Viewer | Role::Monitor if MONITOR_METHODS.iter().any(is_listed) => Ok(route),
+        // The service applies the Authorizations.
+        Role::Viewer | Role::Monitor if service == FORWARDING => Ok(route),
         Role::Monitor if (service, name) == (VIEWS, "Query") => Ok(Route::StatusViews),
         Role::Viewer if VIEWER_METHODS.iter().any(is_listed) => Ok(route),
         Role::Agent if is_for_agents || is_for_nodes => Ok(route),
@@ -218,6 +222,7 @@ mod tests {
             ("/skein.service.v1.Instances/Register", "sg"),
             ("/skein.service.v1.Restarts/Coordinate", "sg"),
             ("/skein.service.v1.OidcSessions/Execute", "sg"),
+            ("/skein.forward.v1.Forwarding/Open", "savm"),
             ("/version", "ntfsavmg"),
             ("/v3/watch", "tfsav"),
             ("/v3/kv/txn", "tfsav"),
