@@ -61,6 +61,7 @@ use cli_trust::login::{Login, Logout};
 use cli_trust::registry::IdentityCommand;
 use cli_trust::token::TokenCommand;
 use cli_workload::docker::Docker;
+use cli_workload::forward::Forward;
 use cli_workload::lock::Lock;
 use cli_workload::register::Register;
 use cli_workload::run::Run;
@@ -169,6 +170,7 @@ pub(crate) enum Command {
     Register(Remote<Register>),
     Run(Run),
     Docker(Docker),
+    Forward(Remote<Forward>),
     #[command(subcommand)]
     Authz(AuthzCommand),
     #[command(subcommand)]
@@ -245,6 +247,7 @@ impl Command {
             Self::Register(command) => command.run(),
             Self::Run(command) => command.run(),
             Self::Docker(command) => command.run(),
+            Self::Forward(command) => command.run(),
             Self::Xds(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
             Self::Import(command) => command.run(),

@@ -21,6 +21,7 @@ pub(super) const NAMESPACED: &[(&str, &[&str])] = &[
     ("skein endpoints", &["cluster"]),
     ("skein errors", &["cluster", "virtual_host"]),
     ("skein export envoy", &["files"]),
+    ("skein forward", &[]),
     ("skein plugin add", &[]),
     ("skein plugin list", &[]),
     ("skein plugin remove", &[]),
