@@ -3,6 +3,7 @@
 // Clippy exempts only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod attribution;
 mod commands;
 mod detection;
 mod false_reverts;

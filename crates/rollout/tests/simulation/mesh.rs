@@ -42,6 +42,8 @@ pub(crate) struct Machine {
     pub(crate) load: f64,
     /// The share of requests that fail on this node whatever it runs.
     pub(crate) errors: f64,
+    /// What it counts in each step besides the routes.
+    pub(crate) calls: Interval,
     server: Server,
     /// Its traffic without the change.
     history: Vec<Interval>,
@@ -93,6 +95,7 @@ impl Mesh {
             is_stuck: false,
             load: 1.0,
             errors: 0.0,
+            calls: Interval::default(),
             server: Server::default(),
             history: Vec::new(),
             is_known: false,
@@ -254,7 +257,7 @@ impl Mesh {
         self.writes += 1;
     }
 
-    fn serve(&mut self, seconds: u64) {
+    pub(crate) fn serve(&mut self, seconds: u64) {
         let applied = Vec::from_iter(self.machines.iter().map(|it| it.report.has_applied));
         for (index, machine) in self
             .machines
@@ -264,7 +267,7 @@ impl Mesh {
         {
             let mut interval = Interval {
                 span_ms: seconds * 1000,
-                ..Interval::default()
+                ..machine.calls.clone()
             };
             let mut listeners = BTreeMap::new();
             for route in self
