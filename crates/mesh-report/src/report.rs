@@ -29,7 +29,9 @@ pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
 pub use change_checks::{ChangeChecks, CheckFinding};
 pub use checkup::{Backup, Checkup, Dial, DialTarget, Disk, Port};
-pub use counters::{Counters, EndpointTraffic, Flow, FlowKey, InFlight, OVERFLOW, SERVICE_PORT};
+pub use counters::{
+    Counters, EndpointTraffic, Flow, FlowKey, InFlight, InstanceTraffic, OVERFLOW, SERVICE_PORT,
+};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
 pub use history::{Interval, TrafficHistory};
@@ -75,6 +77,8 @@ pub struct ReportRequest {
     pub observed: bool,
     /// Selects [`Report::settings`] and [`Report::probes`].
     pub settings: bool,
+    /// Selects [`Report::instances`].
+    pub instances: bool,
     /// Selects [`Report::checks`], on these nodes, each with its first revision that has the
     /// staged change.
     pub checks: BTreeMap<NodeName, ConfigRevision>,
@@ -152,6 +156,9 @@ pub struct Report {
     /// The probes of the node's instances, which 0.3 does not report.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<InstanceProbe>,
+    /// The traffic of single service instances, which 0.3 does not report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub instances: Option<InstanceTraffic>,
     /// The checks of a staged version, which 0.2 does not run.
     pub checks: Option<ChangeChecks>,
     /// The xDS port, if the node has one.

@@ -101,6 +101,16 @@ pub struct EndpointTraffic {
     pub errors: u64,
 }
 
+/// What a node knows about the calls to single instances, which it names by their registration's id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceTraffic {
+    /// The `calls` that each of its own instances has received since it last started.
+    pub served: BTreeMap<String, Counters>,
+    /// The instances, on any node, that its outlier detection has ejected, by cluster.
+    pub ejected: BTreeMap<String, Vec<String>>,
+}
+
 impl Counters {
     /// What one process counted after its reading `earlier`.
     pub fn since(&self, earlier: &Self) -> Self {

@@ -105,6 +105,7 @@ impl LocalReports {
         if let Some(query) = &request.failures {
             report.failures = proxy.failures(query);
         }
+        report.instances = request.instances.then(|| proxy.instance_traffic());
         if request.observed {
             report.observed = proxy.observed_calls();
         }

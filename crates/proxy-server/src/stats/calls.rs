@@ -39,6 +39,8 @@ pub(crate) struct CallStats {
 #[derive(Debug)]
 pub(crate) struct CallCounters {
     pair: Arc<Pair>,
+    /// The same calls, of the connection's instance alone.
+    instance: Arc<Pair>,
     worker: usize,
 }
 
@@ -91,13 +93,24 @@ impl CallStats {
         }
     }
 
-    /// The counters that the worker with index `worker` uses for this caller and service.
+    /// The counters that the worker with index `worker` uses for this caller and service. They
+    /// also count in the `instance`'s own stats.
     pub(crate) fn counters(
         &self,
         caller: &Caller,
         service: &ResourceName,
+        instance: &OnceLock<Self>,
         worker: usize,
     ) -> CallCounters {
+        let instance = instance.get_or_init(|| Self::new(self.workers));
+        CallCounters {
+            pair: self.pair(caller, service),
+            instance: instance.pair(caller, service),
+            worker,
+        }
+    }
+
+    fn pair(&self, caller: &Caller, service: &ResourceName) -> Arc<Pair> {
         let mut pairs = self.pairs.lock();
         let mut key = Some(PairKey {
             caller: caller.clone(),
@@ -107,8 +120,7 @@ impl CallStats {
             key = None;
         }
         let new = |key: &Option<PairKey>| Arc::new(Pair::new(key.as_ref(), self.workers));
-        let pair = pairs.entry(key).or_insert_with_key(new).clone();
-        CallCounters { pair, worker }
+        pairs.entry(key).or_insert_with_key(new).clone()
     }
 
     /// Forgets the pairs without connections whose caller or service no longer exists.
@@ -143,25 +155,25 @@ impl CallStats {
 impl CallCounters {
     /// Counts a call when it starts, because a stream or connection may last for days.
     pub(crate) fn count_start(&self) {
-        self.own().traffic.requests.increment();
+        self.update(|it| it.traffic.requests.increment());
     }
 
     /// Counts how a call ended. A tunnel has no `latency`.
     pub(crate) fn count_end(&self, class: OutcomeClass, latency: Option<Duration>) {
         let bucket = latency.map(latency_bucket);
-        self.own().traffic.count_end(class, bucket);
+        self.update(|it| it.traffic.count_end(class, bucket));
     }
 
     pub(crate) fn count_signal(&self, signal: Signal) {
-        self.own().traffic.signals.count(signal);
+        self.update(|it| it.traffic.signals.count(signal));
     }
 
     pub(crate) fn count_denied(&self, reason: &str) {
-        self.own().denied.add(reason);
+        self.update(|it| it.denied.add(reason));
     }
 
     pub(crate) fn count_would_deny(&self, reason: &str) {
-        self.own().would_deny.add(reason);
+        self.update(|it| it.would_deny.add(reason));
     }
 
     /// Notes an allowed HTTP request by its method and normalized path.
@@ -180,8 +192,9 @@ impl CallCounters {
         self.pair.other.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn own(&self) -> &WorkerCounters {
-        &self.pair.workers[self.worker]
+    fn update(&self, update: impl Fn(&WorkerCounters)) {
+        update(&self.pair.workers[self.worker]);
+        update(&self.instance.workers[self.worker]);
     }
 }
 
@@ -304,7 +317,7 @@ mod tests {
     #[test]
     fn observations_are_bounded_and_become_less_specific() {
         let stats = CallStats::new(1);
-        let counters = stats.counters(&Caller::Edge, &name("api"), 0);
+        let counters = stats.counters(&Caller::Edge, &name("api"), &OnceLock::new(), 0);
         for index in 0..100 {
             counters.observe_request("GET", &format!("/{index}/items"));
         }
@@ -326,11 +339,15 @@ mod tests {
     #[test]
     fn a_pair_sums_its_workers_and_outlives_its_connections_but_not_its_service() {
         let (stats, web) = (CallStats::new(2), Caller::Service(name("web")));
-        let [first, second] = [0, 1].map(|worker| stats.counters(&web, &name("api"), worker));
+        let instances = [OnceLock::new(), OnceLock::new()];
+        let [first, second] =
+            [0, 1].map(|worker| stats.counters(&web, &name("api"), &instances[worker], worker));
         first.count_start();
         first.count_denied("a rule");
         second.count_start();
         second.count_end(OutcomeClass::Error, None);
+        let errors = instances.map(|it| it.get().unwrap().read()[0].traffic.errors);
+        assert_eq!(errors, [0, 1]);
         stats.retain(|_| false);
         drop((first, second));
         stats.retain(|_| true);

@@ -3,14 +3,17 @@
 //! The service port delivers calls only to these. They come from the node itself, never from a
 //! peer or the store, so a caller cannot make the node connect anywhere else.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use mesh_report::report::Counters;
 use parking_lot::{Mutex, MutexGuard};
 use proxy_config::compiled::ResourceName;
 use tokio::sync::Notify;
+
+use super::calls::CallStats;
 
 /// The instances that the service port delivers calls to. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +33,8 @@ pub(crate) struct InstanceState {
     id: Arc<str>,
     /// The address of its endpoint in the service's local cluster.
     pub(crate) address: SocketAddr,
+    /// Its own part of the node's calls, from its first connection on.
+    pub(crate) calls: OnceLock<CallStats>,
     started: AtomicU64,
     finished: AtomicU64,
     is_closed: AtomicBool,
@@ -51,6 +56,7 @@ impl HostedInstances {
             service,
             id: id.into(),
             address,
+            calls: OnceLock::new(),
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
@@ -67,6 +73,20 @@ impl HostedInstances {
     pub(crate) fn find(&self, service: ResourceName, id: &str) -> Option<Arc<InstanceState>> {
         let found = self.lock().get(&(service, id.into())).cloned();
         found.filter(|state| !state.is_closed())
+    }
+
+    /// The calls that each instance has received, by its id.
+    pub(crate) fn read(&self) -> BTreeMap<String, Counters> {
+        let states = Vec::from_iter(self.lock().values().cloned());
+        let mut all = BTreeMap::<String, Counters>::new();
+        for state in states {
+            let counters = all.entry(state.id.to_string()).or_default();
+            counters.has_outcomes = true;
+            counters
+                .calls
+                .extend(state.calls.get().into_iter().flat_map(CallStats::read));
+        }
+        all
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {

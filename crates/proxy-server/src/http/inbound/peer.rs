@@ -51,7 +51,12 @@ impl Peer {
             ServiceId::Forward => Caller::Forward,
         };
         Self {
-            counters: (worker.calls).counters(&caller, &instance.service, worker.index),
+            counters: (worker.calls).counters(
+                &caller,
+                &instance.service,
+                &instance.calls,
+                worker.index,
+            ),
             headers: CallerHeaders::new(identities),
             caller,
             instance,

@@ -7,9 +7,10 @@ use std::time::Instant;
 
 use mesh_health::{HealthView, Reports, Verdict};
 use mesh_report::report::{
-    Availability, Counters, Ejection, EndpointState, Failure, FailureQuery, Health, ObservedCall,
-    ReportRequest,
+    Availability, Counters, Ejection, EndpointState, Failure, FailureQuery, Health,
+    InstanceTraffic, ObservedCall, ReportRequest,
 };
+use proxy_config::compiled::EndpointSource;
 
 use super::ProxyMetrics;
 use crate::cluster::{ClusterShared, SharedClusters};
@@ -25,6 +26,30 @@ impl ProxyMetrics {
         (self.stats.calls).retain(|name| config.services.get(name).is_some());
         counters.calls = self.stats.calls.read();
         counters
+    }
+
+    /// The calls to each of this node's instances, and the instances that it has ejected.
+    pub fn instance_traffic(&self) -> InstanceTraffic {
+        let mut traffic = InstanceTraffic {
+            served: self.stats.instances.read(),
+            ejected: BTreeMap::new(),
+        };
+        for (key, shared) in &self.clusters(&[]) {
+            let ejected = ejections(shared);
+            let Some(endpoint_set) = shared.endpoint_set.newest().filter(|_| !ejected.is_empty())
+            else {
+                continue;
+            };
+            let endpoints = endpoint_set.cluster.endpoints.iter();
+            let ids = endpoints.filter_map(|it| match &it.source {
+                EndpointSource::Registered(id) if ejected.contains_key(&it.address) => {
+                    Some(id.to_string())
+                }
+                _ => None,
+            });
+            traffic.ejected.insert(key.to_string(), ids.collect());
+        }
+        traffic
     }
 
     /// The kinds of call that this node's service instances have received.
