@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use model::NodeName;
 
+use crate::attribution::OldInstances;
 use crate::history::BURST_MS;
 use crate::observation::Node;
 use crate::record::Audience;
@@ -14,6 +15,8 @@ use crate::traffic::Interval;
 pub(crate) struct Window {
     pub(crate) changed: BTreeMap<NodeName, Interval>,
     pub(crate) unchanged: BTreeMap<NodeName, Interval>,
+    /// By service, where its Settings change.
+    pub(crate) old: BTreeMap<String, OldInstances>,
 }
 
 impl Window {
@@ -40,6 +43,9 @@ impl Window {
 
     /// Appends the window that follows this one.
     pub(crate) fn extend(&mut self, next: &Self) {
+        for (service, old) in &next.old {
+            self.old.entry(service.clone()).or_default().extend(old);
+        }
         for (sums, next) in [
             (&mut self.changed, &next.changed),
             (&mut self.unchanged, &next.unchanged),

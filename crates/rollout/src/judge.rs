@@ -20,6 +20,7 @@ use std::mem;
 
 use model::NodeName;
 
+use crate::attribution::Attribution;
 use crate::baseline::Baseline;
 use crate::evidence::{Latest, Window};
 use crate::history::Usual;
@@ -73,6 +74,7 @@ pub(crate) struct Judge {
     latest: Latest,
     nodes: NodeWatch,
     instances: InstanceWatch,
+    attribution: Attribution,
     /// Whether `whole` has traffic from before all instances had their new Settings.
     is_mixed: bool,
     outcomes: Persistence,
@@ -130,11 +132,9 @@ impl Judge {
         let status = self.nodes.check(rollout, nodes, now_ms);
         let is_ready =
             status.finding.is_none() && instances.finding.is_none() && !instances.is_interrupted;
-        let unhealthy = endpoints::check(rollout, &self.baseline, nodes);
-        // A drained instance is not an unhealthy endpoint.
         let unhealthy = instances
             .unhealthy
-            .or_else(|| unhealthy.filter(|_| !instances.is_changing));
+            .or_else(|| endpoints::check(rollout, &self.baseline, nodes));
         let checks = Finding::worst(nodes::checks(nodes));
         // Nodes and their checks have timeouts of their own, which end in a better reason.
         let grace_ms = if is_ready && checks.is_none() {
@@ -157,8 +157,9 @@ impl Judge {
         let stage = &mut rollout.stages[self.stage];
         show_figures(stage, &traffic.total);
         stage.applied = status.applied;
-        if let Some(note) = status.note {
-            stage.note = note;
+        let notes = Vec::from_iter(instances.note.into_iter().chain(status.note));
+        if !notes.is_empty() {
+            stage.note = notes.join("; ");
         }
         stage.baking_since_ms.take_if(|_| instances.is_changing);
         let (baked_ms, bake_ms) = (bake(stage, is_ready, now_ms), stage.bake_ms);
@@ -209,7 +210,10 @@ impl Judge {
 
     /// Adds the traffic since the last step, and returns the bad outcomes of the last seconds.
     fn observe(&mut self, rollout: &Rollout, nodes: &[Node], now_ms: u64) -> Bursts {
-        let window = Window::observe(nodes, &rollout.audience());
+        let mut window = Window::observe(nodes, &rollout.audience());
+        window.old = self
+            .attribution
+            .split(&rollout.change, nodes, &mut window.changed);
         let slow_ms = rollout.policy.thresholds.latency_floor_ms;
         let latest = self.latest.slide(&window, now_ms);
         let latest = Bursts::of(self.references(rollout).tables(&latest), slow_ms);

@@ -12,6 +12,7 @@
 //!             └──── Paused ─────┘        any active state ─► Reverted, Aborted
 //! ```
 
+mod attribution;
 mod baseline;
 mod clock;
 mod command;
@@ -37,7 +38,7 @@ pub use clock::Now;
 pub use command::{Command, CommandError};
 pub use controller::Controller;
 pub use latency::Latency;
-pub use observation::{Checks, Endpoints, Instance, InstanceState, Node, Report};
+pub use observation::{Checks, Ejection, Endpoints, Instance, InstanceState, Node, Report};
 pub use policy::{LowTraffic, Policy, Selector, StageRule, StageSize, Thresholds};
 pub use record::{Action, Audience, Change, Rollout, State};
 pub use scope::{Accepted, Affected, NodeSet};

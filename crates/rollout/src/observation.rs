@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use model::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::series::Series;
 use crate::traffic::Interval;
 
 /// A node of the mesh, whether or not it responds.
@@ -60,8 +59,11 @@ pub struct Report {
     pub checks: Checks,
     /// The endpoints of each cluster.
     pub clusters: BTreeMap<String, Endpoints>,
-    /// How many endpoints its outlier detection has ejected, where there are any.
-    pub ejected: BTreeMap<Series, u32>,
+    /// The instances, on any node, that its outlier detection has ejected.
+    pub ejected: Vec<Ejection>,
+    /// The calls in `traffic` that each of its instances served, by registration; `None` before 0.4.
+    /// Here `waiting` counts all calls in flight, whatever their age.
+    pub served: Option<BTreeMap<String, Interval>>,
     /// Its instances that take Settings, including those that have just crashed.
     pub instances: Vec<Instance>,
 }
@@ -77,8 +79,39 @@ pub struct Instance {
     pub state: InstanceState,
     /// Whether it passes its probe or, without a port, runs.
     pub is_healthy: bool,
-    /// Whether it takes calls.
-    pub has_port: bool,
+    /// The id of its registration; `None` for a worker, and while it restarts.
+    pub registration: Option<String>,
+    /// Whether its stop for these settings needed SIGKILL.
+    pub was_killed: bool,
+}
+
+impl Instance {
+    /// Whether the process that gets its calls has the settings in its node's config. The previous
+    /// process is unhealthy from the start of its drain.
+    pub(crate) fn has_settings(&self) -> bool {
+        self.state == InstanceState::Current
+            || (self.state == InstanceState::Trying && self.is_healthy)
+    }
+
+    pub(crate) fn takes_calls(&self) -> bool {
+        self.is_healthy && self.registration.is_some()
+    }
+}
+
+/// An instance that outlier detection has ejected.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ejection {
+    /// As in [`Instance`].
+    pub service: String,
+    /// As in [`Instance`].
+    pub registration: String,
+}
+
+impl Ejection {
+    pub(crate) fn is_of(&self, instance: &Instance) -> bool {
+        self.service == instance.service
+            && instance.registration.as_ref() == Some(&self.registration)
+    }
 }
 
 /// How far an instance is with a version of its settings.

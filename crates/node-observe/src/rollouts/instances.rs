@@ -1,9 +1,7 @@
 //! Turns a node's report into the instances that a change of Settings is judged by.
 
-use std::collections::BTreeMap;
-
 use mesh_report::report::{InstanceSettings, Report, SettingsState};
-use rollout::{Change, Instance, InstanceState, Series};
+use rollout::{Change, Ejection, Instance, InstanceState, Series};
 
 /// The node's instances of the Services whose Settings change.
 pub(super) fn affected(report: &Report, change: &Change) -> Vec<Instance> {
@@ -13,12 +11,18 @@ pub(super) fn affected(report: &Report, change: &Change) -> Vec<Instance> {
         .collect()
 }
 
-/// The endpoints that the node's outlier detection has ejected.
-pub(super) fn ejected(report: &Report) -> BTreeMap<Series, u32> {
-    let clusters = report.availability.iter().filter(|(_, it)| it.ejected > 0);
-    clusters
-        .map(|(key, it)| (Series::of_cluster(key), it.ejected))
-        .collect()
+/// The instances that the node's outlier detection has ejected.
+pub(super) fn ejected(report: &Report) -> Vec<Ejection> {
+    let mut all = Vec::new();
+    for (cluster, ids) in report.instances.iter().flat_map(|it| &it.ejected) {
+        if let Series::Service(service) = Series::of_cluster(cluster) {
+            all.extend(ids.iter().map(|id| Ejection {
+                service: service.clone(),
+                registration: id.clone(),
+            }));
+        }
+    }
+    all
 }
 
 /// `None` if it has crashed under another version.
@@ -29,6 +33,12 @@ fn instance(it: &InstanceSettings) -> Option<Instance> {
         _ if it.offered != it.wanted => InstanceState::Behind,
         SettingsState::Current | SettingsState::Unhealthy => InstanceState::Current,
         SettingsState::Restarting => InstanceState::Trying,
+        SettingsState::AwaitsStart if !it.undelivered.is_empty() => {
+            let names = it.undelivered.join(", ");
+            InstanceState::Waiting(format!(
+                "a container cannot receive variables ({names}); use files, or promote the stage"
+            ))
+        }
         SettingsState::AwaitsStart | SettingsState::Incomplete => InstanceState::AwaitsStart,
         SettingsState::Failed => InstanceState::Failed(reason("no reason was reported")),
         SettingsState::Waiting | SettingsState::Unknown => {
@@ -44,6 +54,23 @@ fn instance(it: &InstanceSettings) -> Option<Instance> {
         id: it.id.clone(),
         state,
         is_healthy: it.is_healthy,
-        has_port: it.instance.is_some(),
+        registration: it.instance.clone(),
+        was_killed: it.was_killed && it.offered == it.wanted && it.state != SettingsState::Waiting,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undelivered_variables_are_the_reason_to_wait() {
+        let container = InstanceSettings {
+            state: SettingsState::AwaitsStart,
+            undelivered: vec!["PASSWORD".into()],
+            ..InstanceSettings::default()
+        };
+        let state = instance(&container).unwrap().state;
+        assert!(matches!(state, InstanceState::Waiting(why) if why.contains("(PASSWORD)")));
+    }
 }

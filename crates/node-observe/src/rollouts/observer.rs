@@ -22,7 +22,7 @@ use rollout::{Change, Checks, Endpoints, Interval, Node, Rollout};
 use tokio::sync::watch;
 
 use crate::rollouts::instances;
-use crate::rollouts::traffic::interval;
+use crate::rollouts::traffic::{interval, served};
 use crate::status::handle::StatusHandle;
 
 /// The most nodes with the new version, and without it, whose reports one step fetches.
@@ -106,6 +106,7 @@ impl Observer {
         let others = Vec::from_iter(live.filter(|it| !requested.contains(*it)).cloned());
         let request = ReportRequest {
             settings,
+            instances: settings,
             counters: true,
             availability: true,
             vitals: true,
@@ -279,7 +280,7 @@ impl Track {
         }
         // Traffic across a restart or the switch of versions belongs to neither side.
         let last = last.filter(|it| versions.has_change(it.config_revision) == has_applied);
-        let counted = last.and_then(|it| report.traffic_since(&it));
+        let counted = last.as_ref().and_then(|it| report.traffic_since(it));
         let history = (!self.has_reported).then(|| versions.history(&node.node.name, &report));
         let vitals = report.vitals.unwrap_or_default();
         (self.generation, self.is_clean_start) = (node.generation, vitals.is_clean_start);
@@ -301,6 +302,7 @@ impl Track {
             has_applied,
             failure: summary.failure.or_else(|| failure.map(str::to_owned)),
             clusters: clusters.collect(),
+            served: last.and_then(|it| served(&report, &it, config)),
             ejected: instances::ejected(&report),
             instances: instances::affected(&report, versions.change),
             traffic: counted.map(|it| interval(&it, config)),

@@ -1,6 +1,8 @@
 //! Turns a node's counters into the flows that a stage is judged by.
 
-use mesh_report::report::{self, Counters, LATENCY_BOUNDS_MICROS, Traffic};
+use std::collections::BTreeMap;
+
+use mesh_report::report::{self, CallTraffic, Counters, LATENCY_BOUNDS_MICROS, Report, Traffic};
 use node_config::staging::series;
 use proxy_config::ConfigSet;
 use rollout::{Counts, Flow, Interval, Latency, Series};
@@ -32,12 +34,11 @@ pub(super) fn interval(counted: &Counters, config: &ConfigSet) -> Interval {
         );
     }
     for call in &counted.calls {
-        let (caller, service) = (call.caller.to_string(), call.service.to_string());
         let counts = Counts {
             denied: call.denied,
             ..counts(&call.traffic, counted.has_outcomes)
         };
-        interval.count(&Flow::at(Series::Call { caller, service }), &counts);
+        interval.count(&call_flow(call), &counts);
     }
     for in_flight in &counted.in_flight {
         if let Some(flow) = series::flow(config, &in_flight.key) {
@@ -53,6 +54,40 @@ pub(super) fn interval(counted: &Counters, config: &ConfigSet) -> Interval {
         }
     }
     interval
+}
+
+/// What each instance has served between two reports, unless the node is older than 0.4.
+pub(super) fn served(
+    report: &Report,
+    earlier: &Report,
+    config: &ConfigSet,
+) -> Option<BTreeMap<String, Interval>> {
+    let (earlier, none) = (&earlier.instances.as_ref()?.served, Counters::default());
+    let mut all = BTreeMap::new();
+    for (id, now) in &report.instances.as_ref()?.served {
+        let mut served = interval(&now.since(earlier.get(id).unwrap_or(&none)), config);
+        for call in &now.calls {
+            // A call is among the requests from its start, and among the outcomes from its end.
+            let waiting = call
+                .traffic
+                .requests
+                .saturating_sub(call.traffic.outcomes.total());
+            served.count(
+                &call_flow(call),
+                &Counts {
+                    waiting,
+                    ..Counts::default()
+                },
+            );
+        }
+        all.insert(id.clone(), served);
+    }
+    Some(all)
+}
+
+fn call_flow(call: &CallTraffic) -> Flow {
+    let (caller, service) = (call.caller.to_string(), call.service.to_string());
+    Flow::at(Series::Call { caller, service })
 }
 
 fn old(ages: &report::Latency) -> u64 {

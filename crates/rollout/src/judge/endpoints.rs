@@ -23,6 +23,10 @@ pub(super) fn check(rollout: &Rollout, baseline: &Baseline, nodes: &[Node]) -> O
     changed.into_iter().find_map(|(cluster, now)| {
         let series =
             Some(Series::of_cluster(cluster)).filter(|it| rollout.change.scope().changes(it))?;
+        // These counts include instances without the new Settings. The others are judged one by one.
+        if matches!(&series, Series::Service(it) if rollout.change.settings.contains_key(it)) {
+            return None;
+        }
         let references = [
             (unchanged.get(cluster)).map(|it| (Reference::UnchangedNodes, *it)),
             (baseline.clusters.get(cluster)).map(|it| (Reference::Before, *it)),

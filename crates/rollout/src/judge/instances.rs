@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::NodeName;
 
 use super::finding::{Finding, Severity};
-use crate::observation::{Instance, InstanceState, Node};
+use crate::observation::{Ejection, Instance, InstanceState, Node};
 use crate::record::Rollout;
-use crate::series::Series;
 use crate::text::{Plain, Quoted};
 
 /// Exceeds the longest `start_timeout` and `min_healthy_time`, which a holder enforces unless it hangs.
@@ -29,6 +28,8 @@ pub(super) struct Status {
     pub(super) is_interrupted: bool,
     /// What speaks for the stage; empty if no Settings change.
     pub(super) evidence: String,
+    /// The instances that had to be killed.
+    pub(super) note: Option<String>,
 }
 
 /// What one leader has seen of a stage's instances.
@@ -41,8 +42,8 @@ pub(super) struct InstanceWatch {
     advanced_at_ms: u64,
     active_at_ms: Option<u64>,
     interrupted_until_ms: u64,
-    /// The ejected instances of each service when the stage was first seen.
-    ejected: BTreeMap<String, u32>,
+    /// The ejections, each with its node, that did not begin under the new settings in this stage.
+    excused: Option<BTreeSet<(NodeName, Ejection)>>,
 }
 
 /// An instance on its node.
@@ -54,13 +55,16 @@ struct Placed<'a> {
 }
 
 impl Placed<'_> {
-    fn finding(self, severity: Severity, text: &str) -> Finding {
+    fn describe(self, text: &str) -> String {
         let (id, service) = (Plain(&self.instance.id), Quoted(&self.instance.service));
-        let reason = format!("instance {id} of service {service} on {} {text}", self.node);
-        Finding::new(severity, reason)
+        format!("instance {id} of service {service} on {} {text}", self.node)
     }
 
-    fn awaited(self) -> Finding {
+    fn finding(self, severity: Severity, text: &str) -> Finding {
+        Finding::new(severity, self.describe(text))
+    }
+
+    fn awaited(self) -> String {
         let text = match &self.instance.state {
             InstanceState::Trying => "is trying the new settings".to_owned(),
             InstanceState::AwaitsStart => {
@@ -75,7 +79,7 @@ impl Placed<'_> {
                 "has not received the new settings".to_owned()
             }
         };
-        self.finding(Severity::Blocked, &text)
+        self.describe(&text)
     }
 }
 
@@ -84,7 +88,16 @@ impl InstanceWatch {
         let (canaries, tried) = (rollout.canaries(), &rollout.stages[rollout.stage].tries);
         let (mut findings, mut awaited, mut idle) = (Vec::new(), Vec::new(), Vec::new());
         let (mut status, earlier) = (Status::default(), std::mem::take(&mut self.proven));
-        for (service, all) in by_service(rollout, nodes) {
+        let services = by_service(rollout, nodes);
+        let placed = Vec::from_iter(
+            services
+                .values()
+                .flatten()
+                .copied()
+                .filter(|it| it.is_staged),
+        );
+        (status.unhealthy, status.note) = (self.check_ejections(&placed, nodes), killed(&placed));
+        for (service, all) in services {
             if is_interrupted(&all) {
                 self.interrupted_until_ms = now_ms + DISCOVERY_MS;
             }
@@ -116,12 +129,10 @@ impl InstanceWatch {
                     _ => awaited.push(it),
                 }
             }
-            let ejection = self.check_ejections(service, nodes);
-            status.unhealthy = status.unhealthy.or(ejection);
         }
         awaited.sort_by_key(|it| it.instance.state != InstanceState::Trying);
         self.note_progress(&awaited, now_ms);
-        findings.extend(awaited.first().map(|it| it.awaited()));
+        findings.extend(blocker(&awaited));
         findings.extend(idle.iter().find(|it| tried.contains(**it)).map(|it| {
             let reason = format!(
                 "the stage's instances of service {} have stopped",
@@ -159,18 +170,58 @@ impl InstanceWatch {
     }
 
     /// Outlier detection hides an instance's errors after the first few.
-    fn check_ejections(&mut self, service: &str, nodes: &[Node]) -> Option<Finding> {
-        let series = Series::Service(service.to_owned());
-        let counts = nodes
-            .iter()
-            .filter_map(|it| it.usable_report()?.ejected.get(&series));
-        let now = counts.max().copied().unwrap_or(0);
-        let before = *self.ejected.entry(service.to_owned()).or_insert(now);
-        (now > before).then(|| {
-            let reason = format!("outlier detection has ejected {now} of the instances of {series}, against {before} before the stage");
-            Finding::new(Severity::Failure, reason)
-        })
+    fn check_ejections(&mut self, staged: &[Placed<'_>], nodes: &[Node]) -> Option<Finding> {
+        let (mut excused, mut finding) = (BTreeSet::new(), None);
+        for node in nodes {
+            let Some(report) = node.usable_report() else {
+                // A missed report does not end an ejection.
+                excused.extend(
+                    self.excused
+                        .iter()
+                        .flatten()
+                        .filter(|it| it.0 == node.name)
+                        .cloned(),
+                );
+                continue;
+            };
+            for ejection in &report.ejected {
+                let key = (node.name.clone(), ejection.clone());
+                let is_new = self.excused.as_ref().is_some_and(|it| !it.contains(&key));
+                let ejected = staged.iter().find(|it| ejection.is_of(it.instance));
+                if let Some(it) = ejected.filter(|it| is_new && it.instance.has_settings()) {
+                    let text = "was ejected as an outlier with the new settings";
+                    finding = Some(it.finding(Severity::Failure, text));
+                } else {
+                    excused.insert(key);
+                }
+            }
+        }
+        self.excused = Some(excused);
+        finding
     }
+}
+
+/// Names the first instance that is held back, with its reason, and the first of the others.
+fn blocker(awaited: &[Placed<'_>]) -> Option<Finding> {
+    let is_held = |it: &Placed<'_>| matches!(it.instance.state, InstanceState::Waiting(_));
+    let named = [
+        awaited.iter().find(|it| !is_held(it)),
+        awaited.iter().find(|it| is_held(it)),
+    ];
+    let reasons = Vec::from_iter(named.into_iter().flatten().map(|it| it.awaited()));
+    (!reasons.is_empty()).then(|| Finding::new(Severity::Blocked, reasons.join("; ")))
+}
+
+fn killed(staged: &[Placed<'_>]) -> Option<String> {
+    let mut killed = staged.iter().filter(|it| it.instance.was_killed);
+    let first = killed.next()?;
+    let subject = first.describe(&match killed.count() {
+        0 => "was".to_owned(),
+        more => format!("and {more} more were"),
+    });
+    Some(format!(
+        "{subject} killed after not stopping in time (see --stop-signal and --stop-timeout)"
+    ))
 }
 
 fn by_service<'a>(rollout: &'a Rollout, nodes: &'a [Node]) -> BTreeMap<&'a str, Vec<Placed<'a>>> {
@@ -183,7 +234,11 @@ fn by_service<'a>(rollout: &'a Rollout, nodes: &'a [Node]) -> BTreeMap<&'a str, 
             if let Some(placed) = all.get_mut(instance.service.as_str()) {
                 placed.push(Placed {
                     node: &node.name,
-                    is_staged: report.has_applied,
+                    is_staged: report.has_applied
+                        && rollout
+                            .change
+                            .scope()
+                            .changes_settings(&instance.service, node),
                     instance,
                 });
             }
@@ -196,10 +251,7 @@ fn is_interrupted(all: &[Placed<'_>]) -> bool {
     let (trying, others): (Vec<&Placed<'_>>, Vec<_>) = all
         .iter()
         .partition(|it| it.instance.state == InstanceState::Trying);
-    !trying.is_empty()
-        && !others
-            .iter()
-            .any(|it| it.instance.is_healthy && it.instance.has_port)
+    !trying.is_empty() && !others.iter().any(|it| it.instance.takes_calls())
 }
 
 fn evidence(healthy: usize, idle: &[&str]) -> String {

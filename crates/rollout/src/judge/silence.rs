@@ -116,7 +116,7 @@ pub(super) fn lost(
         }
         // A load balancer may drain one node of a stage, but not of its own workloads' calls.
         let is_local = is_trial && is_changed && matches!(entry, Series::Service(_));
-        if table.node.is_some() && !is_local {
+        if row.has_old_instances || (table.node.is_some() && !is_local) {
             return None;
         }
         let expected = staged.expected(Counts::served) * decline(&row.unchanged);

@@ -101,6 +101,8 @@ pub(super) struct Row {
     pub(super) is_proof: bool,
     /// Whether some of it is meant to stop.
     pub(super) is_given_up: bool,
+    /// Whether instances without the change may be holding up its clients.
+    pub(super) has_old_instances: bool,
     /// Whether it arrives at an entry that had traffic before.
     pub(super) has_known_entry: bool,
 }
@@ -113,6 +115,7 @@ impl Row {
         self.is_watched |= other.is_watched;
         self.is_proof |= other.is_proof;
         self.is_given_up |= other.is_given_up;
+        self.has_old_instances |= other.has_old_instances;
         self.has_known_entry |= other.has_known_entry;
     }
 }
@@ -209,6 +212,11 @@ impl<'a> References<'a> {
             row.is_proof = row.is_watched && self.scope.is_proven_by(flow);
             row.is_given_up = self.scope.gives_up(flow);
             row.intended = self.scope.intended(flow, &row.staged.now);
+            if let Some(old) = flow.called_service().and_then(|it| window.old.get(it)) {
+                row.staged.now = old.excuse(&row.staged.now, self.scope.covers(flow));
+                row.is_proof &= self.scope.covers(flow);
+                row.has_old_instances = true;
+            }
             if let Some(entry) = &flow.entry {
                 entries.entry(entry).or_default().add(row);
             }

@@ -2,7 +2,8 @@
 //! placements, timings and failures.
 
 use rollout::{
-    Change, Endpoints, Flow, Instance, InstanceState, Interval, NodeSet, Policy, Series, State,
+    Change, Ejection, Endpoints, Flow, Instance, InstanceState, Interval, NodeSet, Policy, Series,
+    State,
 };
 
 use crate::mesh::{Mesh, changing};
@@ -186,19 +187,27 @@ impl World {
             caller.calls.count(&flow, &counts);
         }
         if harm == Harm::Ejected {
-            *caller.report.ejected.entry(api()).or_default() += 1;
+            caller.report.ejected.push(Ejection {
+                service: "api".into(),
+                registration: index.to_string(),
+            });
         }
         let host = &mut self.mesh.machines[process.node];
         for mut counts in served.flows.values().copied() {
             counts.waiting = 0;
             host.calls.count(&call, &counts);
         }
+        host.report
+            .served
+            .get_or_insert_default()
+            .insert(index.to_string(), served);
         host.report.instances.push(Instance {
             service: "api".into(),
             id: index.to_string(),
             state,
             is_healthy: harm != Harm::Unhealthy,
-            has_port: true,
+            registration: Some(index.to_string()),
+            was_killed: false,
         });
         !behavior.is_lost
     }

@@ -1,6 +1,8 @@
 //! Changes of Settings: the stages wait for instances, and are judged by them.
 
-use rollout::{Change, Command, Instance, InstanceState, NodeSet, Policy, Series, State};
+use rollout::{
+    Change, Command, Ejection, Flow, Instance, InstanceState, NodeSet, Policy, Series, State,
+};
 
 use crate::mesh::{Mesh, changing};
 use crate::workload::{Behavior, Route};
@@ -17,7 +19,8 @@ fn staged(counts: &[usize], routes: Vec<Route>) -> Mesh {
                 id: id.to_string(),
                 state: InstanceState::Behind,
                 is_healthy: true,
-                has_port: true,
+                registration: Some(id.to_string()),
+                was_killed: false,
             }));
     }
     let settings = [("api".to_owned(), vec![NodeSet::default()])].into();
@@ -38,6 +41,13 @@ fn instance(mesh: &mut Mesh, index: usize) -> &mut Instance {
         .iter_mut()
         .flat_map(|it| &mut it.report.instances);
     all.nth(index).unwrap()
+}
+
+fn ejection() -> Ejection {
+    Ejection {
+        service: "api".into(),
+        registration: "0".into(),
+    }
 }
 
 fn restart(mesh: &mut Mesh, index: usize, seconds: u64) {
@@ -97,7 +107,7 @@ fn only_a_healthy_instance_is_evidence() {
         "became unhealthy",
     );
     expect(
-        |it| it.machines[0].report.ejected = [(Series::Service("api".into()), 1)].into(),
+        |it| it.machines[0].report.ejected = vec![ejection()],
         State::Reverted,
         "ejected",
     );
@@ -136,4 +146,40 @@ fn the_restart_of_an_only_instance_is_excused_but_later_errors_are_not() {
         mesh.machines[0].errors = errors;
         mesh.expect(state, "");
     }
+}
+
+#[test]
+fn an_ejection_from_before_the_restart_is_excused() {
+    let mut mesh = staged(&[1], vec![]);
+    mesh.tick_for(2);
+    mesh.machines[0].report.ejected.push(ejection());
+    mesh.tick();
+    restart(&mut mesh, 0, 3);
+    mesh.expect(State::Completed, "");
+}
+
+#[test]
+fn a_node_without_counts_by_instance_is_judged_once_all_its_instances_have_changed() {
+    let mut calls = Route::breaking("api", 50.0, Behavior::failing(1.0));
+    calls.flow = Flow::at(Series::Call {
+        caller: "edge".into(),
+        service: "api".into(),
+    });
+    let mut mesh = staged(&[2], vec![calls]);
+    restart(&mut mesh, 0, 3);
+    mesh.run_to_stage(1);
+    restart(&mut mesh, 1, 1);
+    mesh.expect(State::Reverted, "calls to service `api`");
+}
+
+#[test]
+fn a_forced_kill_and_the_reason_for_a_hold_are_reported() {
+    let mut mesh = staged(&[2], vec![]);
+    let first = instance(&mut mesh, 0);
+    (first.is_healthy, first.was_killed) = (false, true);
+    instance(&mut mesh, 1).state = InstanceState::Waiting("it is the last healthy one".into());
+    restart(&mut mesh, 0, 3);
+    mesh.expect(State::Paused, "it is the last healthy one");
+    let note = &mesh.rollout().stages[0].note;
+    assert!(note.contains("instance 0 of service `api` on n1 was killed"));
 }
