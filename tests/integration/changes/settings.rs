@@ -155,3 +155,35 @@ fn bad_settings_stop_at_one_instance_of_an_agent_and_good_ones_reach_all() {
     );
     expect_starts(&instances, ["", "crash new"]);
 }
+
+#[test]
+fn a_rotation_is_not_reverted_because_the_old_password_has_stopped_working() {
+    let mesh = SecureMesh::for_services(1);
+    // Longer than a burst of errors, which no stage fails for.
+    let policy = "{kind: RolloutPolicy, bake: 1s, stages: [{count: 1, bake: 6s}]}";
+    mesh.apply(&format!("{CONFIG}\n---\n{policy}"));
+    let instances = [(); 2].map(|()| Instance::start(&mesh.nodes[0]));
+    mesh.wait_instances("api", 2);
+    expect_starts(&instances, ["old", "old"]);
+    let edge = [mesh.nodes[0].address(8080)];
+    let traffic = Traffic::start(&edge, "api.test");
+    traffic.wait_for(100);
+
+    // The old password dies once the baseline has been taken, so that cannot excuse the errors.
+    let paths = instances.each_ref().map(|it| it.starts.path().to_owned());
+    let database = std::thread::spawn(move || {
+        let is_old = |path: &Path| std::fs::read(path).unwrap().is_empty();
+        until("an instance restarts", || {
+            paths.iter().any(|it| !is_old(it))
+        });
+        std::fs::write(paths.iter().find(|it| is_old(it)).unwrap(), "errors").unwrap();
+    });
+    let secret = "{kind: Secret, name: mode, values: {mode: new}}";
+    mesh.try_apply(secret, &["--rollout"]).ok();
+    database.join().unwrap();
+    assert!(!traffic.stop().failures.is_empty());
+
+    let traffic = Traffic::start(&edge, "api.test");
+    traffic.wait_for(20);
+    assert_eq!(traffic.stop().failures, [""; 0]);
+}
