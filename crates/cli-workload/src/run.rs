@@ -11,6 +11,7 @@ mod isolation;
 mod leftovers;
 mod probe;
 mod progress;
+mod release;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod signals;
@@ -108,18 +109,8 @@ impl Run {
                 .as_ref()
                 .map(|it| ("SKEIN_SETTINGS_DIR", it.path().into())),
         );
-        let target = Target {
-            subject: Subject {
-                is_instance,
-                is_container: false,
-            },
-            directory: directory.map(|it| Rc::new(RefCell::new(it))),
-            allowed_variables: self.settings_env.clone(),
-            is_one_off: !is_instance && !self.follow_settings,
-        };
-        let mut settings = Follower::new(target, &first, None);
-        drop(first);
-        if let Some(failure) = settings.failure() {
+        let mut settings = Follower::new(self.target(directory), first, None);
+        if let Some(failure) = settings.failure().filter(|_| settings.machine.is_refused()) {
             settings.report(&mut progress.session);
             progress.session.close();
             return Err(CommandError::new(ErrorKind::Refused, failure));
@@ -128,6 +119,7 @@ impl Run {
             variables,
             namespace: isolation.as_ref().map(|it| it.namespace.clone()),
             settings: settings.variables(),
+            directory: None,
             open_files: self
                 .isolate
                 .then(isolation::raise_descriptor_limit)
@@ -146,9 +138,25 @@ impl Run {
         status.map_err(|error| CommandError::failed(format!("lost track of the command: {error}")))
     }
 
+    fn target(&self, directory: Option<Directory>) -> Target {
+        let is_instance = self.is_instance();
+        Target {
+            subject: Subject {
+                is_instance,
+                is_container: false,
+                has_probe: self.probe_command.is_some(),
+                has_check: self.check_command.is_some(),
+            },
+            directory: directory.map(|it| Rc::new(RefCell::new(it))),
+            allowed_variables: self.settings_env.clone(),
+            is_one_off: !is_instance && !self.follow_settings,
+            stop_time: self.drain_timeout.saturating_add(self.stop_timeout),
+        }
+    }
+
     /// It exists even without Settings, because a running command could not learn of it later.
     fn settings_directory(&self) -> Result<Option<Directory>, CommandError> {
-        match &self.settings_dir {
+        let mut directory = match &self.settings_dir {
             Some(path) => Directory::open(path, Readers::Command)
                 .map(Some)
                 .map_err(|error| {
@@ -156,7 +164,13 @@ impl Run {
                 }),
             None if self.no_settings => Ok(None),
             None => Ok(Directory::temporary()),
+        }?;
+        if let Some((directory, group)) = directory.as_mut().zip(self.settings_group) {
+            directory
+                .share_with(group)
+                .map_err(|error| CommandError::failed(format!("--settings-group: {error}")))?;
         }
+        Ok(directory)
     }
 
     /// The command's variables. Warns of the traffic that they misdirect.

@@ -183,6 +183,8 @@ impl ServiceHost {
         let statics = statics.run(options.target(), self.catalog.active.clone());
         self.tasks.spawn("static instances", statics);
         self.tasks.spawn("settings", self.settings.clone().run());
+        self.tasks
+            .spawn("saved settings", self.settings.clone().save());
         let retries = retry_listeners(self.catalog.clone());
         self.tasks.spawn("service listener retries", retries);
         if let Some(address) = options.services.dns_address() {

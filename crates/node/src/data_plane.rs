@@ -99,12 +99,12 @@ impl DataPlane {
             tracing::info!(%revision, listeners, "serving the last-known-good config");
         }
         let active = watch::Sender::new(Arc::new(active));
-        let (name, keys) = (options.name.clone(), data_keys.clone());
+        let keys = data_keys.clone();
         let sources = HostSources {
             proxy: Arc::clone(&proxy),
             active: active.subscribe(),
             sessions,
-            settings: LocalSettings::new(name, active.subscribe(), keys, events.clone()),
+            settings: LocalSettings::new(options, active.subscribe(), keys, events.clone()),
             certificates: CertificateKeeper::restore(
                 options,
                 service_tls.clone(),

@@ -13,7 +13,7 @@ use node_mesh::membership::liveness::MemberLiveness;
 use node_mesh::membership::rejoin;
 use node_services::forward::{ForwardService, ForwardSources};
 use node_services::registration::RegistrationService;
-use node_services::settings::RestartService;
+use node_services::settings::{RestartService, Survey};
 use node_trust::secrets::envelope;
 use store_disk::PartialFile;
 use store_raft::{DIVERGED_PREFIX, Store, StoreConfig};
@@ -113,6 +113,13 @@ async fn save_lost_writes(node: &Node, store: &Store) -> io::Result<()> {
     tokio::task::spawn_blocking(save).await?
 }
 
+fn survey(node: &Node) -> Survey {
+    Survey {
+        catalog: node.data_plane.services.catalog.clone(),
+        reporters: node.reporters.clone(),
+    }
+}
+
 fn store_config(node: &Node) -> StoreConfig {
     let options = &node.info.options;
     let mut config = StoreConfig::new(node.info.data_dir.clone());
@@ -174,8 +181,9 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
                     authority: authority.clone(),
                     config: config.clone(),
                 };
-                let services = (identity.services(&authority, config.clone(), shutdown))
-                    .with(RestartService::server(authority.clone(), config))
+                let restarts = RestartService::server(authority.clone(), config, survey(node));
+                let services = (identity.services(&authority, node.config_cache.clone(), shutdown))
+                    .with(restarts)
                     .with(oidc_sessions)
                     .with(forwarding(node, identity, shutdown))
                     .with(IssuanceServer::new(tasks::issuer(node)))

@@ -28,7 +28,7 @@ const MAX_NODE_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
 /// From here on, messages that may be lost are dropped.
 const CONGESTED_BYTES: usize = 128 * 1024;
 /// The session ends if more than this waits for a peer that has stopped reading.
-const MAX_UNSENT_BYTES: usize = MAX_NODE_MESSAGE_BYTES;
+const MAX_UNSENT_BYTES: usize = 2 * MAX_NODE_MESSAGE_BYTES;
 /// The same limit for descriptors.
 const MAX_UNSENT_DESCRIPTORS: usize = 8 * MAX_DESCRIPTORS;
 const READ_BYTES: usize = 4096;

@@ -5,16 +5,21 @@
 //! the connection removes the instance. A holder outlives upgrades of its node, so both sides
 //! ignore fields and messages that they do not know.
 
+mod history;
 mod settings;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::settings::{OnChange, SettingBytes, Settings, SettingsPhase, SettingsState};
+pub use self::history::{Evidence, History, Proof};
+pub use self::settings::{
+    OnChange, RestartOrder, SettingBytes, Settings, SettingsPhase, SettingsState,
+};
 
 /// The most descriptors that one message carries.
 pub const MAX_DESCRIPTORS: usize = 16;
@@ -112,6 +117,10 @@ pub enum NodeMessage {
     Keys(Keys),
     /// Precedes the acceptance if [`Open::takes_settings`], and is sent after each change.
     Settings(Settings),
+    /// Precedes the first [`Self::Settings`] of a connection.
+    History(History<Arc<Settings>>),
+    /// The result of `skein restart`. It is also the permit.
+    RestartOrder(RestartOrder),
     /// The permit to restart the command.
     Restart {
         /// The holder ignores the permit unless it is waiting for this version.

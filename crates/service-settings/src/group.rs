@@ -6,16 +6,19 @@ use std::time::{Duration, Instant};
 
 use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
-use service_local::protocol::Settings;
+use service_local::protocol::{History, Settings, SettingsState};
 
-use crate::member::Member;
+use crate::member::{Member, RestartRequest};
+use crate::offer::Rules;
 use crate::permit::{REPORTED_MAX, has_failed};
 
 /// How long a member is remembered after its session has ended.
 const ENDED_LIFETIME: Duration = Duration::from_secs(600);
 /// Beyond this many ended members the oldest are forgotten, and crashed ones last.
 const ENDED_MAX: usize = 64;
-/// What a restart may take to drain and stop the command, besides the times in the Settings.
+/// The values of a history must fit into one message.
+const HISTORY_BYTES_MAX: usize = 2 << 20;
+/// The least that a restart gets to drain and stop the command, besides the times in the Settings.
 const STOP_TIME: Duration = Duration::from_secs(60);
 
 /// Which running commands are offered the latest version.
@@ -44,15 +47,18 @@ pub struct Group {
     pub response: CoordinateResponse,
     /// What new commands get while a canary tries the latest.
     previous: Option<Arc<Settings>>,
-    /// These two outlast the deletion of the Settings, as they do in the holder.
-    start_timeout: Duration,
-    min_healthy_time: Duration,
+    /// The times outlast the deletion of the Settings, as they do in the holder.
+    rules: Rules,
+    /// The node saves it.
+    pub history: History<Arc<Settings>>,
+    /// The Service's `user`, to whom the history belongs.
+    pub user: Option<String>,
 }
 
 impl Group {
     pub fn set_latest(&mut self, version: &str, latest: Result<Arc<Settings>, String>) {
         if let Some(settings) = latest.as_ref().ok().filter(|it| it.version.is_some()) {
-            (self.start_timeout, self.min_healthy_time) =
+            (self.rules.start_timeout, self.rules.min_healthy_time) =
                 (settings.start_timeout, settings.min_healthy_time);
         }
         if let Some(Ok(previous)) = self.latest.replace(latest) {
@@ -72,6 +78,12 @@ impl Group {
 
     /// Makes the offers that are due. An offer of the latest version is never withdrawn.
     pub fn distribute(&mut self) {
+        // The commands may run a newer version than a config from disk has, which withdraws nothing.
+        let version = Some(&*self.version).filter(|it| !it.is_empty());
+        if self.audience != Audience::Unchanged || self.history.is_withdrawn(version) {
+            self.history.want(version);
+        }
+        self.learn();
         let is_for_all = self.audience == Audience::All;
         self.previous.take_if(|_| is_for_all);
         let Some(Ok(latest)) = &self.latest else {
@@ -101,6 +113,75 @@ impl Group {
         }
     }
 
+    /// Takes a holder's report, and returns whether it is a new failure.
+    pub fn report(&mut self, key: u64, state: SettingsState, now: Instant) -> bool {
+        let Some(member) = self.members.get_mut(&key) else {
+            return false;
+        };
+        let is_latest =
+            |it: &SettingsState| it.offered.as_deref().unwrap_or_default() == self.version;
+        let was_blamed = member.state.iter().any(|it| it.is_blamed && is_latest(it));
+        let (is_blamed, is_news) = (
+            state.is_blamed,
+            is_latest(&state) && state.is_blamed != was_blamed,
+        );
+        let has_failed = member.set_state(state, now);
+        if is_news {
+            self.history.failure = member.failure().filter(|_| is_blamed).map(str::to_owned);
+        }
+        self.learn();
+        has_failed
+    }
+
+    /// Adds the members' proofs to the history, and shares it.
+    fn learn(&mut self) {
+        for member in self.members.values() {
+            if let Some(proof) = member.state.as_ref().and_then(|it| it.proof.as_ref())
+                && let Some(settings) = member.sent.iter().find(|it| it.version == proof.version)
+            {
+                self.history.record(proof.clone(), Arc::clone(settings));
+            }
+        }
+        self.history.limit(HISTORY_BYTES_MAX, |it| {
+            it.env
+                .iter()
+                .chain(&it.files)
+                .map(|(name, value)| name.len() + value.0.len())
+                .sum()
+        });
+        for member in self.members.values().filter(|it| it.ended.is_none()) {
+            if member.offer.borrow().history != self.history {
+                member
+                    .offer
+                    .send_modify(|it| it.history = self.history.clone());
+            }
+        }
+    }
+
+    /// Makes the member with this id ask for a permit, unless it needs none.
+    pub fn request_restart(
+        &mut self,
+        id: &str,
+        request: RestartRequest,
+        now: Instant,
+    ) -> Result<(), String> {
+        let member = self
+            .members
+            .values_mut()
+            .find(|it| it.id == id && it.ended.is_none());
+        let member = member.ok_or("the instance is not running")?;
+        let restarts = member.state.as_ref().and_then(|it| it.restarts);
+        let restarts =
+            restarts.ok_or("only a `skein run` of release 0.4 or later can restart its command")?;
+        if restarts == request.restarts && member.offer.borrow().order.is_none() {
+            member.request = Some((request, now));
+            if request.is_forced || member.is_down(now) {
+                member.permit(self.response.is_stopped, now);
+            }
+        }
+        Ok(())
+    }
+
     fn note_replacements(&mut self, now: Instant) {
         let mut later = Vec::<&Member>::new();
         for member in self.members.values_mut().rev() {
@@ -114,6 +195,9 @@ impl Group {
 
     pub fn forget_ended(&mut self, now: Instant) {
         self.note_replacements(now);
+        self.members
+            .values_mut()
+            .for_each(|it| it.expire_request(now));
         let ended = self
             .members
             .iter()
@@ -143,7 +227,7 @@ impl Group {
         let instances = self
             .members
             .values()
-            .map(|it| it.to_api(self.min_healthy_time, now));
+            .map(|it| it.to_api(self.rules.min_healthy_time, now));
         let mut instances: Vec<_> = instances.collect();
         if instances.len() > REPORTED_MAX {
             // The one with the permit is among those that have restarted last or are next.
@@ -155,7 +239,10 @@ impl Group {
             );
             instances.truncate(REPORTED_MAX);
         }
-        let timeout = STOP_TIME + self.start_timeout + self.min_healthy_time;
+        let states = self.members.values().filter_map(|it| it.state.as_ref());
+        let stop_time = states.map(|it| it.stop_time).fold(STOP_TIME, Duration::max);
+        let timeout =
+            stop_time.saturating_add(self.rules.start_timeout + self.rules.min_healthy_time);
         CoordinateRequest {
             config_revision: self.config_revision,
             version: self.version.clone(),
@@ -176,12 +263,13 @@ impl Group {
             return;
         }
         self.response = response.clone();
+        self.history.is_stopped = response.is_stopped;
         let permitted = self
             .members
             .values_mut()
             .find(|it| it.id == response.permitted);
         if let Some(member) = permitted.filter(|it| it.phase() == Phase::Waiting) {
-            member.permit(now);
+            member.permit(response.is_stopped, now);
         }
         // Reported again, a failure would return after a replacement has resolved it.
         for failed in request
@@ -198,7 +286,7 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use service_local::protocol::{SettingsPhase, SettingsState};
+    use service_local::protocol::SettingsPhase;
 
     use super::*;
 
@@ -219,12 +307,12 @@ mod tests {
                 .or_insert_with(|| Member::new(&open, pid, 0, Instant::now()))
         }
 
-        fn report(&mut self, pid: u32, offered: &str, phase: SettingsPhase) {
+        fn set(&mut self, pid: u32, offered: &str, phase: SettingsPhase) {
             self.member(pid).set_state(
                 SettingsState {
-                    running: None,
                     offered: Some(offered.into()),
                     phase,
+                    ..SettingsState::default()
                 },
                 Instant::now(),
             );
@@ -243,11 +331,11 @@ mod tests {
         group.member(1);
         group.member(2);
         assert_eq!(group.offers(), "aa");
-        group.report(1, "a", SettingsPhase::Current);
-        group.report(2, "a", SettingsPhase::Current);
+        group.set(1, "a", SettingsPhase::Current);
+        group.set(2, "a", SettingsPhase::Current);
         group.change("b", Audience::Canary);
         assert_eq!(group.offers(), "ba");
-        group.report(
+        group.set(
             1,
             "b",
             SettingsPhase::Failed {
@@ -269,13 +357,13 @@ mod tests {
     fn a_crash_is_listed_until_a_replacement_has_run_its_version() {
         let mut group = Group::default();
         let reason = String::new();
-        group.report(1, "b", SettingsPhase::Current);
-        group.report(2, "b", SettingsPhase::Failed { reason });
+        group.set(1, "b", SettingsPhase::Current);
+        group.set(2, "b", SettingsPhase::Failed { reason });
         group.member(2).ended = Some(Instant::now());
         for (pid, version, seconds, is_listed) in
             [(3, "a", 20, true), (4, "b", 0, true), (4, "b", 20, false)]
         {
-            group.report(pid, version, SettingsPhase::Current);
+            group.set(pid, version, SettingsPhase::Current);
             group.note_replacements(Instant::now() + Duration::from_secs(seconds));
             assert_eq!(group.members[&2].is_listed(), is_listed);
         }
@@ -285,9 +373,9 @@ mod tests {
     fn a_restarted_node_keeps_its_canary() {
         let mut group = Group::default();
         group.change("b", Audience::Unchanged);
-        group.report(1, "a", SettingsPhase::Current);
+        group.set(1, "a", SettingsPhase::Current);
         assert_eq!(group.offers(), "a");
-        group.report(2, "b", SettingsPhase::Trying);
+        group.set(2, "b", SettingsPhase::Trying);
         group.audience = Audience::Canary;
         assert_eq!(group.offers(), "ab");
     }

@@ -3,7 +3,7 @@
 //!
 //! | module | runs in | decides |
 //! |---|---|---|
-//! | `machine` | the holder | how a command takes a version, and what it falls back to |
+//! | `offer`, `machine` | the holder | how a command takes a version, and what it falls back to |
 //! | `member`, `group` | the node | which command is offered which version |
 //! | `permit` | a server | which instance of the mesh may restart |
 
@@ -12,4 +12,5 @@
 pub mod group;
 pub mod machine;
 pub mod member;
+pub mod offer;
 pub mod permit;

@@ -1,92 +1,19 @@
-//! Decides how a command takes each version of its Settings. It does no I/O.
+//! Decides how a command takes each version of its Settings.
 
-use std::collections::BTreeMap;
-use std::rc::Rc;
+mod fallback;
+
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use serde::{Deserialize, Serialize};
-use service_local::protocol::{SettingBytes, SettingsPhase, SettingsState};
-use sha2::{Digest, Sha256};
+use service_local::protocol::{History, Proof, RestartOrder, SettingsPhase, SettingsState};
 
-/// A crash within this time counts against the version that the command took.
+use crate::offer::{Loaded, Offer, Subject, Taken};
+
+/// An exit within this time counts against the change that the command took.
 const BLAME_PERIOD: Duration = Duration::from_secs(600);
 /// How long a command without a port may take to install its signal handler.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDLER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Variables or files, by name.
-pub type Values = Rc<BTreeMap<String, SettingBytes>>;
-
-/// A version that the node has sent.
-#[derive(Debug, Clone, Default)]
-pub struct Offer {
-    pub version: Option<String>,
-    pub env: Values,
-    pub files: Values,
-    pub rules: Rules,
-}
-
-/// How a version is taken and judged.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Rules {
-    pub restarts: bool,
-    pub signal: Option<Signal>,
-    pub start_timeout: Duration,
-    pub min_healthy_time: Duration,
-}
-
-/// What sort of command it is.
-#[derive(Debug, Clone, Copy)]
-pub struct Subject {
-    /// The node reports its health. Any other command is healthy while it runs.
-    pub is_instance: bool,
-    /// Only its engine can start it.
-    pub is_container: bool,
-}
-
-/// What a command is known to have read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
-    /// The last version that it took in full.
-    version: Option<String>,
-    files_digest: [u8; 32],
-}
-
-impl Taken {
-    pub fn new(version: Option<String>, files: &Values) -> Self {
-        let mut digest = Sha256::new();
-        for part in files.iter().flat_map(|(name, it)| [name.as_bytes(), &it.0]) {
-            digest.update(part.len().to_le_bytes());
-            digest.update(part);
-        }
-        Self {
-            version,
-            files_digest: digest.finalize().into(),
-        }
-    }
-}
-
-/// The variables of a process, and the files in its directory.
-#[derive(Debug, Clone)]
-pub struct Loaded {
-    /// The version that was applied last, perhaps only in part.
-    source: Option<String>,
-    pub env: Values,
-    pub files: Values,
-    pub taken: Taken,
-}
-
-impl Loaded {
-    fn of(offer: &Offer) -> Self {
-        Self {
-            source: offer.version.clone(),
-            env: offer.env.clone(),
-            files: offer.files.clone(),
-            taken: Taken::new(offer.version.clone(), &offer.files),
-        }
-    }
-}
 
 /// What the holder must do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,19 +24,36 @@ pub enum Action {
     Restart,
 }
 
+/// The working directory of a start.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Release {
+    /// The one that its path names now.
+    #[default]
+    Current,
+    /// The one in which the command last worked before the change.
+    Previous,
+}
+
 #[derive(Debug, Clone)]
 enum Stage {
     Steady,
-    /// For a restart with this version, or else with the one that last worked.
-    Stopping(Option<Offer>),
+    Stopping(Next),
     Trial(Trial),
 }
 
-/// The time in which the command must show that what it has loaded works.
+/// The next start.
+#[derive(Debug, Clone)]
+struct Next {
+    offer: Offer,
+    release: Release,
+    /// Set after a failure.
+    not_before: Option<Instant>,
+}
+
+/// The time until the command has been healthy for `min_healthy_time`.
 #[derive(Debug, Clone, Copy)]
 struct Trial {
     since: Instant,
-    rules: Rules,
     remedy: Remedy,
 }
 
@@ -118,11 +62,44 @@ struct Trial {
 enum Remedy {
     Restart,
     Reload,
-    /// It already has the settings that last worked.
+    /// A first start may be a long recovery, and a fall-back has nothing better.
+    Report,
+    /// The trial only gathers evidence, and does not show in the state.
     None,
 }
 
+/// The time after a change or a first start, in which an exit is a failure.
 #[derive(Debug, Clone, Copy)]
+struct Probation {
+    until: Instant,
+    /// Skein has changed a running command, so it must not leave it dead.
+    is_induced: bool,
+    /// The change is `skein restart`.
+    is_ordered: bool,
+    /// The command was running with the same version before.
+    keeps_version: bool,
+    has_tried_offer: bool,
+    /// The failures in a row of the loaded version.
+    attempts: u32,
+    /// The retries so far, which determine the back-off.
+    retries: u32,
+}
+
+impl Probation {
+    fn induced(now: Instant) -> Self {
+        Self {
+            until: now + BLAME_PERIOD,
+            is_induced: true,
+            is_ordered: false,
+            keeps_version: false,
+            has_tried_offer: true,
+            attempts: 0,
+            retries: 0,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
     /// There is no session, so nothing counts for or against a version.
     Unknown,
@@ -135,44 +112,90 @@ enum Health {
 #[derive(Debug, Clone)]
 pub struct Machine {
     subject: Subject,
+    history: History<Offer>,
     offer: Offer,
     /// The offer has not been applied.
     is_pending: bool,
+    is_checked: bool,
     is_permitted: bool,
-    /// Why the offer is not tried again.
+    order: Option<RestartOrder>,
+    /// Why the offer does not work.
     failure: Option<String>,
     loaded: Loaded,
-    last_good: Loaded,
+    release: Release,
     stage: Stage,
+    probation: Option<Probation>,
     health: Health,
-    /// When the command started, until the node first finds it healthy.
+    /// When the command started, until it is first found healthy.
     starting_since: Option<Instant>,
-    changed_at: Option<Instant>,
+    proof: Option<Proof>,
+    was_killed: bool,
+    restarts: u32,
+    restart_failure: Option<String>,
 }
 
 impl Machine {
-    /// For a command that starts with `offer`, or that already runs and has `taken` other files.
-    pub fn new(subject: Subject, offer: Offer, taken: Option<Taken>, now: Instant) -> Self {
-        let mut loaded = Loaded::of(&offer);
-        let is_pending = taken.is_some();
-        loaded.taken = taken.unwrap_or(loaded.taken);
+    /// For a command that is about to start, or that already runs and has `taken` other files.
+    pub fn new(
+        subject: Subject,
+        offer: Offer,
+        mut history: History<Offer>,
+        taken: Option<Taken>,
+        now: Instant,
+    ) -> Self {
+        history.want(offer.version());
+        let (evidence, earlier) = (
+            history.evidence(offer.version()),
+            history.before(offer.version()).cloned(),
+        );
+        history.failure.take_if(|_| earlier.is_none());
+        let failure = offer.refusal.clone().or_else(|| history.failure.clone());
+        let is_untried = earlier.is_some() && evidence.is_none();
+        let is_avoided = failure.is_some() || (history.is_stopped && is_untried);
+        let mut loaded = Loaded::of(&if is_avoided {
+            earlier.unwrap_or_default()
+        } else {
+            offer.clone()
+        });
+        let is_pending = failure.is_none() && (is_avoided || taken.is_some());
+        if let Some(taken) = taken {
+            // With a version, an earlier holder has followed it, and may have signalled it.
+            loaded.is_from_start =
+                taken.version.is_none() && taken.files_digest == loaded.taken.files_digest;
+            loaded.taken = taken;
+        }
+        let is_change = is_untried && !is_avoided && loaded.is_from_start;
+        let probation = Probation {
+            is_induced: false,
+            has_tried_offer: !is_avoided,
+            ..Probation::induced(now)
+        };
         Self {
             subject,
-            is_pending,
-            is_permitted: false,
-            failure: None,
-            last_good: loaded.clone(),
-            loaded,
-            stage: Stage::Steady,
-            health: if subject.is_instance {
-                Health::Unhealthy
-            } else {
-                Health::Healthy(now)
-            },
-            starting_since: Some(now),
-            // The exit code of a one-off command is no evidence about its settings.
-            changed_at: (subject.is_instance && offer.version.is_some()).then_some(now),
+            history,
             offer,
+            is_pending,
+            is_checked: !is_avoided || !subject.has_check,
+            is_permitted: false,
+            order: None,
+            failure,
+            release: Release::Current,
+            stage: Stage::Trial(Trial {
+                since: now,
+                remedy: if is_change {
+                    Remedy::Report
+                } else {
+                    Remedy::None
+                },
+            }),
+            probation: loaded.is_from_start.then_some(probation),
+            loaded,
+            health: first_health(subject, now),
+            starting_since: Some(now),
+            proof: None,
+            was_killed: false,
+            restarts: 0,
+            restart_failure: None,
         }
     }
 
@@ -180,50 +203,106 @@ impl Machine {
         &self.loaded
     }
 
+    /// Whether the offer is refused, and no earlier version can take its place.
+    pub fn is_refused(&self) -> bool {
+        self.offer.refusal.is_some() && self.history.before(self.offer.version()).is_none()
+    }
+
+    pub fn is_on_probation(&self) -> bool {
+        self.probation.is_some()
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        matches!(self.health, Health::Healthy(_))
+    }
+
     pub fn state(&self) -> SettingsState {
-        let running = self.loaded.taken.version.clone();
-        let mut offered = self.offer.version.clone();
-        let phase = match (&self.stage, self.failure.clone()) {
-            (Stage::Stopping(Some(target)), _) => {
-                offered.clone_from(&target.version);
-                SettingsPhase::Trying
-            }
-            (_, Some(reason)) => SettingsPhase::Failed { reason },
-            _ if self.wants_restart() => SettingsPhase::WantsRestart,
-            (Stage::Steady, _) if !self.is_pending => match self.has_taken_offer() {
-                true => SettingsPhase::Current,
-                false => SettingsPhase::AwaitsStart,
-            },
-            _ => SettingsPhase::Trying,
+        let is_restarting = match &self.stage {
+            Stage::Steady => false,
+            Stage::Stopping(_) => true,
+            Stage::Trial(trial) => trial.remedy != Remedy::None,
+        };
+        let has_all =
+            self.has_offer() && self.loaded.is_complete() && self.offer.undelivered.is_empty();
+        let phase = match self.failure.clone() {
+            Some(reason) => SettingsPhase::Failed { reason },
+            _ if self.wants_restart() && !self.is_stopping() => SettingsPhase::WantsRestart,
+            _ if is_restarting || self.is_pending => SettingsPhase::Trying,
+            _ if has_all => SettingsPhase::Current,
+            _ => SettingsPhase::AwaitsStart,
         };
         SettingsState {
-            running,
-            offered,
+            running: self.loaded.taken.version.clone(),
+            offered: self.offer.version.clone(),
             phase,
+            proof: self.proof.clone(),
+            is_blamed: self.history.failure.is_some(),
+            is_down: !self.subject.is_instance && (self.is_stopping() || !self.is_healthy()),
+            is_restarting,
+            was_killed: self.was_killed,
+            restarts: (!self.subject.is_container).then_some(self.restarts),
+            restart_failure: self.restart_failure.clone(),
+            undelivered: self.offer.undelivered.clone(),
+            ..SettingsState::default()
         }
     }
 
     /// Each session repeats the latest version, which changes nothing.
-    pub fn offer(&mut self, mut offer: Offer, refusal: Option<String>) {
+    pub fn offer(&mut self, mut offer: Offer) {
         if offer.version == self.offer.version {
             return;
         }
         if offer.version.is_none() {
             offer.rules = self.offer.rules;
         }
+        self.prove();
+        self.history.want(offer.version());
+        self.failure.clone_from(&offer.refusal);
         self.offer = offer;
-        self.is_pending = refusal.is_none();
-        self.is_permitted = false;
-        self.failure = refusal;
+        self.is_pending = self.failure.is_none();
+        self.is_checked = !self.subject.has_check || !self.differs();
+        (self.is_permitted, self.was_killed) = (false, false);
+    }
+
+    /// The version that the check command must examine, if any.
+    pub fn unchecked(&self) -> Option<&Offer> {
+        (self.is_pending && !self.is_checked).then_some(&self.offer)
+    }
+
+    pub fn checked(&mut self, version: Option<&str>, result: Result<(), String>) {
+        match result {
+            _ if self.unchecked().is_none_or(|it| it.version() != version) => {}
+            Ok(()) => self.is_checked = true,
+            Err(reason) => {
+                self.history.failure = Some(reason.clone());
+                self.fail(reason);
+            }
+        }
     }
 
     pub fn permit(&mut self, version: Option<&str>) {
-        self.is_permitted |= self.wants_restart() && self.offer.version.as_deref() == version;
+        self.is_permitted |= self.wants_restart() && self.offer.version() == version;
+    }
+
+    pub fn order(&mut self, order: RestartOrder) {
+        if self.state().restarts == Some(order.restarts)
+            && self.order.replace(order).is_none()
+            && order.takes_offer
+            && self.offer.refusal.is_none()
+            && self.failure.is_some()
+        {
+            (self.failure, self.history.failure, self.is_pending) = (None, None, true);
+        }
+    }
+
+    /// The command has ignored its stop signal.
+    pub fn killed(&mut self) {
+        self.was_killed = true;
     }
 
     /// `None` while there is no session.
     pub fn set_health(&mut self, is_healthy: Option<bool>, now: Instant) {
-        if !self.subject.is_instance {
+        if !self.subject.is_instance && !self.subject.has_probe {
             return;
         }
         if let (Health::Unknown, Stage::Trial(trial)) = (self.health, &mut self.stage) {
@@ -243,50 +322,7 @@ impl Machine {
         if self.trial_end().is_some_and(|end| end <= now) {
             self.stage = Stage::Steady;
         }
-        self.is_pending = false;
-        self.failure = Some(reason);
-    }
-
-    /// The command has ended unasked, or did not start. Returns whether to restart it.
-    pub fn exited(&mut self, is_success: bool, reason: String, now: Instant) -> bool {
-        let Subject {
-            is_instance,
-            is_container,
-        } = self.subject;
-        let is_on_trial = matches!(self.stage, Stage::Trial(it) if it.remedy != Remedy::None);
-        let fails_trial = is_on_trial && (is_instance || !is_success);
-        let is_recent = self.changed_at.is_some_and(|it| now < it + BLAME_PERIOD);
-        if fails_trial || (is_recent && !is_success) {
-            self.blame(reason);
-        }
-        let restarts = fails_trial && !is_container;
-        if restarts {
-            self.stage = Stage::Stopping(None);
-        }
-        restarts
-    }
-
-    /// The command has stopped for a restart. Loads what it must start with.
-    pub fn start(&mut self, now: Instant) {
-        let is_reverted = self.is_pending && self.offer.version == self.last_good.source;
-        let (loaded, rules, remedy) = match &self.stage {
-            Stage::Stopping(Some(it)) if !is_reverted || it.version == self.offer.version => {
-                (Loaded::of(it), it.rules, Remedy::Restart)
-            }
-            _ => (self.last_good.clone(), self.offer.rules, Remedy::None),
-        };
-        self.loaded = loaded;
-        self.stage = Stage::Trial(Trial {
-            since: now,
-            rules,
-            remedy,
-        });
-        self.is_pending = self.failure.is_none();
-        self.starting_since = Some(now);
-        self.changed_at = Some(now);
-        if matches!(self.health, Health::Healthy(_)) {
-            self.set_health(Some(false), now);
-        }
+        self.fail(reason);
     }
 
     /// The next action. `handles` is whether the command has a handler for a signal.
@@ -294,14 +330,17 @@ impl Machine {
         if let Some(action) = self.judge(now) {
             return Some(action);
         }
-        if !self.is_pending || matches!(self.stage, Stage::Stopping(_)) {
+        if self.is_stopping() || self.unchecked().is_some() {
             return None;
         }
-        if self.wants_restart() {
-            return std::mem::take(&mut self.is_permitted).then(|| {
-                self.stage = Stage::Stopping(Some(self.offer.clone()));
-                Action::Restart
-            });
+        if self.order.is_some() || (self.is_permitted && self.wants_restart()) {
+            self.prove();
+            self.plan_restart(now);
+            self.was_killed = false;
+            return Some(Action::Restart);
+        }
+        if !self.is_pending || self.wants_restart() {
+            return None;
         }
         // The signal would kill a command that has not installed its handler yet.
         let patience = match self.subject.is_instance {
@@ -318,22 +357,64 @@ impl Machine {
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         let awaits_handler = self.is_pending && self.offer.rules.signal.is_some();
         let check = awaits_handler.then(|| now + HANDLER_CHECK_INTERVAL);
-        check.into_iter().chain(self.trial_end()).min()
+        let settles = self.probation.map(|it| it.until).filter(|it| *it > now);
+        [check, settles, self.trial_end()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn is_stopping(&self) -> bool {
+        matches!(self.stage, Stage::Stopping(_))
+    }
+
+    fn has_offer(&self) -> bool {
+        self.loaded.source.version == self.offer.version
+    }
+
+    fn differs(&self) -> bool {
+        self.loaded.env != self.offer.env || self.loaded.files != self.offer.files
     }
 
     fn wants_restart(&self) -> bool {
-        let next = match self.stage {
-            Stage::Stopping(None) => &self.last_good,
-            _ => &self.loaded,
-        };
         self.is_pending
+            && self.is_checked
             && self.offer.rules.restarts
             && !self.subject.is_container
-            && (next.env != self.offer.env || next.files != self.offer.files)
+            && self.differs()
     }
 
-    fn has_taken_offer(&self) -> bool {
-        self.loaded.taken.version == self.offer.version && self.loaded.env == self.offer.env
+    fn may_use_offer(&self) -> bool {
+        self.is_checked && self.offer.refusal.is_none()
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.is_pending = false;
+        self.failure.get_or_insert(reason);
+    }
+
+    /// Takes the permit or the order.
+    fn plan_restart(&mut self, now: Instant) {
+        let order = self.order.take();
+        let takes_offer = self.may_use_offer() && order.is_none_or(|it| it.takes_offer);
+        let offer = if takes_offer {
+            &self.offer
+        } else {
+            &self.loaded.source
+        }
+        .clone();
+        self.probation = Some(Probation {
+            is_ordered: order.is_some(),
+            keeps_version: offer.version == self.loaded.taken.version,
+            ..Probation::induced(now)
+        });
+        self.restarts += u32::from(order.is_some());
+        (self.is_permitted, self.restart_failure) = (false, None);
+        self.stage = Stage::Stopping(Next {
+            offer,
+            release: Release::Current,
+            not_before: None,
+        });
     }
 
     /// Applies as much of the offer as needs no restart.
@@ -347,77 +428,28 @@ impl Machine {
                 taken.version = new.taken.version;
             }
         }
-        if !is_read {
-            self.changed_at = Some(now);
-        }
         (self.loaded.source, self.loaded.files) = (new.source, new.files);
         self.is_pending = false;
-        let signal = rules.signal.filter(|_| !is_read);
-        if signal.is_some() {
-            // A command that was unhealthy before is not stopped for staying so.
-            let remedy = match (&self.stage, self.health) {
-                (Stage::Trial(it), _) if it.remedy == Remedy::Restart => Remedy::Restart,
-                (_, Health::Healthy(_)) if !self.subject.is_container => Remedy::Restart,
-                _ if self.loaded.env != self.last_good.env => Remedy::Restart,
-                _ => Remedy::Reload,
-            };
-            self.stage = Stage::Trial(Trial {
-                since: now,
-                rules,
-                remedy,
-            });
-        } else if matches!(self.stage, Stage::Steady) {
-            self.last_good = self.loaded.clone();
+        if is_read || rules.restarts {
+            return Action::Reload(None);
         }
-        Action::Reload(signal)
-    }
-
-    fn trial_end(&self) -> Option<Instant> {
-        let Stage::Trial(Trial { since, rules, .. }) = self.stage else {
-            return None;
+        // A command that was unhealthy before is not stopped for staying so.
+        let remedy = match &self.stage {
+            Stage::Trial(it) if it.remedy == Remedy::Restart => Remedy::Restart,
+            _ if rules.signal.is_none() => Remedy::None,
+            _ if self.is_healthy() && !self.subject.is_container => Remedy::Restart,
+            _ => Remedy::Reload,
         };
-        match self.health {
-            Health::Unknown => None,
-            Health::Unhealthy => Some(since + rules.start_timeout),
-            Health::Healthy(healthy) => Some(since.max(healthy) + rules.min_healthy_time),
-        }
+        self.stage = Stage::Trial(Trial { since: now, remedy });
+        (self.probation, self.loaded.is_from_start) = (Some(Probation::induced(now)), false);
+        Action::Reload(rules.signal)
     }
+}
 
-    /// Ends a trial that is due.
-    fn judge(&mut self, now: Instant) -> Option<Action> {
-        let Stage::Trial(Trial { rules, remedy, .. }) = self.stage else {
-            return None;
-        };
-        self.trial_end().filter(|end| *end <= now)?;
-        self.stage = Stage::Steady;
-        if matches!(self.health, Health::Healthy(_)) {
-            self.last_good = self.loaded.clone();
-            if self.loaded.source == self.offer.version {
-                self.failure = None;
-            }
-            return None;
-        }
-        if remedy == Remedy::None {
-            return None;
-        }
-        self.blame(format!(
-            "the instance was not healthy after {:?}",
-            rules.start_timeout
-        ));
-        if remedy == Remedy::Restart {
-            self.stage = Stage::Stopping(None);
-            return Some(Action::Restart);
-        }
-        self.loaded = self.last_good.clone();
-        Some(Action::Reload(rules.signal))
-    }
-
-    /// A newer offer is not to blame for what the command has loaded.
-    fn blame(&mut self, reason: String) {
-        if self.loaded.source == self.offer.version {
-            self.is_pending = false;
-            self.failure.get_or_insert(reason);
-        }
+fn first_health(subject: Subject, now: Instant) -> Health {
+    match subject.is_instance || subject.has_probe {
+        true => Health::Unhealthy,
+        false => Health::Healthy(now),
     }
 }
 

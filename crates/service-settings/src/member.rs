@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use control_api::service::RestartInstance;
 use control_api::service::restart_instance::{Health, Phase};
-use service_local::protocol::{Open, Settings, SettingsPhase, SettingsState};
+use service_local::protocol::{
+    History, Open, RestartOrder, Settings, SettingsPhase, SettingsState,
+};
 use tokio::sync::watch;
 
 use crate::permit::TEXT_BYTES_MAX;
@@ -14,6 +16,21 @@ use crate::permit::TEXT_BYTES_MAX;
 const FIRST_PROBE_TIME: Duration = Duration::from_secs(5);
 /// A crash is listed until its replacement has been healthy for this long, so a roll-out sees it.
 const RECOVERY_TIME: Duration = Duration::from_secs(15);
+/// How many names of undelivered variables are reported.
+pub const UNDELIVERED_MAX: usize = 8;
+/// `skein restart` repeats its request, so one that was interrupted restarts nothing later.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(10);
+
+/// A request of `skein restart` for one instance.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RestartRequest {
+    /// The count that the instance has reported. Once that has grown, the request has no effect.
+    pub restarts: u32,
+    /// It needs no permit.
+    pub is_forced: bool,
+    /// It tries the wanted version even if that has failed.
+    pub retries: bool,
+}
 
 /// What a session sends to its holder.
 #[derive(Clone, Default)]
@@ -21,6 +38,8 @@ pub struct Offer {
     pub settings: Option<Arc<Settings>>,
     /// It may restart for these settings.
     pub is_permitted: bool,
+    pub order: Option<RestartOrder>,
+    pub history: History<Arc<Settings>>,
 }
 
 /// The node's view of an instance.
@@ -51,6 +70,12 @@ pub struct Member {
     /// When its health last changed, or it was restarted.
     since: Instant,
     has_been_healthy: bool,
+    /// The last offers, and the one that it runs, for which it may yet report a proof.
+    pub(crate) sent: Vec<Arc<Settings>>,
+    /// With the time at which it was last repeated.
+    pub(crate) request: Option<(RestartRequest, Instant)>,
+    /// It has failed on its offer, even if it was stopped on purpose since.
+    has_failed: bool,
 }
 
 impl Member {
@@ -85,6 +110,9 @@ impl Member {
             is_outdated: false,
             since: now,
             has_been_healthy: false,
+            sent: Vec::new(),
+            request: None,
+            has_failed: false,
         }
     }
 
@@ -106,22 +134,67 @@ impl Member {
             .any(|it| it.version == settings.version);
         if !is_known {
             self.was_restarted = false;
-            self.offer.send_replace(Offer {
-                settings: Some(Arc::clone(settings)),
-                is_permitted: false,
+            let last = self.sent.pop();
+            self.sent
+                .retain(|it| self.state.iter().any(|state| state.running == it.version));
+            self.sent.truncate(1);
+            self.sent
+                .extend(last.into_iter().chain([Arc::clone(settings)]));
+            self.offer.send_modify(|it| {
+                (it.settings, it.is_permitted) = (Some(Arc::clone(settings)), false)
             });
         }
     }
 
-    pub fn permit(&mut self, now: Instant) {
-        self.was_restarted = !self.is_down(now);
-        self.offer.send_modify(|it| it.is_permitted = true);
+    /// `is_stopped` is whether its offer has failed somewhere.
+    pub(crate) fn permit(&mut self, is_stopped: bool, now: Instant) {
+        let order = self.request.take().map(|(request, _)| RestartOrder {
+            restarts: request.restarts,
+            takes_offer: request.retries || !(is_stopped || self.failure().is_some()),
+        });
+        self.was_restarted = !self.is_down(now) && order.is_none_or(|it| it.takes_offer);
+        self.since = now;
+        self.offer
+            .send_modify(|it| (it.is_permitted, it.order) = (order.is_none(), order));
+    }
+
+    pub(crate) fn expire_request(&mut self, now: Instant) {
+        self.request
+            .take_if(|(_, time)| *time + REQUEST_LIFETIME <= now);
+    }
+
+    /// Its session has ended.
+    pub fn end(&mut self, now: Instant) {
+        (self.ended, self.sent, self.request) = (Some(now), Vec::new(), None);
+        self.set_condition(Condition::default(), now);
+        self.offer.send_replace(Offer::default());
     }
 
     /// Takes the holder's report, and returns whether it is a new failure.
-    pub fn set_state(&mut self, mut state: SettingsState, now: Instant) -> bool {
-        for version in state.running.iter_mut().chain(&mut state.offered) {
-            *version = plain(version);
+    pub(crate) fn set_state(&mut self, mut state: SettingsState, now: Instant) -> bool {
+        state.undelivered.truncate(UNDELIVERED_MAX);
+        let texts = [
+            &mut state.running,
+            &mut state.offered,
+            &mut state.restart_failure,
+        ];
+        for text in texts.into_iter().flatten().chain(&mut state.undelivered) {
+            *text = plain(text);
+        }
+        self.offer.send_if_modified(|it| {
+            it.order
+                .take_if(|it| Some(it.restarts) != state.restarts)
+                .is_some()
+        });
+        if self.listen.is_empty() {
+            let is_healthy = !state.is_down;
+            self.set_condition(
+                Condition {
+                    is_healthy,
+                    ..self.condition.clone()
+                },
+                now,
+            );
         }
         if state.phase != SettingsPhase::WantsRestart {
             self.offer
@@ -131,6 +204,11 @@ impl Member {
         let is_new = before.is_none_or(|it| {
             std::mem::discriminant(&it.phase) != std::mem::discriminant(&state.phase)
         });
+        self.has_failed = match state.phase {
+            SettingsPhase::Failed { .. } => true,
+            SettingsPhase::AwaitsStart => self.has_failed && before.is_some(),
+            _ => false,
+        };
         self.state = Some(state);
         // The probe notices a restart later, and a command without a port has none.
         if is_new && (self.is_trying() || self.failure().is_some()) {
@@ -164,12 +242,22 @@ impl Member {
                 .any(|it| it.phase == SettingsPhase::Trying)
     }
 
+    pub fn is_restarting(&self) -> bool {
+        let offer = self.offer.borrow();
+        offer.is_permitted || offer.order.is_some() || self.state.iter().any(|it| it.is_restarting)
+    }
+
     /// Whether it runs and is not being stopped for good, or has crashed on the current version.
     pub fn is_listed(&self) -> bool {
         match self.ended {
             Some(_) => self.failure().is_some() && !self.is_outdated,
             None if self.state.is_none() => false,
-            None => !self.is_draining || self.is_trying() || self.failure().is_some(),
+            None => {
+                !self.is_draining
+                    || self.is_restarting()
+                    || self.is_trying()
+                    || self.failure().is_some()
+            }
         }
     }
 
@@ -193,6 +281,8 @@ impl Member {
         {
             _ if self.ended.is_some() && self.failure().is_some() => Phase::Exited,
             _ if self.ended.is_some() => Phase::Stopped,
+            _ if self.offer.borrow().order.is_some() => Phase::Busy,
+            Some(_) if self.request.is_some() && !self.is_restarting() => Phase::Waiting,
             Some(SettingsPhase::Current) => Phase::Current,
             Some(SettingsPhase::WantsRestart) if !self.is_trying() && !self.is_draining => {
                 Phase::Waiting
@@ -213,6 +303,14 @@ impl Member {
         } else {
             Health::Unknown
         };
+        // If it was stopped for a deployment, its successor will inherit the failure.
+        let awaits_successor =
+            self.has_failed && self.ended.is_some_and(|it| now < it + RECOVERY_TIME);
+        let phase = if awaits_successor {
+            Phase::Exited
+        } else {
+            self.phase()
+        };
         RestartInstance {
             id: self.id.clone(),
             listen: self.listen.clone(),
@@ -221,13 +319,16 @@ impl Member {
                 .as_ref()
                 .and_then(|it| it.offered.clone())
                 .unwrap_or_default(),
-            phase: self.phase().into(),
+            phase: phase.into(),
             health: health.into(),
-            was_restarted: self.was_restarted && !self.is_outdated,
+            was_restarted: match phase {
+                Phase::Waiting => self.request.is_some(),
+                _ => self.was_restarted && !self.is_outdated,
+            },
         }
     }
 
-    fn is_down(&self, now: Instant) -> bool {
+    pub(crate) fn is_down(&self, now: Instant) -> bool {
         !self.condition.is_healthy
             && (self.has_been_healthy || now - self.since >= FIRST_PROBE_TIME)
     }

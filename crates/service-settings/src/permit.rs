@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const REPORTED_MAX: usize = 2048;
 /// The longest id, address or version in a request.
 pub const TEXT_BYTES_MAX: usize = 200;
+/// How the reason for a hold begins.
+pub const HELD: &str = "the last healthy instance is not restarted";
 /// The failed versions that are remembered, for nodes that run an earlier config.
 const FAILURES_MAX: usize = 4;
 
@@ -29,7 +31,7 @@ struct Attempt {
     node: String,
     instance: String,
     listen: String,
-    /// The instances with the same `listen` that had the version already, and so do not replace it.
+    /// The instances with the same `listen` that ran beside it, and so do not succeed it.
     siblings: Vec<String>,
     version: String,
     /// The config revision of its node.
@@ -49,6 +51,18 @@ pub struct Call<'a> {
     pub node: &'a str,
     pub request: &'a CoordinateRequest,
     pub now_ms: u64,
+    /// The Service's instances on all nodes. It may be empty if enough of them are healthy.
+    pub survey: &'a [Surveyed],
+}
+
+/// An instance, as its node reports it now.
+#[derive(Debug, Clone)]
+pub struct Surveyed {
+    pub node: String,
+    pub id: String,
+    /// A worker takes no calls in the place of an instance with a port, nor the other way round.
+    pub has_port: bool,
+    pub is_healthy: bool,
 }
 
 impl Permit {
@@ -72,6 +86,9 @@ impl Permit {
         let mut permitted = None;
         if !is_delayed {
             for attempt in self.restart.iter_mut().chain(&mut self.failures) {
+                if let Some(found) = attempt.find(call) {
+                    attempt.instance.clone_from(&found.id);
+                }
                 if attempt.version != request.version && attempt.revision < request.config_revision
                 {
                     attempt.superseded_at.get_or_insert(request.config_revision);
@@ -82,9 +99,13 @@ impl Permit {
             permitted = self.grant(call);
         }
         let failure = self.failure(&request.version, request.config_revision);
+        let held = call
+            .instances()
+            .filter(|it| it.phase() == Phase::Waiting)
+            .find_map(|it| call.hold(it));
         let waiting = match (failure, &self.restart) {
             (Some(failed), _) => format!(
-                "{} {}; roll back or fix the Settings, or start that instance again",
+                "{} {}; roll back or fix the Settings, or try them again with `skein restart --retry`",
                 failed.subject(),
                 if failed.has_failed {
                     "failed on this version"
@@ -93,7 +114,8 @@ impl Permit {
                 }
             ),
             (None, Some(restart)) => format!("{} is restarting", restart.subject()),
-            (None, None) => String::new(),
+            (None, None) => held.map_or_else(String::new, |it| format!(
+ "{HELD} while the one on {} ({}) is unhealthy; fix or stop that one, or use `skein restart --force`", it.node, it.id)),
         };
         CoordinateResponse {
             permitted: permitted.unwrap_or_default(),
@@ -110,6 +132,7 @@ impl Permit {
         let Some(instance) = restart.find(call) else {
             return;
         };
+        let was_down = restart.was_down;
         if has_failed(instance) && instance.version == restart.version && !restart.has_failed {
             // It needs time to return to the previous version.
             (restart.has_failed, restart.deadline_ms) = (true, call.deadline_ms());
@@ -119,6 +142,8 @@ impl Permit {
         let is_over = match instance.phase() {
             Phase::Busy => false,
             Phase::Exited | Phase::Stopped => true,
+            // It has no service to restore, and a hold protects the last healthy instance.
+            Phase::Failed if was_down => true,
             _ => instance.health() == Health::Up,
         };
         self.restart.take_if(|_| is_over);
@@ -146,10 +171,12 @@ impl Permit {
         let failure = self.failure(&request.version, request.config_revision);
         let is_down = |it: &RestartInstance| it.health() == Health::Down;
         let is_eligible = |it: &&RestartInstance| {
-            let is_own = |attempt: &Attempt| attempt.node == call.node && attempt.instance == it.id;
+            let is_own = |attempt: &Attempt| attempt.find(call).is_some_and(|own| own.id == it.id);
             it.phase() == Phase::Waiting
                 && it.version == request.version
-                && self.restart.iter().chain(failure).all(is_own)
+                && self.restart.iter().all(is_own)
+                && (it.was_restarted || failure.is_none_or(is_own))
+                && call.hold(it).is_none()
                 && (!request.yields || is_down(it) || self.restart.is_some())
         };
         let chosen = call
@@ -187,7 +214,7 @@ impl Attempt {
     fn new(call: &Call<'_>, instance: &RestartInstance) -> Self {
         let siblings = call
             .instances()
-            .filter(|it| it.listen == instance.listen && runs(it, &instance.version));
+            .filter(|it| it.listen == instance.listen && it.id != instance.id && !has_ended(it));
         Self {
             node: call.node.to_owned(),
             instance: instance.id.clone(),
@@ -203,20 +230,23 @@ impl Attempt {
         }
     }
 
+    /// The instance, or else its successor after a deployment, a crash or a reboot.
     fn find<'a>(&self, call: &Call<'a>) -> Option<&'a RestartInstance> {
-        call.instances()
-            .find(|it| call.node == self.node && it.id == self.instance)
+        let succeeds = |it: &RestartInstance| {
+            it.listen == self.listen && !self.siblings.contains(&it.id) && !has_ended(it)
+        };
+        let found = call
+            .instances()
+            .filter(|it| call.node == self.node && (it.id == self.instance || succeeds(it)));
+        found.min_by_key(|it| (has_ended(it), it.id != self.instance))
     }
 
     /// Whether the instance was stopped deliberately, or it or its replacement is up on the version.
     fn is_resolved(&self, call: &Call<'_>) -> bool {
-        let is_up = |it: &RestartInstance| runs(it, &self.version) && it.health() == Health::Up;
-        let replaces =
-            |it: &RestartInstance| it.listen == self.listen && !self.siblings.contains(&it.id);
-        match self.find(call).filter(|it| it.phase() != Phase::Exited) {
-            Some(own) => own.phase() == Phase::Stopped || is_up(own),
-            None => call.node == self.node && call.instances().any(|it| replaces(it) && is_up(it)),
-        }
+        self.find(call).is_some_and(|it| match it.phase() {
+            Phase::Current => it.version == self.version && it.health() == Health::Up,
+            phase => phase == Phase::Stopped,
+        })
     }
 
     fn subject(&self) -> String {
@@ -227,6 +257,16 @@ impl Attempt {
 impl<'a> Call<'a> {
     fn instances(&self) -> std::slice::Iter<'a, RestartInstance> {
         self.request.instances.iter()
+    }
+
+    /// An unhealthy instance, if `instance` is the last healthy one of its sort.
+    fn hold(&self, instance: &RestartInstance) -> Option<&'a Surveyed> {
+        let mut others = self.survey.iter().filter(|it| {
+            it.has_port != instance.listen.is_empty()
+                && (it.node != self.node || it.id != instance.id)
+        });
+        let is_last = instance.health() != Health::Down && !others.clone().any(|it| it.is_healthy);
+        others.next().filter(|_| is_last)
     }
 
     fn order(&self) -> [u64; 2] {
@@ -242,8 +282,8 @@ pub fn has_failed(instance: &RestartInstance) -> bool {
     matches!(instance.phase(), Phase::Failed | Phase::Exited)
 }
 
-fn runs(instance: &RestartInstance, version: &str) -> bool {
-    instance.phase() == Phase::Current && instance.version == version
+fn has_ended(instance: &RestartInstance) -> bool {
+    matches!(instance.phase(), Phase::Exited | Phase::Stopped)
 }
 
 #[cfg(test)]

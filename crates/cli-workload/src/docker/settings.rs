@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::fs;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use service_local::protocol::Open;
@@ -13,7 +14,7 @@ use super::process::Process;
 use super::volumes::Volumes;
 use crate::run::session::{Event, Session};
 use crate::run::settings::directory::Directory;
-use crate::run::settings::{Follower, Subject, Taken, Target};
+use crate::run::settings::{First, Follower, Subject, Taken, Target};
 
 /// Delivers the Settings to a container that has mounted their directory.
 pub(super) struct Delivery<'a> {
@@ -24,6 +25,7 @@ pub(super) struct Delivery<'a> {
     record_path: PathBuf,
     /// What it has read, unless it waits for its files.
     taken: Option<Taken>,
+    first: First,
     /// Set from the node's first Settings on.
     follower: Option<Follower>,
     /// The engine is stopping it.
@@ -63,28 +65,35 @@ impl<'a> Delivery<'a> {
             directory,
             record_path,
             taken,
+            first: First::default(),
             follower: None,
             is_stopping: false,
         }))
     }
 
     pub(super) fn observe(&mut self, event: &Event) {
-        if matches!(event, Event::Settings(it) if !it.env.is_empty()) {
-            tracing::warn!("a container gets only the files of its Settings, not `env`");
+        if self.follower.is_none() {
+            self.first.observe(event);
         }
         match (&mut self.follower, event) {
             (Some(follower), _) => follower.observe(event),
-            (None, Event::Settings(settings)) => {
+            (None, Event::Settings(_)) => {
                 let target = Target {
                     subject: Subject {
                         is_instance: self.is_instance,
                         is_container: true,
+                        ..Subject::default()
                     },
                     directory: Some(self.directory.clone()),
                     allowed_variables: None,
                     is_one_off: false,
+                    stop_time: Duration::ZERO,
                 };
-                self.follower = Some(Follower::new(target, settings, self.taken.take()));
+                self.follower = Some(Follower::new(
+                    target,
+                    std::mem::take(&mut self.first),
+                    self.taken.take(),
+                ));
             }
             (None, _) => {}
         }
@@ -117,7 +126,7 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// The exit code is unknown, so only an exit just after a signal counts against a version.
+    /// If the exit is blamed on a version, the engine's next start finds the files of an earlier one.
     pub(super) fn exited(self, session: &mut Session) {
         let Some(mut follower) = self.follower else {
             return;
@@ -125,7 +134,11 @@ impl<'a> Delivery<'a> {
         if self.is_stopping {
             follower.withdraw_failure(session);
         } else {
-            follower.exited(true, "the container exited".to_owned());
+            if follower.exited(true, "the container exited".to_owned())
+                && let Err(error) = follower.prepare_start()
+            {
+                tracing::warn!("{error}");
+            }
             report(&mut follower, session);
         }
     }

@@ -5,6 +5,7 @@
 //! is given the terminal when it tries to read or configure it.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
@@ -14,7 +15,7 @@ use std::rc::Rc;
 
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgrp, getsid};
-use rustix::process::{WaitOptions, wait};
+use rustix::process::{WaitOptions, wait, waitpid};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::oneshot;
@@ -30,29 +31,38 @@ pub(crate) struct Child {
     /// It was sent a signal that usually ends a process.
     is_stopping: bool,
     state_changes: unix::Signal,
-    pub(super) other: OtherChild,
+    pub(super) other: OtherChildren,
 }
 
-/// Passes on the exit status of one other child, because [`Child::wait`] reaps them all.
+/// Passes on the exit statuses of other children, because [`Child::wait`] reaps them all.
 #[derive(Clone, Default)]
-pub(super) struct OtherChild(Rc<RefCell<Option<Awaited>>>);
+pub(super) struct OtherChildren(Rc<RefCell<BTreeMap<Pid, oneshot::Sender<ExitStatus>>>>);
 
-struct Awaited {
-    pid: Pid,
-    status: oneshot::Sender<ExitStatus>,
-}
-
-impl OtherChild {
-    pub(super) fn exit_of(&self, pid: Pid) -> oneshot::Receiver<ExitStatus> {
-        let (status, receiver) = oneshot::channel();
-        self.0.replace(Some(Awaited { pid, status }));
-        receiver
+impl OtherChildren {
+    /// It reaps the child itself while the command is not running.
+    pub(super) async fn exit_of(&self, pid: Pid) -> io::Result<ExitStatus> {
+        let (status, mut receiver) = oneshot::channel();
+        self.0.borrow_mut().retain(|_, it| !it.is_closed());
+        self.0.borrow_mut().insert(pid, status);
+        let mut changes = unix::signal(SignalKind::child())?;
+        loop {
+            let own = rustix::process::Pid::from_raw(pid.as_raw());
+            if let Ok(Some((_, status))) = waitpid(own, WaitOptions::NOHANG) {
+                return Ok(ExitStatus::from_raw(status.as_raw()));
+            }
+            tokio::select! {
+                biased;
+                status = &mut receiver => return status.map_err(io::Error::other),
+                _ = changes.recv() => {}
+            }
+        }
     }
 
     fn on_change(&self, pid: Pid, status: ExitStatus) {
-        let has_exited = |it: &mut Awaited| it.pid == pid && status.stopped_signal().is_none();
-        if let Some(awaited) = self.0.borrow_mut().take_if(has_exited) {
-            let _ = awaited.status.send(status);
+        if status.stopped_signal().is_none()
+            && let Some(awaited) = self.0.borrow_mut().remove(&pid)
+        {
+            let _ = awaited.send(status);
         }
     }
 }
@@ -73,17 +83,19 @@ impl Child {
             has_own_group,
             is_stopping: false,
             state_changes,
-            other: OtherChild::default(),
+            other: OtherChildren::default(),
         })
     }
 
-    /// Passes a signal on. An error means that the command has exited or changed its user, and is
-    /// ignored.
-    pub(super) fn forward(&mut self, received: Received) {
+    /// Passes a signal on, and SIGTERM as `stop_signal`. An error means that the command has exited
+    /// or changed its user, and is ignored.
+    pub(super) fn forward(&mut self, received: Received, stop_signal: Signal) {
         use Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
         let signal = received.signal;
         self.is_stopping |= matches!(signal, SIGHUP | SIGINT | SIGQUIT | SIGTERM);
-        if !self.has_own_group {
+        if signal == SIGTERM {
+            let _ = kill(self.pid, stop_signal);
+        } else if !self.has_own_group {
             // On a hang-up, the terminal signals only the session leader.
             let is_leader = getsid(None) == Ok(Pid::this());
             if !received.is_from_terminal || (signal == SIGHUP && is_leader) {
@@ -107,7 +119,7 @@ impl Child {
         loop {
             tokio::select! {
                 status = self.wait() => return status,
-                received = signals.next() => self.forward(received?),
+                received = signals.next() => self.forward(received?, Signal::SIGTERM),
             }
         }
     }

@@ -45,6 +45,8 @@ pub(crate) struct Launcher {
     pub(crate) settings: Values,
     /// The command's soft limit on open files, if this process has raised its own.
     pub(crate) open_files: Option<u64>,
+    /// The working directory, unless it is that of this process.
+    pub(crate) directory: Option<PathBuf>,
 }
 
 impl Launcher {
@@ -63,6 +65,9 @@ impl Launcher {
                 format!("{SETTING_PREFIX}{name}"),
                 OsStr::from_bytes(&value.0),
             );
+        }
+        if let Some(directory) = &self.directory {
+            child.current_dir(directory).env("PWD", directory);
         }
         if let Some(limit) = self.open_files {
             child.env(OPEN_FILES_VARIABLE, limit.to_string());

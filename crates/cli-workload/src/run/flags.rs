@@ -9,17 +9,21 @@ use clap::Parser;
 use cli_base::client::options::{duration, label};
 use cli_base::error::CommandError;
 use cli_base::output::Format;
+use nix::sys::signal::Signal;
+use nix::unistd::Gid;
 use proxy_config::compiled::is_dns_label;
 use service_local::protocol::{Instance, Listen, Open, Port, Workload};
 use service_netns::HostPort;
 
 use super::session::Node;
 use super::settings::variables;
+use super::user;
 use super::user::Account;
 
 /// Run a command as a service: with its identity, and as one of its instances
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("listen").args(["ports", "unix", "address"]).multiple(true))]
+#[command(group = clap::ArgGroup::new("followed").args(["ports", "unix", "address", "follow_settings"]).multiple(true))]
 #[command(after_help = "\
 Examples:
   skein run api --isolate --port 8000 -- ./api-server    # an instance
@@ -66,7 +70,7 @@ pub struct Run {
     #[arg(long, value_parser = instance_name, requires = "listen")]
     name: Option<String>,
     /// Shell command that exits with 0 while the instance is healthy; replaces the default probe
-    #[arg(long, value_name = "COMMAND", requires = "listen")]
+    #[arg(long, value_name = "COMMAND", requires = "followed")]
     pub(super) probe_command: Option<OsString>,
     /// Time between two runs of --probe-command
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
@@ -90,7 +94,13 @@ pub struct Run {
     /// How long to wait for requests in flight before signalling the command
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(super) drain_timeout: Duration,
-    /// How long the command may take to stop for new Settings before it is killed
+    /// Signal that stops the command, for a restart and in place of SIGTERM
+    #[arg(long, value_name = "SIGNAL", default_value = "TERM", value_parser = stop_signal)]
+    pub(super) stop_signal: Signal,
+    /// Working directory of the command; its links are resolved at each start [default: $PWD]
+    #[arg(long, value_name = "PATH")]
+    pub(super) working_dir: Option<PathBuf>,
+    /// How long the command may take to stop for a restart before it is killed
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(super) stop_timeout: Duration,
     /// Variables that Settings may set, such as 'APP_*,LOG_LEVEL' [default: all but those known to
@@ -100,6 +110,17 @@ pub struct Run {
     /// Directory for the files of Settings [default: a private one, in $SKEIN_SETTINGS_DIR]
     #[arg(long, value_name = "PATH")]
     pub(super) settings_dir: Option<PathBuf>,
+    /// Group that may also read the files of Settings, such as that of nginx's workers
+    #[arg(long, value_name = "GROUP", value_parser = user::group, conflicts_with = "no_settings")]
+    pub(super) settings_group: Option<Gid>,
+    /// Shell command that must exit with 0 for new Settings before the running command gets them
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        requires = "followed",
+        conflicts_with = "no_settings"
+    )]
+    pub(super) check_command: Option<OsString>,
     /// Restart or signal the command for new Settings although it has no port, as for a worker
     #[arg(long, conflicts_with = "no_settings")]
     pub(super) follow_settings: bool,
@@ -228,6 +249,14 @@ fn address(text: &str) -> Result<SocketAddr, &'static str> {
     let is_specific = |it: &SocketAddr| it.port() != 0 && !it.ip().is_unspecified();
     let address = text.parse().ok().filter(is_specific);
     address.ok_or("expected a specific IP address and port, such as 172.17.0.2:8000")
+}
+
+fn stop_signal(text: &str) -> Result<Signal, &'static str> {
+    use Signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH};
+    match format!("SIG{}", text.to_ascii_uppercase().trim_start_matches("SIG")).parse() {
+        Ok(it @ (SIGTERM | SIGINT | SIGQUIT | SIGHUP | SIGUSR1 | SIGUSR2 | SIGWINCH)) => Ok(it),
+        _ => Err("expected TERM, INT, QUIT, HUP, USR1, USR2 or WINCH"),
+    }
 }
 
 fn instance_name(text: &str) -> Result<String, &'static str> {

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use cli_base::error::CommandError;
 use cli_base::output::Output;
-use service_local::protocol::Settings;
 use tokio::time::timeout;
 
 use super::session::{Accepted, Event, Session};
+use super::settings::First;
 
 /// A shorter wait for the node is not worth a message.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ impl Progress {
     pub(super) async fn start(
         &mut self,
         limit: Duration,
-    ) -> Result<(Accepted, Settings), CommandError> {
+    ) -> Result<(Accepted, First), CommandError> {
         let timed_out = |reason: &str| {
             CommandError::failed(format!(
                 "timed out waiting for {reason}; see `skein doctor`, or raise --start-timeout"
@@ -55,12 +55,12 @@ impl Progress {
         let started = Instant::now();
         let mut cause = timed_out("the node");
         let attempts = async {
-            let mut settings = Settings::default();
+            let mut first = First::default();
             loop {
                 match self.session.next().await {
                     Event::Accepted(accepted) => {
                         self.proxy = accepted.proxy;
-                        return Ok((accepted, settings));
+                        return Ok((accepted, first));
                     }
                     Event::Failed(error) if error.is_transient() => {
                         if started.elapsed() > QUIET_WAIT {
@@ -70,11 +70,10 @@ impl Progress {
                     }
                     Event::Failed(error) => return Err(error.into()),
                     event => {
-                        match &event {
-                            Event::Waiting(reason) => cause = timed_out(reason),
-                            Event::Settings(latest) => settings.clone_from(latest),
-                            _ => {}
+                        if let Event::Waiting(reason) = &event {
+                            cause = timed_out(reason);
                         }
+                        first.observe(&event);
                         self.report(event);
                     }
                 }
@@ -158,7 +157,11 @@ impl Progress {
                     self.warn(warning);
                 }
             }
-            Event::Drained | Event::Restart(_) | Event::Health(_) => {}
+            Event::Drained
+            | Event::History(_)
+            | Event::RestartOrder(_)
+            | Event::Restart(_)
+            | Event::Health(_) => {}
         }
     }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use cli_base::error::{CommandError, ErrorKind};
 use nix::unistd::{User, geteuid};
 use service_local::protocol::{
-    Keys, NodeMessage, Open, Refusal, RefusalKind, RunMessage, Settings, SettingsState,
+    History, Keys, NodeMessage, Open, Refusal, RefusalKind, RestartOrder, RunMessage, Settings,
+    SettingsState,
 };
 use service_local::{Channel, ProcessTree, SocketAddress};
 use service_netns::Attachment;
@@ -61,7 +62,9 @@ pub(crate) enum Event {
     Registered,
     Drained,
     Warning(String),
+    History(History<Arc<Settings>>),
     Settings(Settings),
+    RestartOrder(RestartOrder),
     /// The permit to restart with this version.
     Restart(Option<String>),
     /// Whether the node finds the instance healthy.
@@ -311,6 +314,8 @@ impl Session {
                 self.has_settings = true;
                 Event::Settings(settings)
             }
+            NodeMessage::History(history) => Event::History(history),
+            NodeMessage::RestartOrder(order) => Event::RestartOrder(order),
             NodeMessage::Restart { version } => Event::Restart(version),
             NodeMessage::InstanceHealth { is_healthy } => Event::Health(is_healthy),
             NodeMessage::Refused(refusal) => return Err(SessionError::Refused(refusal)),

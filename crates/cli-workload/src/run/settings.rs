@@ -5,15 +5,18 @@ pub(super) mod variables;
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use service_local::protocol::{OnChange, Settings, SettingsPhase, SettingsState};
-use service_settings::machine::{Action, Machine, Offer, Rules};
+use service_local::protocol::{History, OnChange, Settings, SettingsPhase, SettingsState};
+use service_settings::machine::{Action, Machine, Release};
+use service_settings::member::UNDELIVERED_MAX;
+use service_settings::offer::{Offer, Rules};
 
 use self::directory::Directory;
 use super::session::{Event, Session};
-pub(crate) use service_settings::machine::{Subject, Taken, Values};
+pub(crate) use service_settings::offer::{Subject, Taken, Values};
 
 /// Longer durations are cut to this, so that no deadline overflows.
 const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -38,31 +41,61 @@ pub(crate) struct Target {
     /// It may be a migration or a shell, so it is never restarted or signalled. It reports no state,
     /// so it gets no permit, and no change waits for it or fails over it.
     pub(crate) is_one_off: bool,
+    /// How long the drain and the stop may take together.
+    pub(crate) stop_time: Duration,
+}
+
+/// What the node sends before it accepts a session.
+#[derive(Default)]
+pub(crate) struct First {
+    settings: Settings,
+    history: History<Arc<Settings>>,
+}
+
+impl First {
+    pub(crate) fn observe(&mut self, event: &Event) {
+        match event {
+            Event::Settings(it) => self.settings.clone_from(it),
+            Event::History(it) => self.history.clone_from(it),
+            _ => {}
+        }
+    }
 }
 
 /// Follows the Settings of one command or container.
 pub(crate) struct Follower {
     target: Target,
-    machine: Machine,
+    pub(super) machine: Machine,
     reported: SettingsState,
 }
 
 impl Follower {
-    /// Writes the first version. `taken` is what a command that already runs has read. If the
-    /// version is refused, the follower has none, and has a [`Self::failure`].
-    pub(crate) fn new(target: Target, settings: &Settings, taken: Option<Taken>) -> Self {
-        let (offer, now) = (target.offer(settings), Instant::now());
-        let machine = match target
-            .check(settings)
-            .and_then(|()| target.write(&offer.files))
+    /// Writes the first version. `taken` is what a command that already runs has read.
+    pub(crate) fn new(target: Target, first: First, taken: Option<Taken>) -> Self {
+        let First { settings, history } = first;
+        let history =
+            history.filter_map(|it| Some(target.offer(it)).filter(|it| it.refusal.is_none()));
+        let (mut offer, now) = (target.offer(&settings), Instant::now());
+        let mut machine = Machine::new(
+            target.subject,
+            offer.clone(),
+            history.clone(),
+            taken.clone(),
+            now,
+        );
+        if !machine.is_refused()
+            && let Err(reason) = target.prepare(&machine.loaded().files)
         {
-            Ok(()) => Machine::new(target.subject, offer, taken, now),
-            Err(reason) => {
-                let mut machine = Machine::new(target.subject, Offer::default(), taken, now);
-                machine.offer(offer, Some(reason));
-                machine
-            }
-        };
+            let earlier = history.before(offer.version.as_deref());
+            let falls_back = earlier.is_some_and(|it| target.prepare(&it.files).is_ok());
+            let history = if falls_back {
+                history
+            } else {
+                History::default()
+            };
+            offer.refusal = Some(reason);
+            machine = Machine::new(target.subject, offer, history, taken, now);
+        }
         Self {
             target,
             machine,
@@ -73,8 +106,10 @@ impl Follower {
     pub(crate) fn observe(&mut self, event: &Event) {
         let (machine, target, now) = (&mut self.machine, &self.target, Instant::now());
         match event {
-            Event::Settings(it) => machine.offer(target.offer(it), target.check(it).err()),
+            Event::Settings(it) => machine.offer(target.offer(it)),
             Event::Restart(version) => machine.permit(version.as_deref()),
+            Event::RestartOrder(order) if !target.is_one_off => machine.order(*order),
+            _ if !target.subject.is_instance => {}
             Event::Health(is_healthy) => machine.set_health(Some(*is_healthy), now),
             Event::Accepted(_) => machine.set_health(Some(false), now),
             Event::Failed(_) => machine.set_health(None, now),
@@ -117,13 +152,15 @@ impl Follower {
 
     /// The command has ended unasked, or did not start. Returns whether to restart it.
     pub(crate) fn exited(&mut self, is_success: bool, reason: String) -> bool {
-        self.machine.exited(is_success, reason, Instant::now())
+        !self.target.is_one_off && self.machine.exited(is_success, reason, Instant::now())
     }
 
     /// Writes the files for a command that has stopped for a restart.
-    pub(super) fn prepare_start(&mut self) -> Result<(), String> {
-        self.machine.start(Instant::now());
-        self.target.write(&self.machine.loaded().files)
+    pub(crate) fn prepare_start(&mut self) -> Result<Release, String> {
+        let release = self.machine.start(Instant::now());
+        self.target
+            .prepare(&self.machine.loaded().files)
+            .map(|()| release)
     }
 
     pub(super) fn variables(&self) -> Values {
@@ -152,16 +189,22 @@ impl Follower {
 
     /// Sends the state to the node. Returns a line for the log if there is news.
     pub(crate) fn report(&mut self, session: &mut Session) -> Option<String> {
-        let state = self.machine.state();
+        let state = SettingsState {
+            stop_time: self.target.stop_time,
+            ..self.machine.state()
+        };
         if !self.target.is_one_off {
             session.set_settings_state(&state);
         }
         let is_new = state.offered != self.reported.offered || state.phase != self.reported.phase;
         self.reported = state;
-        is_new.then(|| match self.reported.phase {
-            SettingsPhase::WantsRestart if self.target.is_one_off => NOT_FOLLOWED.to_owned(),
-            _ => describe(&self.reported),
-        })
+        match (&self.reported.phase, self.target.is_one_off) {
+            _ if !is_new => None,
+            (SettingsPhase::Failed { .. }, _) | (_, false) => Some(describe(&self.reported)),
+            (SettingsPhase::WantsRestart, true) => Some(NOT_FOLLOWED.to_owned()),
+            // cron mails whatever a command prints.
+            (_, true) => None,
+        }
     }
 }
 
@@ -171,7 +214,13 @@ impl Target {
             OnChange::Signal(_) if self.is_one_off => &OnChange::Restart,
             other => other,
         };
+        if settings.version.is_none() {
+            return Offer::default();
+        }
+        let undelivered = settings.env.keys().filter(|_| self.subject.is_container);
         Offer {
+            refusal: self.check(settings).err(),
+            undelivered: undelivered.take(UNDELIVERED_MAX).cloned().collect(),
             version: settings.version.clone(),
             env: match self.subject.is_container {
                 true => Values::default(),
@@ -201,11 +250,26 @@ impl Target {
             .try_for_each(|it| directory::check_name(it))
     }
 
+    /// Writes the files for a start. Other containers may be using a container's directory.
+    fn prepare(&self, files: &Values) -> Result<(), String> {
+        match self.subject.is_container {
+            true => self.write(files),
+            false => self.update(|it| it.rewrite(files)),
+        }
+    }
+
     fn write(&self, files: &Values) -> Result<(), String> {
+        self.update(|it| it.write(files))
+    }
+
+    fn update(
+        &self,
+        change: impl FnOnce(&mut Directory) -> std::io::Result<()>,
+    ) -> Result<(), String> {
         let Some(mut directory) = self.directory.as_deref().map(RefCell::borrow_mut) else {
             return Ok(());
         };
-        let result = directory.write(files);
+        let result = change(&mut directory);
         result
             .map_err(|error| format!("failed to write to {}: {error}", directory.path().display()))
     }
@@ -233,6 +297,9 @@ fn describe(state: &SettingsState) -> String {
         SettingsPhase::Current => format!("running with {settings}"),
         SettingsPhase::WantsRestart => format!("waiting for the permit to restart with {settings}"),
         SettingsPhase::Trying => format!("trying {settings}"),
+        SettingsPhase::AwaitsStart if !state.undelivered.is_empty() => {
+            format!("a container gets only the files of {settings}, not `env`")
+        }
         SettingsPhase::AwaitsStart => format!("{settings} take full effect at the next start"),
         SettingsPhase::Failed { reason } => format!("{settings} failed: {reason}"),
     }

@@ -1,6 +1,7 @@
 //! The main loop of `skein run`, from the first start of the command to its end.
 
 use std::convert::Infallible;
+use std::ffi::OsStr;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::Pin;
@@ -8,6 +9,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use service_settings::machine::Release;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -17,6 +19,7 @@ use super::flags::Run;
 use super::leftovers::{self, Leftovers};
 use super::probe::Probe;
 use super::progress::Progress;
+use super::release::Releases;
 use super::session::Event;
 use super::settings::{Follower, Reloadable};
 use super::signals::{Received, Signals};
@@ -26,6 +29,8 @@ use super::signals::{Received, Signals};
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(200);
 /// A process that waits for a disk, or that has changed its user, can outlast SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How soon a fix ends the wait between two starts.
+const BACK_OFF_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves the session, passes signals on to the command, and restarts it for new settings.
@@ -44,6 +49,16 @@ pub(super) struct Supervisor<'a> {
     probe: Pin<Box<dyn Future<Output = Infallible> + 'a>>,
     probe_problem: watch::Receiver<Option<String>>,
     stop: Option<StopRequest>,
+    releases: Releases,
+    check: Option<Check<'a>>,
+    /// The command's processes are being stopped, and a check would be taken for one of them.
+    is_clearing: bool,
+}
+
+/// A run of the check command.
+struct Check<'a> {
+    version: Option<String>,
+    result: Pin<Box<dyn Future<Output = Result<(), String>> + 'a>>,
 }
 
 /// The first SIGTERM or SIGINT. After it, the command is not started again.
@@ -69,8 +84,10 @@ impl<'a> Supervisor<'a> {
         progress: &'a mut Progress,
         signals: &'a Signals,
         settings: &'a mut Follower,
-        launcher: Launcher,
+        mut launcher: Launcher,
     ) -> io::Result<Self> {
+        let releases = Releases::new(run.working_dir.as_deref())?;
+        launcher.directory = releases.running();
         let mut supervisor = Self {
             leftovers: Leftovers::new(),
             child: Child::spawn(&launcher, &run.command, run.is_instance())?,
@@ -84,6 +101,9 @@ impl<'a> Supervisor<'a> {
             probe: Box::pin(std::future::pending()),
             probe_problem: watch::channel(None).1,
             stop: None,
+            releases,
+            check: None,
+            is_clearing: false,
         };
         supervisor.start_probe();
         Ok(supervisor)
@@ -116,11 +136,15 @@ impl<'a> Supervisor<'a> {
                 }
                 Wake::Exited(status) if !self.was_asked_to_exit(status) => {
                     let reason = format!("the command ended ({status})");
-                    if self.settings.exited(status.success(), reason) {
+                    if self.settings.exited(status.success(), reason.clone()) {
+                        self.progress.note(reason);
                         self.restart().await?;
                     }
                 }
-                Wake::Restart => self.restart().await?,
+                Wake::Restart => {
+                    self.confirm_release();
+                    self.restart().await?;
+                }
                 Wake::Exited(_) | Wake::Drained => {}
             }
         }
@@ -146,47 +170,102 @@ impl<'a> Supervisor<'a> {
         }
         self.probe = Box::pin(std::future::pending());
         self.stop_command().await?;
+        (self.check, self.is_clearing) = (None, true);
         self.stop_leftovers().await?;
-        watchdog.abort();
-        if self.stop.is_some() || self.forwarded == Some(Signal::SIGQUIT) {
-            return Ok(());
-        }
+        self.is_clearing = false;
         if let Some(path) = &self.run.unix {
             leftovers::remove_socket(path);
         }
-        while let Err(reason) = self.start_again() {
-            if !self.settings.exited(false, reason.clone()) {
-                self.report_settings();
-                return Err(io::Error::other(reason));
+        let result = self.start_when_due().await;
+        watchdog.abort();
+        result
+    }
+
+    async fn start_when_due(&mut self) -> io::Result<()> {
+        while self.status.is_some()
+            && self.stop.is_none()
+            && self.forwarded != Some(Signal::SIGQUIT)
+        {
+            if let Some(wait) = self.settings.machine.back_off(Instant::now()) {
+                timeout(wait.min(BACK_OFF_CHECK_INTERVAL), self.next())
+                    .await
+                    .ok()
+                    .transpose()?;
+            } else if let Err(reason) = self.start_again() {
+                if !self.settings.exited(false, reason.clone()) {
+                    self.report_settings();
+                    return Err(io::Error::other(reason));
+                }
+                self.progress.note(reason);
             }
         }
-        self.progress.session.resume();
         Ok(())
     }
 
     fn start_again(&mut self) -> Result<(), String> {
-        self.settings.prepare_start()?;
+        let release = self.settings.prepare_start()?;
+        let failed = |error| format!("the command failed to start: {error}");
+        self.releases.select(release).map_err(failed)?;
+        if release == Release::Previous {
+            self.progress
+                .note("falling back to what worked before".to_owned());
+        }
+        self.launcher.directory = self.releases.running();
         self.launcher.settings = self.settings.variables();
+        let other = self.child.other.clone();
         self.child = Child::spawn(&self.launcher, &self.run.command, self.run.is_instance())
-            .map_err(|error| format!("the command failed to start: {error}"))?;
+            .map_err(failed)?;
+        self.child.other = other;
         (self.status, self.forwarded) = (None, None);
         self.start_probe();
+        self.progress.session.resume();
         Ok(())
+    }
+
+    /// Before a change, so that its failure does not also undo an earlier deployment.
+    fn confirm_release(&mut self) {
+        let machine = &self.settings.machine;
+        if machine.is_healthy() || !machine.is_on_probation() {
+            self.releases.confirm();
+        }
+    }
+
+    fn script(&self, script: &'a OsStr) -> Probe<'a> {
+        Probe {
+            script,
+            launcher: self.launcher.clone(),
+            child: self.child.other.clone(),
+        }
     }
 
     fn start_probe(&mut self) {
         let Some(script) = self.run.probe_command.as_deref() else {
             return;
         };
-        let probe = Probe {
-            script,
-            interval: self.run.probe_interval,
-            launcher: self.launcher.clone(),
-            child: self.child.other.clone(),
-        };
+        let (probe, interval) = (self.script(script), self.run.probe_interval);
         let (sender, receiver) = watch::channel(None);
-        self.probe = Box::pin(async move { probe.run(&sender).await });
+        self.probe = Box::pin(async move { probe.run(interval, &sender).await });
         self.probe_problem = receiver;
+    }
+
+    /// Starts the check of a new version, and cancels that of an older one.
+    fn update_check(&mut self) {
+        let offer = self
+            .settings
+            .machine
+            .unchecked()
+            .filter(|_| !self.is_clearing);
+        if offer.map(|it| &it.version) != self.check.as_ref().map(|it| &it.version) {
+            self.check = offer
+                .zip(self.run.check_command.as_deref())
+                .map(|(offer, script)| Check {
+                    version: offer.version.clone(),
+                    result: Box::pin(
+                        self.script(script)
+                            .check(offer.clone(), self.run.settings_group),
+                    ),
+                });
+        }
     }
 
     async fn await_drain(&mut self) -> io::Result<()> {
@@ -215,7 +294,7 @@ impl<'a> Supervisor<'a> {
 
     async fn stop_command(&mut self) -> io::Result<()> {
         if self.status.is_none() {
-            let _ = self.child.signal(Signal::SIGTERM);
+            let _ = self.child.signal(self.run.stop_signal);
             let _ = self.child.signal(Signal::SIGCONT);
         }
         if let Ok(result) = timeout(self.run.stop_timeout, self.await_exit()).await {
@@ -223,6 +302,7 @@ impl<'a> Supervisor<'a> {
         }
         self.progress
             .warn("the command has not stopped within --stop-timeout; killing it");
+        self.settings.machine.killed();
         let _ = self.child.signal(Signal::SIGKILL);
         self.await_exit().await
     }
@@ -247,6 +327,9 @@ impl<'a> Supervisor<'a> {
                     .warn("some of the command's processes cannot be stopped");
                 break;
             }
+            if overdue.is_some() {
+                self.settings.machine.killed();
+            }
             signal = overdue.map(|_| Signal::SIGKILL);
             timeout(LEFTOVER_CHECK_INTERVAL, self.next())
                 .await
@@ -264,6 +347,7 @@ impl<'a> Supervisor<'a> {
                 return Ok(Wake::Restart);
             }
             self.report_settings();
+            self.update_check();
             tokio::select! {
                 // systemd may signal both processes, and that exit is not a crash.
                 biased;
@@ -276,10 +360,21 @@ impl<'a> Supervisor<'a> {
                 never = &mut self.probe => match never {},
                 Ok(()) = self.probe_problem.changed() => {
                     let problem = self.probe_problem.borrow().clone();
+                    if !self.run.is_instance() {
+                        let now = Instant::now();
+                        self.settings.machine.set_health(Some(problem.is_none()), now);
+                    }
                     self.progress.set_health(problem);
+                }
+                Some(result) = async { Some((&mut self.check.as_mut()?.result).await) } => {
+                    let version = self.check.take().and_then(|it| it.version);
+                    self.settings.machine.checked(version.as_deref(), result);
                 }
                 () = self.settings.due(), if takes_settings => {}
                 event = self.progress.session.next() => {
+                    if matches!(event, Event::Settings(_) | Event::RestartOrder(_)) {
+                        self.confirm_release();
+                    }
                     self.settings.observe(&event);
                     match event {
                         Event::Drained => return Ok(Wake::Drained),
@@ -313,7 +408,7 @@ impl<'a> Supervisor<'a> {
     fn forward(&mut self, received: Received) {
         self.forwarded = Some(received.signal);
         if self.status.is_none() {
-            self.child.forward(received);
+            self.child.forward(received, self.run.stop_signal);
         }
     }
 

@@ -14,6 +14,13 @@ pub(super) struct Account {
     entry: Option<User>,
 }
 
+/// Looks up a group by its name or number.
+pub(super) fn group(text: &str) -> Result<Gid, String> {
+    (text.parse().ok().map(Gid::from_raw))
+        .or_else(|| Some(Group::from_name(text).ok()??.gid))
+        .ok_or_else(|| format!("there is no group `{text}`"))
+}
+
 impl Account {
     /// Looks up `USER[:GROUP]`, where each is a name or a number.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
@@ -27,9 +34,7 @@ impl Account {
         let uid = number.or_else(|| Some(entry.as_ref()?.uid));
         let uid = uid.ok_or_else(|| format!("there is no user `{user}`"))?;
         let gid = match (group, &entry) {
-            (Some(group), _) => (group.parse().ok().map(Gid::from_raw))
-                .or_else(|| Some(Group::from_name(group).ok()??.gid))
-                .ok_or_else(|| format!("there is no group `{group}`"))?,
+            (Some(name), _) => self::group(name)?,
             (None, Some(entry)) => entry.gid,
             (None, None) => Gid::from_raw(uid.as_raw()),
         };

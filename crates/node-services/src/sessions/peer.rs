@@ -81,6 +81,7 @@ pub(super) struct Driver {
     warned: BTreeMap<String, Instant>,
     /// These are repeated for a holder that resumes the session.
     settings: Option<Arc<Settings>>,
+    history: Option<NodeMessage>,
     attached: Option<NodeMessage>,
     status: Option<NodeMessage>,
     health: Option<NodeMessage>,
@@ -123,6 +124,7 @@ impl Peer {
             socket_requests: BTreeMap::new(),
             warned: BTreeMap::new(),
             settings: None,
+            history: None,
             attached: None,
             status: None,
             health: None,
@@ -251,10 +253,16 @@ impl Driver {
         self.socket_requests.clear();
         self.reported.send_modify(|it| it.is_lost = false);
         let settings = self.settings.as_deref().cloned().map(NodeMessage::Settings);
-        [&settings, &self.attached, &self.status, &self.health]
-            .into_iter()
-            .flatten()
-            .try_for_each(|it| channel.send(it))
+        [
+            &self.history,
+            &settings,
+            &self.attached,
+            &self.status,
+            &self.health,
+        ]
+        .into_iter()
+        .flatten()
+        .try_for_each(|it| channel.send(it))
     }
 
     fn handle(&mut self, message: RunMessage, channel: &mut Channel) {
@@ -359,6 +367,8 @@ impl Driver {
             NodeMessage::Waiting { .. } | NodeMessage::Registered => {
                 self.status = Some(sent.clone())
             }
+            // The holder continues the first one.
+            NodeMessage::History(_) => return self.history.replace(sent.clone()).is_none(),
             NodeMessage::InstanceHealth { .. } => self.health = Some(sent.clone()),
             NodeMessage::Warning { message } => {
                 self.warned

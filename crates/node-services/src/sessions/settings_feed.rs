@@ -88,7 +88,11 @@ impl<'a> SettingsFeed<'a> {
         // One change can both revoke the permission and bring new Secrets, so this check comes last.
         let settings = offer.settings.filter(|_| self.hold.is_permitted())?;
         let version = settings.version.clone();
+        self.peer.send(NodeMessage::History(offer.history)).await;
         self.peer.send_settings(settings).await;
+        if let Some(order) = offer.order {
+            self.peer.send(NodeMessage::RestartOrder(order)).await;
+        }
         if offer.is_permitted {
             let version = version.clone();
             self.peer.send(NodeMessage::Restart { version }).await;

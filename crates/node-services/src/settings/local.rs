@@ -9,22 +9,26 @@ use std::time::{Duration, Instant};
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use mesh_report::event::{Event, EventKind};
 use mesh_report::view::Severity;
-use model::NodeName;
+use node_base::blocking;
+use node_base::options::NodeOptions;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::event_log::EventLog;
 use node_trust::secrets::data_keys::DataKeys;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use proxy_config::compiled::ResourceName;
+use service_local::protocol::{History, SettingsPhase, SettingsState};
 use service_settings::group::{Audience, Group};
-use service_settings::member::{Condition, Member, Offer};
-use service_local::protocol::{SettingsPhase, SettingsState};
+use service_settings::member::{Condition, Member, Offer, RestartRequest};
+use service_settings::permit::HELD;
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
+use super::saved::{Record, Saved};
 use super::values::open;
 use crate::instances::RESUME_TIME;
+use crate::permission::{self, Candidate, LocalUser};
 
 /// How often a Secret that could not be opened is tried again, and a missing canary is chosen.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,25 +36,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The Settings of this node's sessions. Clones share them.
 #[derive(Clone)]
 pub struct LocalSettings(Arc<Shared>);
-
-/// The Settings of one command or container.
-#[derive(Debug, Clone)]
-pub struct InstanceSettings {
-    pub service: ResourceName,
-    /// Unique on this node, and the same after its restart.
-    pub id: String,
-    /// The id of its registration, once it has listened.
-    pub instance: Option<Arc<str>>,
-    /// The version in this node's config.
-    pub wanted: Option<String>,
-    pub state: SettingsState,
-    /// A running command without a port is healthy.
-    pub is_healthy: bool,
-    /// It has crashed recently.
-    pub has_exited: bool,
-    /// Why it is not taking the wanted version.
-    pub waiting: Option<String>,
-}
 
 /// A session's place among the members.
 pub struct Subscription {
@@ -61,7 +46,10 @@ pub struct Subscription {
 }
 
 struct Shared {
-    node: NodeName,
+    node: Candidate,
+    saved: Mutex<Saved>,
+    /// A history may have changed.
+    learned: Notify,
     active: watch::Receiver<Arc<ActiveConfig>>,
     keys: DataKeys,
     events: EventLog,
@@ -74,19 +62,30 @@ struct Shared {
 
 impl LocalSettings {
     pub fn new(
-        node: NodeName,
+        options: &NodeOptions,
         active: watch::Receiver<Arc<ActiveConfig>>,
         keys: DataKeys,
         events: EventLog,
     ) -> Self {
+        let saved = Saved::load(&options.data_dir, keys.clone());
+        let mut groups = BTreeMap::<_, Group>::new();
+        for (service, record) in saved.records.clone() {
+            let group = groups.entry(service).or_default();
+            (group.user, group.history) = (record.user, record.history);
+        }
         Self(Arc::new(Shared {
-            node,
+            node: Candidate {
+                name: options.name.clone(),
+                labels: options.target().labels,
+            },
+            saved: Mutex::new(saved),
+            learned: Notify::new(),
             active,
             keys,
             events,
             failures: Counter::default(),
             started: Instant::now(),
-            groups: Mutex::default(),
+            groups: Mutex::new(groups),
             next_key: AtomicU64::new(0),
             changed: Notify::new(),
         }))
@@ -94,33 +93,36 @@ impl LocalSettings {
 
     /// The running commands and containers that take Settings, even if their Service has none, and
     /// those that have recently crashed on the current version.
-    pub fn instances(&self) -> Vec<InstanceSettings> {
-        let mut instances = Vec::new();
+    pub(super) fn visit(&self, mut visit: impl FnMut(&ResourceName, &Group, &Member)) {
         for (service, group) in self.groups().iter_mut() {
             // A report must not be older than the config revision that it names.
             self.refresh(service, group);
             let listed = group.members.values().filter(|it| it.is_listed());
-            instances.extend(listed.filter_map(|member| {
-                Some(InstanceSettings {
-                    service: service.clone(),
-                    id: member.id.clone(),
-                    instance: member.condition.instance.clone(),
-                    wanted: Some(group.version.clone()).filter(|it| !it.is_empty()),
-                    state: member.state.clone()?,
-                    is_healthy: member.condition.is_healthy,
-                    has_exited: member.ended.is_some(),
-                    waiting: group.waiting(member),
-                })
-            }));
+            listed.for_each(|member| visit(service, group, member));
         }
-        instances
+    }
+
+    /// Takes a request of `skein restart` for the instance with this id.
+    pub fn request_restart(
+        &self,
+        service: &ResourceName,
+        id: &str,
+        request: RestartRequest,
+    ) -> Result<(), String> {
+        let mut groups = self.groups();
+        let group = groups
+            .get_mut(service)
+            .ok_or("the instance is not running")?;
+        self.0.changed.notify_one();
+        group.request_restart(id, request, Instant::now())
     }
 
     /// One line for each Service whose Settings cannot reach its instances.
     pub fn problems(&self) -> Vec<String> {
         let problem = |(service, group): (&ResourceName, &Group)| {
             let reason = group.members.values().find_map(|it| group.waiting(it))?;
-            let is_stuck = group.response.is_stopped || group.error().is_some();
+            let is_stuck =
+                reason.starts_with(HELD) || group.response.is_stopped || group.error().is_some();
             is_stuck.then(|| {
                 format!(
                     "the instances of {service} do not take {}: {reason}",
@@ -149,7 +151,7 @@ impl LocalSettings {
     pub fn subscribe(
         &self,
         service: &ResourceName,
-        mut member: Member,
+        member: Member,
         state: Option<SettingsState>,
     ) -> Subscription {
         let subscription = Subscription {
@@ -158,15 +160,17 @@ impl LocalSettings {
             key: self.0.next_key.fetch_add(1, Ordering::Relaxed),
             offers: member.offer.subscribe(),
         };
-        if let Some(state) = state {
-            subscription.set_state(&mut member, state);
-        }
+
         let mut groups = self.groups();
         let group = groups.entry(service.clone()).or_default();
         group
             .members
             .retain(|_, it| it.id != member.id || it.ended.is_none());
+        self.refresh(service, group);
         group.members.insert(subscription.key, member);
+        if let Some(state) = state {
+            subscription.set_state(group, state);
+        }
         self.refresh(service, group);
         subscription
     }
@@ -178,13 +182,37 @@ impl LocalSettings {
             self.groups().retain(|service, group| {
                 self.refresh(service, group);
                 group.forget_ended(Instant::now());
-                !group.members.is_empty()
+                !group.members.is_empty() || !group.history.is_empty()
             });
             self.0.changed.notify_one();
             tokio::select! {
                 Ok(()) = active.changed() => {}
                 () = sleep(REFRESH_INTERVAL) => {}
             }
+        }
+    }
+
+    /// Keeps the histories on disk. Never returns.
+    pub async fn save(self) {
+        let mut is_failing = false;
+        loop {
+            let record = |it: &Group| Record {
+                user: it.user.clone(),
+                history: it.history.clone(),
+            };
+            let records = (self.groups().iter())
+                .filter(|it| !it.1.history.is_empty())
+                .map(|(service, group)| (service.clone(), record(group)))
+                .collect();
+            if !self.0.saved.lock().is_current(&records) {
+                let shared = Arc::clone(&self.0);
+                let result = blocking::run(move || shared.saved.lock().save(records)).await;
+                if let (Err(fault), false) = (&result, is_failing) {
+                    tracing::error!(%fault, "failed to save the settings that have worked");
+                }
+                is_failing = result.is_err();
+            }
+            let _ = tokio::time::timeout(REFRESH_INTERVAL, self.0.learned.notified()).await;
         }
     }
 
@@ -196,6 +224,7 @@ impl LocalSettings {
     pub(super) fn requests(&self) -> BTreeMap<ResourceName, CoordinateRequest> {
         self.groups()
             .iter()
+            .filter(|(_, group)| !group.members.is_empty())
             .map(|(service, group)| (service.clone(), group.request(Instant::now())))
             .collect()
     }
@@ -238,6 +267,20 @@ impl LocalSettings {
     /// Moves `group` to the active config. The Secrets of a version are opened once.
     fn refresh(&self, service: &ResourceName, group: &mut Group) {
         let active = Arc::clone(&self.0.active.borrow());
+        let config = &active.compiled.config;
+        let user = config
+            .services
+            .get(service)
+            .and_then(|it| it.user.as_ref())
+            .map(ToString::to_string);
+        let may_run = permission::check(config, service, &self.0.node, &LocalUser::root()).is_ok();
+        // Earlier Secrets do not pass to another user, or stay on a node that has lost the Service.
+        if !may_run || group.user != user {
+            if active.mesh_id.is_none() {
+                return;
+            }
+            (group.user, group.history) = (user, History::default());
+        }
         let source = active.compiled.config.settings.get(service);
         let version = source.map_or("", |it| &*it.version);
         if group.version != version || !matches!(group.latest, Some(Ok(_))) {
@@ -250,7 +293,11 @@ impl LocalSettings {
                 tracing::error!(%service, %version, %fault, "failed to open the Secrets of settings");
                 self.record(
                     service,
-                    format!("{} cannot open {}: {fault}", self.0.node, title(version)),
+                    format!(
+                        "{} cannot open {}: {fault}",
+                        self.0.node.name,
+                        title(version)
+                    ),
                 );
             }
             group.set_latest(version, latest.map(|it| Arc::new(it.unwrap_or_default())));
@@ -290,34 +337,41 @@ impl Subscription {
     pub fn report(&self, state: Option<SettingsState>, is_draining: bool) {
         self.update(|member| {
             member.is_draining = is_draining;
-            if let Some(state) = state {
-                self.set_state(member, state);
-            }
+            state
         });
     }
 
     pub(crate) fn set_condition(&self, condition: Condition) {
-        self.update(|member| member.set_condition(condition, Instant::now()));
+        self.update(|member| {
+            member.set_condition(condition, Instant::now());
+            None
+        });
     }
 
     /// Records that the holder has gone without ending its session.
     pub(crate) fn lose(&self) {
         self.update(|member| {
-            if let Some(state) = member.state.clone().filter(|_| member.is_trying()) {
-                let reason = "its connection to the node ended unexpectedly".to_owned();
-                self.set_state(
-                    member,
-                    SettingsState {
-                        phase: SettingsPhase::Failed { reason },
-                        ..state
-                    },
-                );
-            }
+            let state = member.state.clone().filter(|_| member.is_trying())?;
+            let reason = "its connection to the node ended unexpectedly".to_owned();
+            Some(SettingsState {
+                phase: SettingsPhase::Failed { reason },
+                ..state
+            })
         });
     }
 
-    fn set_state(&self, member: &mut Member, state: SettingsState) {
-        if member.set_state(state, Instant::now()) {
+    fn set_state(&self, group: &mut Group, state: SettingsState) {
+        let member = &group.members[&self.key];
+        if state.was_killed && member.state.as_ref().is_some_and(|it| !it.was_killed) {
+            let (node, id) = (&self.settings.0.node.name, &member.id);
+            self.settings.record(
+                &self.service,
+                format!("an instance on {node} ({id}) did not stop in time, and was killed"),
+            );
+        }
+        self.settings.0.learned.notify_one();
+        if group.report(self.key, state, Instant::now()) {
+            let member = &group.members[&self.key];
             let (service, shared, instance) = (&self.service, &self.settings.0, &member.id);
             let version = member.state.as_ref().and_then(|it| it.offered.as_deref());
             let (version, fault) = (
@@ -326,17 +380,20 @@ impl Subscription {
             );
             shared.failures.inc();
             tracing::error!(%service, %instance, %version, %fault, "an instance failed on its settings");
-            let (node, title) = (&shared.node, title(version));
+            let (node, title) = (&shared.node.name, title(version));
             let message = format!("an instance on {node} ({instance}) failed on {title}: {fault}");
             self.settings.record(service, message);
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut Member)) {
+    /// `change` returns the new state, if there is one.
+    fn update(&self, change: impl FnOnce(&mut Member) -> Option<SettingsState>) {
         if let Some(group) = self.settings.groups().get_mut(&self.service)
             && let Some(member) = group.members.get_mut(&self.key)
         {
-            change(member);
+            if let Some(state) = change(member) {
+                self.set_state(group, state);
+            }
             self.settings.0.changed.notify_one();
         }
     }
@@ -345,9 +402,8 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.update(|member| {
-            member.ended = Some(Instant::now());
-            member.set_condition(Condition::default(), Instant::now());
-            member.offer.send_replace(Offer::default());
+            member.end(Instant::now());
+            None
         });
         // Its holder may have opened the next session already.
         if let Some(group) = self.settings.groups().get_mut(&self.service)

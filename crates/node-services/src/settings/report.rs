@@ -11,26 +11,35 @@ impl ReportPart for LocalSettings {
         if !request.settings {
             return;
         }
-        for local in self.instances() {
-            let (state, reason) = match local.state.phase {
-                SettingsPhase::Current => (SettingsState::Current, local.waiting),
-                SettingsPhase::WantsRestart => (SettingsState::Waiting, local.waiting),
+        self.visit(|service, group, member| {
+            let (Some(own), waiting) = (member.state.clone(), group.waiting(member)) else {
+                return;
+            };
+            let (state, reason) = match own.phase {
+                SettingsPhase::Current => (SettingsState::Current, waiting),
+                SettingsPhase::WantsRestart => (SettingsState::Waiting, waiting),
                 SettingsPhase::Trying => (SettingsState::Restarting, None),
-                SettingsPhase::AwaitsStart => (SettingsState::AwaitsStart, local.waiting),
+                SettingsPhase::AwaitsStart => (SettingsState::AwaitsStart, waiting),
                 SettingsPhase::Failed { reason } => (SettingsState::Failed, Some(reason)),
             };
             report.settings.push(InstanceSettings {
-                service: format!("{}/{}", local.service.namespace, local.service.name),
-                id: local.id,
-                instance: local.instance.as_deref().map(str::to_owned),
-                running: local.state.running,
-                offered: local.state.offered,
-                wanted: local.wanted,
+                service: format!("{}/{}", service.namespace, service.name),
+                id: member.id.clone(),
+                instance: member.condition.instance.as_deref().map(str::to_owned),
+                running: own.running,
+                offered: own.offered,
+                wanted: Some(group.version.clone()).filter(|it| !it.is_empty()),
                 state,
                 reason,
-                is_healthy: local.is_healthy,
-                has_exited: local.has_exited,
+                is_healthy: member.condition.is_healthy && !member.is_draining,
+                has_exited: member.ended.is_some(),
+                listen: Some(member.listen.clone()).filter(|it| !it.is_empty()),
+                restarts: own.restarts,
+                restart_failure: own.restart_failure,
+                is_restarting: member.is_restarting(),
+                was_killed: own.was_killed,
+                undelivered: own.undelivered,
             });
-        }
+        });
     }
 }

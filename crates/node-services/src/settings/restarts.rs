@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use control_api::service::restart_instance::Phase;
 use control_api::service::restarts_server::{Restarts, RestartsServer};
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use model::MeshId;
@@ -14,11 +15,12 @@ use node_trust::identity::verifier::MeshCaller;
 use proxy_config::compiled::ResourceName;
 use proxy_config::{Kind, ResourceId};
 use serde::{Deserialize, Serialize};
-use service_settings::permit::{Call, Permit, REPORTED_MAX, TEXT_BYTES_MAX};
+use service_settings::permit::{Call, Permit, REPORTED_MAX, Surveyed, TEXT_BYTES_MAX};
 use store_mvcc::Image;
 use tokio::sync::Mutex;
 use tonic::{Request, Response, Status};
 
+use super::survey::Survey;
 use crate::permission::{self, Candidate, LocalUser};
 
 /// No node can hold a permit for longer than a day.
@@ -29,6 +31,7 @@ const TIMEOUT_MS_MAX: u64 = 24 * 3600 * 1000;
 pub struct RestartService {
     authority: Authority,
     config: ConfigCache,
+    survey: Survey,
     /// Of the nodes that find a permit free at the same time, only the first proposes a write.
     writing: Arc<Mutex<()>>,
 }
@@ -49,6 +52,7 @@ struct Checked {
     node: Candidate,
     request: CoordinateRequest,
     permission: Result<(), permission::Refusal>,
+    survey: Vec<Surveyed>,
 }
 
 impl Restarts for RestartService {
@@ -63,8 +67,20 @@ impl Restarts for RestartService {
         let node = Candidate::of_identity(&caller.record, &request.node_labels);
         let image = self.authority.records.image().await?;
         let (this, current) = (self.clone(), image.clone());
-        let checked = blocking::run(move || this.check(&current, service, node, request)).await;
-        let (change, response) = checked.decide(&image);
+        let mut checked = blocking::run(move || this.check(&current, service, node, request)).await;
+        let (mut change, mut response) = checked.decide(&image);
+        let waiting = checked
+            .request
+            .instances
+            .iter()
+            .filter(|it| it.phase() == Phase::Waiting);
+        // Most calls find the permit taken, and need no survey.
+        if (response.waiting.is_empty() || !change.is_empty())
+            && let Some(has_workers) = waiting.map(|it| it.listen.is_empty()).max()
+        {
+            checked.survey = self.survey.take(&checked.service.name, has_workers).await;
+            (change, response) = checked.decide(&image);
+        }
         if change.is_empty() {
             return Ok(Response::new(response));
         }
@@ -75,10 +91,15 @@ impl Restarts for RestartService {
 }
 
 impl RestartService {
-    pub fn server(authority: Authority, config: ConfigCache) -> RestartsServer<Self> {
+    pub fn server(
+        authority: Authority,
+        config: ConfigCache,
+        survey: Survey,
+    ) -> RestartsServer<Self> {
         RestartsServer::new(Self {
             authority,
             config,
+            survey,
             writing: Arc::default(),
         })
     }
@@ -104,6 +125,7 @@ impl RestartService {
         request.timeout_ms = request.timeout_ms.min(TIMEOUT_MS_MAX);
         let set = &config.for_node(&node.name).set;
         Checked {
+            survey: Vec::new(),
             mesh: self.authority.server.store().mesh_id(),
             // The node has checked the user of each instance.
             permission: permission::check_stored(set, &name, &node, &LocalUser::root()),
@@ -133,6 +155,7 @@ impl Checked {
             node: self.node.name.as_str(),
             request: &self.request,
             now_ms: now_ms(),
+            survey: &self.survey,
         };
         permit.expire(call.now_ms);
         let before = permit.clone();
@@ -190,7 +213,6 @@ fn validate(request: &CoordinateRequest) -> Result<ResourceName, Status> {
 #[cfg(test)]
 mod tests {
     use control_api::service::RestartInstance;
-    use control_api::service::restart_instance::Phase;
     use store_mvcc::{Command, DeleteOp, KeyRange, Machine, Proposal, PutOp};
 
     use super::*;
@@ -216,6 +238,7 @@ mod tests {
             ..RestartInstance::default()
         };
         let checked = Checked {
+            survey: Vec::new(),
             mesh: Some(mesh.into()),
             service: ResourceId::from_key(KEY).unwrap(),
             node: Candidate {

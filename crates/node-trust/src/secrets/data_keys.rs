@@ -189,6 +189,19 @@ impl DataKeys {
         Some(self.state().ring.newest()?.seal(secret, pem))
     }
 
+    /// Seals text that never leaves this node. `None` while the node has no key.
+    pub fn seal_local(&self, name: &ResourceName, text: &str) -> Option<String> {
+        let key = self.state().ring.newest()?.clone();
+        let sealed = key.seal(name, text);
+        sealed.sealed().map(|(id, text)| format!("{id}:{text}"))
+    }
+
+    /// Undoes [`Self::seal_local`].
+    pub fn open_local(&self, name: &ResourceName, sealed: &str) -> Option<Arc<str>> {
+        let (id, text) = sealed.split_once(':')?;
+        self.state().ring.find(id)?.open(name, text)
+    }
+
     fn wait_for_key(&self, find: impl Fn(&State) -> Option<DataKey>) -> Option<DataKey> {
         let start = Instant::now();
         let mut state = self.state();

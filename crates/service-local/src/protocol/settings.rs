@@ -9,6 +9,8 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::history::Proof;
+
 /// One version of a Service's Settings. The default is that of a Service without any.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
@@ -66,6 +68,7 @@ pub enum OnChange {
 
 /// Which version a command runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SettingsState {
     /// The last version that the command has taken in full.
     pub running: Option<String>,
@@ -74,6 +77,33 @@ pub struct SettingsState {
     pub offered: Option<String>,
     /// How far the command is with `offered`.
     pub phase: SettingsPhase,
+    /// The last version that has worked for the command.
+    pub proof: Option<Proof>,
+    /// It uses an earlier version because `offered` has failed, and so should later commands.
+    pub is_blamed: bool,
+    /// It has no port, and does not run or fails its probe command.
+    pub is_down: bool,
+    /// It is being stopped, or was started again and is still on trial.
+    pub is_restarting: bool,
+    /// Its last stop needed SIGKILL.
+    pub was_killed: bool,
+    /// How many [`RestartOrder`]s the holder has taken; `None` if it takes none.
+    pub restarts: Option<u32>,
+    /// Why the last of those did not work.
+    pub restart_failure: Option<String>,
+    /// Some of the variables that it cannot get, because it is a container.
+    pub undelivered: Vec<String>,
+    /// How long the holder may take to drain and stop it.
+    pub stop_time: Duration,
+}
+
+/// Restarts a command although its settings may be unchanged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestartOrder {
+    /// The holder ignores the order unless this is its [`SettingsState::restarts`].
+    pub restarts: u32,
+    /// It starts with the version that it was offered, and otherwise with the one that it has.
+    pub takes_offer: bool,
 }
 
 /// How far a command is with the version that it was offered.

@@ -1,9 +1,13 @@
 //! The machine against a model of a command, under any order of events.
 
+use std::rc::Rc;
+
 use proptest::prelude::*;
+use service_local::protocol::SettingBytes;
 
 use self::Input::{Crash, Permit, Stopped, Wait};
 use super::*;
+use crate::offer::{Rules, Values};
 
 #[derive(Debug, Clone)]
 enum Input {
@@ -30,6 +34,8 @@ fn offer(number: u8) -> Offer {
         } else {
             REFUSED
         }),
+        refusal: (number >= REFUSED).then(String::new),
+        undelivered: Vec::new(),
         rules: Rules {
             restarts: number < 6,
             signal: (number / 6 == 1).then_some(Signal::SIGHUP),
@@ -47,8 +53,6 @@ struct Model {
     is_stopping: bool,
     has_ended: bool,
     permits: u32,
-    /// Each permit and each signal can lead to one fall-back.
-    fall_backs: u32,
 }
 
 impl Model {
@@ -58,17 +62,17 @@ impl Model {
             Subject {
                 is_instance,
                 is_container,
+                ..Subject::default()
             },
         );
         Self {
-            machine: Machine::new(subject, offer(0), None, now),
+            machine: Machine::new(subject, offer(0), History::default(), None, now),
             now,
             env: offer(0).env,
             files: offer(0).files,
             is_stopping: false,
             has_ended: false,
             permits: 0,
-            fall_backs: 0,
         }
     }
 
@@ -88,7 +92,11 @@ impl Model {
     fn feed(&mut self, input: &Input) {
         let machine = &mut self.machine;
         match *input {
-            Input::Offer(it) => machine.offer(offer(it), (it >= REFUSED).then(String::new)),
+            Input::Offer(it) if machine.subject.is_container => machine.offer(Offer {
+                env: offer(0).env,
+                ..offer(it)
+            }),
+            Input::Offer(it) => machine.offer(offer(it)),
             Permit => {
                 self.permits += u32::from(machine.wants_restart());
                 machine.permit(machine.state().offered.as_deref());
@@ -97,8 +105,8 @@ impl Model {
             Input::Health(it) => machine.set_health(it, self.now),
             Wait(seconds) => self.now += Duration::from_secs(seconds),
             Crash if !self.is_stopping => match machine.exited(false, String::new(), self.now) {
-                true => self.stop(),
-                false => self.has_ended = true,
+                true if !machine.subject.is_container => self.stop(),
+                _ => self.has_ended = true,
             },
             Stopped if self.is_stopping => {
                 machine.start(self.now);
@@ -112,14 +120,21 @@ impl Model {
     fn stop(&mut self) {
         assert!(!self.machine.subject.is_container);
         self.is_stopping = true;
-        if matches!(self.machine.stage, Stage::Stopping(Some(_))) {
-            assert!(std::mem::take(&mut self.permits) > 0, "it has no permit");
-            self.fall_backs = 1;
-        } else {
+        let Stage::Stopping(next) = &self.machine.stage else {
+            panic!("it is not stopping")
+        };
+        let is_before = |it: &Offer| it.version == next.offer.version;
+        if next.release == Release::Previous || next.not_before.is_some() {
+            let earlier = self
+                .machine
+                .history
+                .before(self.machine.loaded.source.version());
             assert!(
-                std::mem::take(&mut self.fall_backs) > 0,
-                "it restarts in a loop"
+                next.not_before > Some(self.now) || earlier.is_some_and(is_before),
+                "it restarts in a loop without a pause"
             );
+        } else {
+            assert!(std::mem::take(&mut self.permits) > 0, "it has no permit");
         }
     }
 
@@ -128,9 +143,8 @@ impl Model {
             assert!(!self.is_stopping);
             match action {
                 Action::Restart => self.stop(),
-                Action::Reload(signal) => {
+                Action::Reload(_) => {
                     self.files = self.machine.loaded.files.clone();
-                    self.fall_backs += u32::from(signal.is_some());
                 }
             }
         }
@@ -196,7 +210,7 @@ fn a_version_is_judged_only_on_evidence() {
 fn a_failed_version_is_retried_only_after_another() {
     for failure in [Crash, Wait(60)] {
         let mut model = Model::new(true, false);
-        model.run(&[Input::Offer(1), Permit, Stopped, failure, Stopped]);
+        model.run(&[HEALTHY, Input::Offer(1), Permit, Stopped, failure, Stopped]);
         let phase = model.run(&[HEALTHY, Wait(5), Input::Offer(1), Permit]);
         assert!(matches!(phase, SettingsPhase::Failed { .. }) && model.env == offer(0).env);
         assert_eq!(model.run(&[Input::Offer(0)]), SettingsPhase::Current);
@@ -209,7 +223,7 @@ fn only_an_early_crash_counts_against_a_version() {
     for (seconds, is_blamed) in [(599, true), (600, false)] {
         let mut model = Model::new(false, false);
         let phase = model.run(&[Input::Offer(1), Permit, Stopped, Wait(seconds), Crash]);
-        assert!(model.has_ended && (phase != SettingsPhase::Current) == is_blamed);
+        assert!(model.has_ended != is_blamed && (phase != SettingsPhase::Current) == is_blamed);
     }
 }
 
@@ -218,7 +232,7 @@ fn a_signal_waits_for_the_handler_of_a_starting_command() {
     let Model {
         mut machine, now, ..
     } = Model::new(true, false);
-    machine.offer(offer(8), None);
+    machine.offer(offer(8));
     assert_eq!(machine.poll(now, |_| false), None);
     assert!(machine.deadline(now).is_some());
     assert_eq!(

@@ -97,6 +97,7 @@ impl Mesh {
             node: &node.to_string(),
             request: &request,
             now_ms: self.now_ms,
+            survey: &[],
         })
     }
 

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use service_local::protocol::{Instance, Listen, OnChange, Open, Settings, SettingsPhase};
 use service_settings::group::Group;
-use service_settings::machine::{Action, Machine, Offer, Rules, Subject};
+use service_settings::machine::{Action, Machine, Release};
 use service_settings::member::{Condition, Member};
+use service_settings::offer::{Offer, Rules, Subject};
 
 use crate::application::{Application, Effect, Process, Version};
 
@@ -61,6 +62,7 @@ pub(crate) struct Host {
     pub(crate) boots_at: u64,
     pub(crate) is_sick: bool,
     pub(crate) fails_next_start: bool,
+    pub(crate) has_broken_release: bool,
     starts_at: u64,
     pub(crate) pid: u32,
     /// The config revision whose version has crashed here, and was left for one that then worked.
@@ -108,16 +110,16 @@ impl Host {
     }
 
     pub(crate) fn reboot(&mut self, world: &World) {
+        let saved = serde_json::to_string(&self.group.history).expect("JSON");
         (self.group, self.holder) = (Group::default(), None);
+        self.group.history = serde_json::from_str(&saved).expect("a history");
         self.boots_at = world.time + 10;
     }
 
     /// Ends the holder. The service manager starts another.
     pub(crate) fn end_holder(&mut self, world: &World) {
         if self.holder.take().is_some() {
-            self.member().ended = Some(world.now());
-            self.member()
-                .set_condition(Condition::default(), world.now());
+            self.member().end(world.now());
             self.starts_at = world.time + 3;
         }
     }
@@ -140,12 +142,16 @@ impl Host {
         };
         let sent = self.member().offer.borrow().clone();
         let settings = sent.settings.expect("an offer");
-        holder.machine.offer(offer(&settings), None);
+        holder.machine.offer(offer(&settings));
+        if let Some(order) = sent.order {
+            holder.machine.order(order);
+        }
         if sent.is_permitted {
             holder.machine.permit(settings.version.as_deref());
         }
         holder.machine.set_health(Some(is_healthy), world.now());
-        let is_stopped = holder.act(world);
+        // Health counts from the first probe that shows it.
+        let is_stopped = holder.act(world) && self.member().condition.is_healthy;
         let continues = self.follow_process(&mut holder, world);
         self.report(holder, world);
         if !continues {
@@ -167,10 +173,11 @@ impl Host {
         let sent = self.member().offer.borrow().clone();
         let subject = Subject {
             is_instance,
-            is_container: false,
+            ..Subject::default()
         };
         let first = offer(&sent.settings.expect("an offer"));
-        let machine = Machine::new(subject, first, None, world.now());
+        let history = sent.history.filter_map(|it| Some(offer(it)));
+        let machine = Machine::new(subject, first, history, None, world.now());
         let repeats = self.left == Some(world.revision) && world.loaded(&machine) == world.wanted();
         world.require(
             !repeats,
@@ -202,8 +209,17 @@ impl Host {
     /// Returns whether the holder continues.
     fn follow_process(&mut self, holder: &mut Holder, world: &mut World) -> bool {
         let is_due = |time: Option<u64>| time.is_some_and(|it| it <= world.time);
-        if is_due(holder.stops_at) {
-            holder.machine.start(world.now());
+        if is_due(holder.stops_at) && holder.machine.back_off(world.now()).is_none() {
+            let is_killed = holder.process.is_some() && world.application.ignores_stop_signal;
+            if is_killed {
+                holder.machine.killed();
+            }
+            let release = holder.machine.start(world.now());
+            self.fails_next_start |= self.has_broken_release && release == Release::Current;
+            world.require(
+                !is_killed || holder.machine.state().was_killed,
+                "a forced kill is reported",
+            );
             (holder.stops_at, holder.is_new) = (None, false);
             holder.process = Some(self.spawn(&holder.machine, world));
         } else if holder.stops_at.is_none()
@@ -257,7 +273,7 @@ impl Host {
             self.member().set_condition(condition, world.now());
             self.member().is_draining = is_stopping;
         }
-        self.member().set_state(state, world.now());
+        self.group.report(self.pid.into(), state, world.now());
     }
 
     fn member(&mut self) -> &mut Member {

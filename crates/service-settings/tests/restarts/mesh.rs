@@ -6,7 +6,8 @@ use std::time::Instant;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use service_local::protocol::SettingsPhase;
-use service_settings::permit::{Call, Permit};
+use service_settings::member::RestartRequest;
+use service_settings::permit::{Call, Permit, Surveyed};
 
 use crate::application::{Application, Effect, Version, pick};
 use crate::host::{Host, World};
@@ -18,6 +19,10 @@ enum Event {
     Reboot,
     /// The service manager restarts `skein run`.
     Deploy,
+    /// `skein restart`.
+    Restart {
+        is_broken: bool,
+    },
     ToggleQuorum,
     ToggleSickness,
     FailNextStart,
@@ -34,6 +39,8 @@ const EVENTS: &[Event] = &[
     Event::Rollback,
     Event::Reboot,
     Event::Deploy,
+    Event::Restart { is_broken: false },
+    Event::Restart { is_broken: true },
     Event::ToggleQuorum,
     Event::ToggleSickness,
     Event::FailNextStart,
@@ -98,6 +105,25 @@ impl Mesh {
             Event::Change(_) | Event::Rollback => return,
             Event::Reboot => host.reboot(world),
             Event::Deploy => host.end_holder(world),
+            Event::Restart { is_broken } => {
+                let Some(restarts) = host
+                    .holder
+                    .as_ref()
+                    .and_then(|it| it.machine.state().restarts)
+                else {
+                    return;
+                };
+                host.has_broken_release = is_broken;
+                let request = RestartRequest {
+                    restarts,
+                    ..RestartRequest::default()
+                };
+                assert_eq!(
+                    host.group
+                        .request_restart(&format!("pid {}", host.pid), request, world.now()),
+                    Ok(())
+                );
+            }
             Event::ToggleQuorum => self.has_quorum ^= true,
             Event::ToggleSickness => host.is_sick ^= true,
             Event::FailNextStart => host.fails_next_start = true,
@@ -114,6 +140,7 @@ impl Mesh {
         self.has_quorum = true;
         for host in &mut self.hosts {
             (host.is_sick, host.fails_next_start) = (false, false);
+            host.has_broken_release = false;
         }
         self.wait(15);
         self.apply(Event::Change(Effect::None), 0);
@@ -164,6 +191,12 @@ impl Mesh {
     }
 
     fn coordinate(&mut self, index: usize) {
+        let survey = Vec::from_iter(self.instances().map(|it| Surveyed {
+            node: it.name.clone(),
+            id: format!("pid {}", it.pid),
+            has_port: self.world.application.has_port,
+            is_healthy: it.is_healthy(&self.world),
+        }));
         let (host, now) = (&mut self.hosts[index], self.world.now());
         if host.group.members.is_empty() {
             return;
@@ -172,6 +205,7 @@ impl Mesh {
         let call = Call {
             node: &host.name,
             request: &request,
+            survey: &survey,
             now_ms: self.world.time * 1000,
         };
         self.permit.expire(call.now_ms);

@@ -15,7 +15,7 @@ use nix::unistd::Gid;
 use proxy_config::settings::is_valid_file_name;
 use rustix::fs::{Mode, OFlags};
 use service_local::protocol::SettingBytes;
-use service_settings::machine::Values;
+use service_settings::offer::Values;
 
 const CURRENT: &str = "..data";
 /// The prefix of generations, and of links that are being made.

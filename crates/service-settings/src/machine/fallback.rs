@@ -1,0 +1,250 @@
+//! Judges what a command has loaded, and chooses what it starts with after a failure.
+//!
+//! It goes back through the versions that have worked. If none of them works either, the wanted
+//! version is not to blame, and it is tried again.
+
+use std::time::{Duration, Instant};
+
+use service_local::protocol::{Evidence, Proof};
+
+use super::{
+    Action, BLAME_PERIOD, Health, Machine, Next, Probation, Release, Remedy, Stage, Trial,
+    first_health,
+};
+use crate::offer::{Loaded, Offer};
+
+/// How many starts a version gets that has started well before, since one can fail by chance.
+const ATTEMPTS_MAX: u32 = 3;
+const BACK_OFF_MIN: Duration = Duration::from_millis(500);
+const BACK_OFF_MAX: Duration = Duration::from_secs(30);
+
+impl Machine {
+    /// The command has ended unasked, or did not start. Returns whether to start it again.
+    pub fn exited(&mut self, is_success: bool, reason: String, now: Instant) -> bool {
+        let Some(mut probation) = self.probation else {
+            return false;
+        };
+        // A container without a port may be a job.
+        if self.subject.is_container && !self.subject.is_instance && !probation.is_induced {
+            return false;
+        }
+        let next = self.after_exit(&mut probation, &reason, now);
+        let is_settled = self.history.evidence(self.offer.version()) == Some(Evidence::Settled);
+        if next.is_none() {
+            self.history.failure.take_if(|_| self.is_checked);
+            let is_crash = self.subject.is_instance && !is_success;
+            if is_crash && !is_settled && self.has_offer() && self.offer.version.is_some() {
+                self.fail(reason);
+            }
+        }
+        self.proof
+            .take_if(|it| it.version == self.loaded.source.version);
+        self.probation = Some(probation);
+        if self.is_healthy() {
+            self.health = Health::Unhealthy;
+        }
+        next.map(|it| self.stage = Stage::Stopping(it)).is_some()
+    }
+
+    /// How long a command that has stopped waits for its start. A fix ends the wait.
+    pub fn back_off(&self, now: Instant) -> Option<Duration> {
+        match &self.stage {
+            Stage::Stopping(next) if self.order.is_none() && !self.has_fix() => {
+                next.not_before.filter(|it| *it > now).map(|it| it - now)
+            }
+            _ => None,
+        }
+    }
+
+    /// The command has stopped for a restart. Loads what it must start with.
+    pub fn start(&mut self, now: Instant) -> Release {
+        if self.unchecked().is_none() && (self.order.is_some() || self.has_fix()) {
+            self.plan_restart(now);
+        }
+        if let Stage::Stopping(next) = &self.stage {
+            let is_withdrawn = self.history.is_withdrawn(next.offer.version());
+            let replacement = self.best().filter(|_| is_withdrawn);
+            self.loaded = Loaded::of(replacement.unwrap_or(&next.offer));
+            self.release = next.release;
+        }
+        let has_offer = self.has_offer();
+        let mut remedy = Remedy::Report;
+        if let Some(probation) = &mut self.probation {
+            probation.until = now + BLAME_PERIOD;
+            probation.has_tried_offer |= has_offer;
+            if probation.is_induced && self.release == Release::Current {
+                remedy = Remedy::Restart;
+            }
+        }
+        self.history.failure.take_if(|_| has_offer);
+        self.stage = Stage::Trial(Trial { since: now, remedy });
+        self.is_pending = !has_offer && self.failure.is_none();
+        self.starting_since = Some(now);
+        if self.health != Health::Unknown {
+            self.health = first_health(self.subject, now);
+        }
+        self.release
+    }
+
+    /// A command that keeps failing is down anyway, so it takes a new version without a permit.
+    fn has_fix(&self) -> bool {
+        let keeps_failing = self.probation.is_some_and(|it| it.retries >= ATTEMPTS_MAX);
+        keeps_failing && self.is_pending && self.is_checked
+    }
+
+    fn best(&self) -> Option<&Offer> {
+        match self.may_use_offer() {
+            true => Some(&self.offer),
+            false => self.history.before(self.offer.version()),
+        }
+    }
+
+    fn after_exit(
+        &mut self,
+        probation: &mut Probation,
+        reason: &str,
+        now: Instant,
+    ) -> Option<Next> {
+        let source = self.loaded.source.clone();
+        let has_earlier = self.history.before(source.version()).is_some();
+        let continues = probation.is_induced
+            || !probation.has_tried_offer
+            || self.history.is_withdrawn(source.version());
+        probation.attempts += 1;
+        let is_chance = self.history.evidence(source.version()) >= Some(Evidence::Started)
+            && probation.attempts < ATTEMPTS_MAX
+            && !self.subject.is_container
+            && !self.is_deployment(probation)
+            && match self.stage {
+                Stage::Trial(_) if has_earlier => true,
+                _ => !has_earlier && (continues || !self.has_offer()),
+            };
+        let (offer, release) = if is_chance {
+            (source, self.release)
+        } else if let Some(next) = self.fall_back(probation, reason) {
+            return Some(next);
+        } else if continues {
+            (self.best().cloned().unwrap_or(source), Release::Current)
+        } else {
+            return None;
+        };
+        if !is_chance && self.has_offer() && !probation.keeps_version {
+            self.fail(reason.to_owned());
+        }
+        let wait = BACK_OFF_MIN.saturating_mul(2_u32.saturating_pow(probation.retries));
+        probation.retries = probation.retries.saturating_add(1);
+        Some(Next {
+            offer,
+            release,
+            not_before: Some(now + wait.min(BACK_OFF_MAX)),
+        })
+    }
+
+    fn is_deployment(&self, probation: &Probation) -> bool {
+        probation.is_ordered && self.release == Release::Current
+    }
+
+    /// Undoes the last change: the release, or else the version.
+    fn fall_back(&mut self, probation: &mut Probation, reason: &str) -> Option<Next> {
+        probation.attempts = 0;
+        let is_deployment = self.is_deployment(probation);
+        if is_deployment {
+            self.restart_failure = Some(reason.to_owned());
+        }
+        let mut offer = self.loaded.source.clone();
+        if !(is_deployment && probation.keeps_version) {
+            offer = self.history.before(offer.version())?.clone();
+            // A newer offer is not to blame for what the command has loaded.
+            if self.has_offer() {
+                self.history.failure = Some(reason.to_owned());
+                self.fail(reason.to_owned());
+            }
+        }
+        Some(Next {
+            offer,
+            release: Release::Previous,
+            not_before: None,
+        })
+    }
+
+    pub(super) fn trial_end(&self) -> Option<Instant> {
+        let Stage::Trial(Trial { since, remedy }) = self.stage else {
+            return None;
+        };
+        let rules = self.loaded.source.rules;
+        match self.health {
+            Health::Unknown => None,
+            Health::Unhealthy => (remedy != Remedy::None).then(|| since + rules.start_timeout),
+            Health::Healthy(healthy) => Some(since.max(healthy) + rules.min_healthy_time),
+        }
+    }
+
+    /// Ends a trial or a probation that is due.
+    pub(super) fn judge(&mut self, now: Instant) -> Option<Action> {
+        if self.trial_end().is_some_and(|end| end <= now) {
+            if !self.is_healthy() {
+                return self.time_out();
+            }
+            self.stage = Stage::Steady;
+            if self.has_offer() && self.may_use_offer() {
+                self.failure = None;
+            }
+            self.restart_failure
+                .take_if(|_| self.release == Release::Current);
+        }
+        if matches!(self.stage, Stage::Steady) {
+            self.probation.take_if(|it| it.until <= now);
+            self.prove();
+        }
+        None
+    }
+
+    /// Records what a healthy command shows about its version.
+    pub(super) fn prove(&mut self) {
+        if !self.is_healthy() || self.is_stopping() || !self.loaded.is_complete() {
+            return;
+        }
+        let evidence = match self.probation {
+            _ if !self.loaded.is_from_start => Evidence::Reloaded,
+            Some(_) => Evidence::Started,
+            None => Evidence::Settled,
+        };
+        let proof = Proof {
+            version: self.loaded.source.version.clone(),
+            evidence,
+        };
+        self.history
+            .record(proof.clone(), self.loaded.source.clone());
+        self.proof = Some(proof);
+    }
+
+    fn time_out(&mut self) -> Option<Action> {
+        let Stage::Trial(trial) = &mut self.stage else {
+            return None;
+        };
+        let remedy = std::mem::replace(&mut trial.remedy, Remedy::None);
+        let rules = self.loaded.source.rules;
+        let reason = format!(
+            "the instance was not healthy after {:?}",
+            rules.start_timeout
+        );
+        let mut probation = self.probation?;
+        if self.has_offer() && !probation.keeps_version {
+            self.fail(reason.clone());
+        }
+        if remedy == Remedy::Report {
+            return None;
+        }
+        let next = self.fall_back(&mut probation, &reason)?;
+        self.probation = Some(probation);
+        if remedy == Remedy::Reload && next.offer.env == self.loaded.env {
+            self.loaded = Loaded {
+                is_from_start: false,
+                ..Loaded::of(&next.offer)
+            };
+            return Some(Action::Reload(rules.signal));
+        }
+        self.stage = Stage::Stopping(next);
+        Some(Action::Restart)
+    }
+}
