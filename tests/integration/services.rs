@@ -3,6 +3,7 @@
 mod authz;
 mod discovery;
 mod enforcement;
+mod fallback;
 mod forward;
 mod identity;
 mod keys;

@@ -1,0 +1,167 @@
+//! Falling back to earlier Settings and releases, and holding the last healthy instance.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use crate::harness::{Lines, SecureMesh, until};
+
+/// Writes its mode and release to the file `$0`, and exits with 0 once `$0.exit` appears. It
+/// records a stop only for SIGUSR2.
+const WORKER: &str = r#"
+[ -e broken ] && exit 1
+trap 'echo stopped >> "$0"; exit' USR2
+echo "$MODE $(basename "$(pwd -P)")" >> "$0"
+until rm "$0.exit" 2>/dev/null; do sleep 0.1; done
+"#;
+
+struct Worker {
+    _run: Lines,
+    journal: PathBuf,
+}
+
+impl Worker {
+    fn start(mesh: &SecureMesh, node: usize, name: &str, flags: &[&str]) -> Self {
+        let journal = mesh.dir.path().join(name);
+        let mut run = mesh.nodes[node].run(&["jobs", "--follow-settings", "--stop-signal", "USR2"]);
+        run.arg("--working-dir")
+            .arg(mesh.dir.path().join("current"));
+        run.args(flags)
+            .args(["--", "sh", "-c", WORKER])
+            .arg(&journal);
+        Self {
+            _run: Lines::spawn(run.env("SKEIN_PARENT_PID", std::process::id().to_string())),
+            journal,
+        }
+    }
+
+    #[track_caller]
+    fn wrote(&self, lines: &[&str]) {
+        let read = || fs::read_to_string(&self.journal).unwrap_or_default();
+        until(&format!("the worker has written {lines:?}"), || {
+            read().lines().count() >= lines.len()
+        });
+        assert_eq!(Vec::from_iter(read().lines()), lines);
+    }
+}
+
+fn link_release(directory: &Path, name: &str) {
+    fs::create_dir_all(directory.join(name)).unwrap();
+    symlink(name, directory.join("next")).unwrap();
+    fs::rename(directory.join("next"), directory.join("current")).unwrap();
+}
+
+fn settings(mode: &str) -> String {
+    format!(
+        "[{{kind: Service, name: jobs}}, {{kind: Settings, name: jobs, min_healthy_time: 1s, env: {{MODE: {mode}}}}}]"
+    )
+}
+
+fn mesh_with_agent() -> (SecureMesh, usize) {
+    let mut mesh = SecureMesh::for_services(1);
+    let agent = mesh.add_agent(&[]);
+    mesh.apply(&settings("good"));
+    link_release(mesh.dir.path(), "r1");
+    (mesh, agent)
+}
+
+fn wait_listed(mesh: &SecureMesh, text: &str) {
+    until(&format!("`skein services` shows {text}"), || {
+        let view = mesh.skein(&["services", "jobs", "-o", "json"]);
+        view.code == 0
+            && view.json()["services"][0]["settings"]["instances"]
+                .to_string()
+                .contains(text)
+    });
+}
+
+#[test]
+fn a_late_exit_falls_back_also_after_a_reboot_without_the_store() {
+    let (mut mesh, agent) = mesh_with_agent();
+    let worker = Worker::start(
+        &mesh,
+        agent,
+        "first",
+        &["--check-command", "[ $MODE != typo ]"],
+    );
+    worker.wrote(&["good r1"]);
+    wait_listed(&mesh, r#""state":"current""#);
+    let stderr = mesh
+        .try_apply(&settings("typo"), &["--wait"])
+        .exits(1)
+        .stderr;
+    assert!(stderr.contains("the check command failed"), "{stderr}");
+
+    mesh.try_apply(&settings("late-crash"), &["--wait"]).ok();
+    fs::write(worker.journal.with_extension("exit"), "").unwrap();
+    worker.wrote(&["good r1", "stopped", "late-crash r1", "good r1"]);
+    wait_listed(&mesh, r#""state":"failed""#);
+    // A deployment keeps the version that works.
+    mesh.skein(&["restart", "jobs"]).ok();
+    worker.wrote(&[
+        "good r1",
+        "stopped",
+        "late-crash r1",
+        "good r1",
+        "stopped",
+        "good r1",
+    ]);
+
+    assert!(mesh.nodes[agent].stop().success());
+    mesh.nodes[0].kill();
+    drop(worker);
+    let saved = fs::read_to_string(mesh.nodes[agent].data.join("settings/default.jobs")).unwrap();
+    assert!(!saved.contains("\"MODE\""));
+    mesh.nodes[agent].start();
+    until("the agent has started", || {
+        mesh.nodes[agent].admin("/metrics").is_some()
+    });
+    let worker = Worker::start(&mesh, agent, "second", &[]);
+    worker.wrote(&["good r1"]);
+
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+    wait_listed(&mesh, r#""state":"failed""#);
+    mesh.skein(&["restart", "jobs", "--retry"]).ok();
+    worker.wrote(&["good r1", "stopped", "late-crash r1"]);
+    let one_off = mesh.nodes[agent]
+        .run(&["jobs", "--settings-env=*", "--", "printenv", "MODE"])
+        .output()
+        .unwrap();
+    assert_eq!(
+        (one_off.stdout, one_off.stderr),
+        (b"late-crash\n".to_vec(), Vec::new())
+    );
+}
+
+#[test]
+fn a_restart_takes_the_current_release_and_spares_the_last_healthy_instance() {
+    let (mesh, agent) = mesh_with_agent();
+    let worker = Worker::start(&mesh, agent, "healthy", &[]);
+    worker.wrote(&["good r1"]);
+    wait_listed(&mesh, r#""state":"current""#);
+    link_release(mesh.dir.path(), "r2");
+    mesh.skein(&["restart", "jobs"]).ok();
+    link_release(mesh.dir.path(), "r3");
+    fs::write(mesh.dir.path().join("r3/broken"), "").unwrap();
+    // However slowly the release fails, it must not count as healthy before.
+    mesh.apply(&settings("good").replace("1s", "1m"));
+    mesh.skein(&["restart", "jobs"]).exits(1);
+    let mut lines = vec!["good r1", "stopped", "good r2", "stopped", "good r2"];
+    worker.wrote(&lines);
+
+    link_release(mesh.dir.path(), "r2");
+    mesh.apply(&settings("good"));
+    let _sick = Worker::start(&mesh, 0, "sick", &["--probe-command", "false"]);
+    wait_listed(&mesh, r#""state":"unhealthy""#);
+    mesh.try_apply(
+        &settings("new").replace("env:", "start_timeout: 1s, env:"),
+        &[],
+    )
+    .ok();
+    wait_listed(&mesh, "the last healthy instance is not restarted");
+    worker.wrote(&lines);
+    mesh.skein(&["restart", "jobs", "--force"]).exits(1);
+    lines.extend(["stopped", "new r2"]);
+    worker.wrote(&lines);
+}
