@@ -2,6 +2,9 @@
 //!
 //! It is recorded with the first config version, and is not itself config, so that no `apply` or
 //! rollback takes it away. A mesh that was configured under 0.1 or 0.2 has no record.
+//!
+//! A node of 0.3 reads an edition that it does not know as v0.2. So v0.4 has a record of its own,
+//! which only servers read: agents and saved configs get v0.3, which is the same to a proxy.
 
 use model::Version;
 use node_base::state::records::{self, Change};
@@ -12,8 +15,10 @@ use store_mvcc::Image;
 
 /// Only records below `rollout/` can be committed with a version, and survive a client's delete.
 const KEY: &str = "rollout/first-edition";
+const KEY_0_4: &str = "rollout/first-edition-0.4";
+const VERSION_0_4: Version = Version { major: 0, minor: 4 };
 
-/// The edition that the mesh of `image` started with.
+/// The edition that the mesh of `image` started with, for its proxies: at most v0.3.
 pub fn first(image: &Image) -> Edition {
     records::get(image, KEY)
         .and_then(|it| it.decode())
@@ -21,15 +26,27 @@ pub fn first(image: &Image) -> Edition {
 }
 
 /// The edition that applies with `config`.
-pub(crate) fn of(image: &Image, config: &ConfigSet) -> Edition {
-    config.edition().unwrap_or_else(|| first(image))
+pub fn of(image: &Image, config: &ConfigSet) -> Edition {
+    config.edition().unwrap_or_else(|| implied(image))
+}
+
+/// The edition that applies unless the Defaults name one. A downgrade suspends v0.4.
+pub fn implied(image: &Image) -> Edition {
+    let record = records::get(image, KEY_0_4).filter(|_| image.cluster_version() >= VERSION_0_4);
+    record
+        .and_then(|it| it.decode())
+        .unwrap_or_else(|| first(image))
 }
 
 /// Adds the record to those of the version that follows `image`, if that is the first.
 pub(crate) fn record_if_first(change: Change, image: &Image) -> Change {
     let has_editions = image.cluster_version() >= Version { major: 0, minor: 3 };
-    match has_editions && image.config_revision().0 == 0 {
-        true => change.put(KEY, &Edition::V0_3, None),
+    if !has_editions || image.config_revision().0 != 0 {
+        return change;
+    }
+    let change = change.put(KEY, &Edition::V0_3, None);
+    match image.cluster_version() >= VERSION_0_4 {
+        true => change.put(KEY_0_4, &Edition::V0_4, None),
         false => change,
     }
 }
@@ -50,7 +67,9 @@ mod tests {
     #[test]
     fn a_mesh_that_had_a_config_before_its_upgrade_keeps_the_old_edition() {
         for (has_config, minor, expected) in [
-            (false, 3, Edition::LATEST),
+            (false, 4, Edition::LATEST),
+            (true, 4, Edition::V0_2),
+            (false, 3, Edition::V0_3),
             (false, 2, Edition::V0_2),
             (true, 3, Edition::V0_2),
         ] {
@@ -72,7 +91,8 @@ mod tests {
                 downgrade,
             }));
             let image = apply(record_if_first(Change::new(), &image).into_command());
-            assert_eq!(first(&image), expected);
+            assert_eq!(implied(&image), expected);
+            assert_eq!(first(&image), expected.min(Edition::V0_3));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use model::{ConfigRevision, MeshId};
 use proxy_config::Compiled;
-use proxy_config::compiled::{Edition, ResourceName};
+use proxy_config::compiled::ResourceName;
 
 use crate::state::hold::Hold;
 
@@ -78,11 +78,6 @@ impl ActiveConfig {
     /// Whether this is a committed config, as opposed to the empty one of a new node.
     pub fn has_config(&self) -> bool {
         self.revision().0 > 0
-    }
-
-    /// The mesh's edition, if there is a later one to switch to.
-    pub fn outdated_edition(&self) -> Option<Edition> {
-        Some(self.compiled.config.edition()).filter(|it| self.has_config() && *it < Edition::LATEST)
     }
 
     pub fn has_failed_listeners(&self) -> bool {

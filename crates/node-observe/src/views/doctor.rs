@@ -10,6 +10,7 @@ use mesh_report::report::ReportRequest;
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
 use model::NodeName;
 use node_base::blocking;
+use node_config::edition;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
 use proxy_config::compiled::Edition;
@@ -177,7 +178,7 @@ pub(super) fn build(
             .other_mesh_warning()
             .filter(|_| status.config_revision == 0),
         is_changing_voters: context.raft.joint,
-        outdated_defaults: context.active.outdated_edition().map(advice),
+        outdated_defaults: outdated_edition(&context).map(advice),
         quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
         nodes,
         certificates: certificates::rows(&context, certificates),
@@ -205,6 +206,18 @@ pub(super) fn build(
         findings,
         can_stop: stopping.map(|_| outcome != Outcome::Failure),
     }
+}
+
+/// The mesh's edition, if there is a later one to switch to.
+fn outdated_edition(context: &Context) -> Option<Edition> {
+    let config = &context.active.compiled.config;
+    let implied = match &context.image {
+        Some(image) => Some(edition::implied(image)),
+        // An agent gets v0.3 for v0.4 as well.
+        None => Some(config.first_edition).filter(|it| *it < Edition::V0_3),
+    };
+    let edition = config.defaults.edition.or(implied);
+    edition.filter(|it| context.active.has_config() && *it < Edition::LATEST)
 }
 
 fn uncovered_domains(context: &Context) -> Vec<String> {

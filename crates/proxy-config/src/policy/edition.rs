@@ -1,7 +1,8 @@
 //! Editions: the one switch for defaults that change between releases.
 //!
 //! To change a default, make it depend on `CompiledConfig::edition`, and describe it at the variant
-//! of the unreleased edition.
+//! of the unreleased edition. A compiled config does not show that a mesh started with v0.4, so
+//! compare that edition with `node_config::edition::of` instead.
 
 use std::fmt;
 
@@ -31,14 +32,20 @@ pub enum Edition {
     /// `default` or in its `edge_namespaces`.
     #[serde(rename = "v0.3")]
     V0_3,
+    /// A roll-out is refused until it is accepted if it removes or bypasses a protection, or has a
+    /// failure that only Skein 0.4 predicts. A completed roll-out is reverted if it does harm
+    /// within the policy's `watch` time.
+    #[serde(rename = "v0.4")]
+    #[schemars(extend("x-since" = "0.4"))]
+    V0_4,
 }
 
 impl Edition {
     /// The edition of new meshes.
-    pub const LATEST: Self = Self::V0_3;
+    pub const LATEST: Self = Self::V0_4;
     /// How an operator switches to [`Self::LATEST`].
-    pub const UPGRADE_ADVICE: &str = "read what edition v0.3 changes in the changelog, then set \
-        `edition: v0.3` in the Defaults resource with `skein config edit`";
+    pub const UPGRADE_ADVICE: &str = "read what later editions change in the changelog, then set \
+        `edition: v0.4` in the Defaults resource with `skein config edit`";
 }
 
 impl fmt::Display for Edition {
@@ -46,6 +53,7 @@ impl fmt::Display for Edition {
         f.write_str(match self {
             Self::V0_2 => "v0.2",
             Self::V0_3 => "v0.3",
+            Self::V0_4 => "v0.4",
         })
     }
 }
