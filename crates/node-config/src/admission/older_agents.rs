@@ -2,7 +2,8 @@
 //!
 //! The cluster version counts only servers. An older agent would keep the previous version of such
 //! a resource, and so send a new port's calls to the default port, or miss a deny rule. New
-//! Settings are held back too, because its instances would start without them.
+//! Settings are held back too, because its instances would start without them, and so is a new
+//! edition, with which it would miss every later change of the Defaults.
 
 use mesh_gossip::{Liveness, Peers};
 use model::Version;
@@ -44,6 +45,9 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
         ) && is_known()
         {
             errors.extend(newer_than(version, &key, &put.value));
+        } else if kind == Some(Kind::Defaults) && is_known() {
+            let newer = newer_than(version, &key, &put.value).into_iter();
+            errors.extend(newer.filter(|it| it.path == "edition"));
         }
     }
     for error in &mut errors {
