@@ -16,8 +16,10 @@
 //! | `pipeline` | parse, link and compile |
 //! | `registration` | endpoints that register themselves in the store |
 //! | `inspect` | `skein explain` and `skein graph` |
+//! | [`access`] | the access that a change opens |
 //! | [`access_log`], [`authorization`], [`compiled`], [`document`], [`resource`], [`secret`], [`settings`] | re-exports for other crates |
 
+pub mod access;
 pub mod access_log;
 pub mod authorization;
 pub mod compiled;

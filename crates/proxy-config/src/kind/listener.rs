@@ -350,7 +350,7 @@ impl ListenerSpec {
         self.protocol == ListenerProtocol::Http
     }
 
-    fn client_settings(&self) -> ClientSettings {
+    pub(crate) fn client_settings(&self) -> ClientSettings {
         ClientSettings {
             head_timeout: self.head_timeout.map(|time| time.0),
             idle_timeout: self.idle_timeout.map(|time| time.0),

@@ -106,7 +106,7 @@ impl NetworkSet {
         self.find(address).is_some()
     }
 
-    fn find(&self, address: IpAddr) -> Option<&Network> {
+    pub(crate) fn find(&self, address: IpAddr) -> Option<&Network> {
         let address = address.to_canonical();
         let after = self.0.partition_point(|range| range.0.network() <= address);
         self.0[..after].last().filter(|it| it.contains(address))

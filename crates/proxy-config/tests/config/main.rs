@@ -3,6 +3,7 @@
 // Clippy exempts only `#[test]` functions, not their helpers.
 #![allow(clippy::unwrap_used)]
 
+mod access;
 mod authorization;
 mod balancing;
 mod client_limits;

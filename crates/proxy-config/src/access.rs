@@ -1,0 +1,33 @@
+//! The access that a change opens, from the two configs alone.
+//!
+//! The analysis reads specs, not a compiled config, so it needs no Secret, plugin module or node.
+//! It derives examples of requests and calls from the conditions in both configs, and compares what
+//! protects each of them before and after.
+
+mod calls;
+mod clients;
+mod comparison;
+mod examples;
+mod filters;
+mod findings;
+mod paths;
+mod requests;
+mod sites;
+mod terms;
+mod transport;
+mod ways;
+
+pub use findings::{Opening, STEPS_MAX};
+
+use crate::pipeline::set::ConfigSet;
+use findings::Findings;
+
+/// What `after` allows and `before` did not. Lost protections come first, then grants.
+pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
+    let changed = Vec::from_iter(after.changed_since(before));
+    let mut findings = Findings::default();
+    transport::compare(before, after, &changed, &mut findings);
+    calls::compare(before, after, &changed, &mut findings);
+    requests::compare(before, after, &changed, &mut findings);
+    findings.finish(after, &changed)
+}

@@ -1,0 +1,251 @@
+//! Examples of requests, which together meet and miss the conditions of routes and rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::clients::Client;
+use super::paths::{OTHER, values, variations};
+use crate::kind::filter::authorize::{IdentityPattern, Rule};
+use crate::matching::RequestView;
+use crate::matching::conditions::Conditions;
+use crate::matching::headers::{Headers, TextHeaders};
+use crate::matching::value::encoded;
+
+/// Up to this many sets of attributes are also tried in pairs.
+const PAIRED_MAX: usize = 16;
+
+/// Something that a request has besides its method, path and address.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Attribute {
+    Header(String, String),
+    /// A header whose value an `authorize` rule names, such as a user or a token.
+    Credential(String, String),
+    Query(String),
+    Identity(String),
+    Claim(String, String),
+}
+
+impl Attribute {
+    /// The caller that this names, if any.
+    pub(super) fn caller(&self) -> Option<String> {
+        match self {
+            Self::Credential(name, _) => Some(format!("a listed value of {name}")),
+            Self::Identity(name) => (name != "*").then(|| format!("the certificate {name}")),
+            Self::Claim(name, value) => Some(format!("the claim {name}={value}")),
+            Self::Header(..) | Self::Query(_) => None,
+        }
+    }
+}
+
+/// The sets of attributes to try for these routes and rules, including the empty one.
+pub(super) fn attribute_sets(routes: &[&Conditions], rules: &[&Rule]) -> BTreeSet<Vec<Attribute>> {
+    let mut all = BTreeSet::from([Vec::new()]);
+    for route in routes {
+        all.extend(variations(&choices(route, false)));
+    }
+    for rule in rules {
+        let mut choices = Vec::from_iter(rule.request.iter().flat_map(|it| choices(it, true)));
+        if let Some(names) = &rule.identities {
+            choices.push(
+                names
+                    .iter()
+                    .map(|it| Attribute::Identity(it.to_string()))
+                    .collect(),
+            );
+        }
+        for claim in &rule.claims {
+            let values = claim.values.iter();
+            choices.push(
+                values
+                    .map(|it| Attribute::Claim(claim.name.to_string(), it.to_string()))
+                    .collect(),
+            );
+        }
+        all.extend(variations(&choices));
+    }
+    if all.len() <= PAIRED_MAX {
+        let single = Vec::from_iter(all.iter().cloned());
+        for (index, one) in single.iter().enumerate() {
+            all.extend(
+                single[..index]
+                    .iter()
+                    .map(|it| [it.as_slice(), one.as_slice()].concat()),
+            );
+        }
+    }
+    all
+}
+
+fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
+    let Conditions {
+        path: _,
+        methods: _,
+        headers,
+        query,
+        grpc,
+        client_ips: _,
+    } = conditions;
+    let mut all: Vec<Vec<Attribute>> = Vec::new();
+    for header in headers {
+        let is_named = is_rule && !header.value.matches(OTHER);
+        let name = || header.name.to_string();
+        let mut choice = Vec::new();
+        if header.invert {
+            // Another name stands for an absent header.
+            let name = if header.matches(None) {
+                OTHER.to_owned()
+            } else {
+                name()
+            };
+            choice.push(Attribute::Header(name, OTHER.to_owned()));
+        }
+        choice.extend(
+            values(&header.value)
+                .into_iter()
+                .map(|value| match is_named {
+                    true => Attribute::Credential(name(), value),
+                    false => Attribute::Header(name(), value),
+                }),
+        );
+        all.push(choice);
+    }
+    for parameter in query {
+        let values = values(&parameter.value);
+        all.push(
+            values
+                .iter()
+                .map(|it| Attribute::Query(encoded(&parameter.name, it)))
+                .collect(),
+        );
+    }
+    if *grpc {
+        all.push(vec![Attribute::Header(
+            "content-type".into(),
+            "application/grpc".into(),
+        )]);
+    }
+    all
+}
+
+/// The listed methods, and one that is not listed.
+pub(super) fn methods<'a>(listed: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
+    let mut all = BTreeSet::from_iter(listed);
+    let common = ["GET", "POST", "DELETE", "PUT", "PATCH"];
+    let other = common.into_iter().find(|it| !all.contains(it));
+    all.insert(other.unwrap_or("OTHER"));
+    all
+}
+
+/// Attributes in the form that conditions read.
+pub(super) struct Head {
+    pub(super) attributes: Vec<Attribute>,
+    headers: TextHeaders,
+    query: String,
+}
+
+impl Head {
+    pub(super) fn new(attributes: Vec<Attribute>, host: &str, scheme: &str) -> Self {
+        let (mut headers, mut query) = (BTreeMap::new(), Vec::new());
+        for attribute in &attributes {
+            match attribute {
+                Attribute::Header(name, value) | Attribute::Credential(name, value) => {
+                    headers.insert(name.as_str(), value.as_str());
+                }
+                Attribute::Query(pair) => query.push(pair.as_str()),
+                Attribute::Identity(_) | Attribute::Claim(..) => {}
+            }
+        }
+        let host = headers.get("host").copied().unwrap_or(host);
+        let headers = TextHeaders::from_iter(headers).with_implicit_headers(host, scheme, true);
+        let query = query.join("&");
+        Self {
+            attributes,
+            headers,
+            query,
+        }
+    }
+}
+
+/// One request, or one connection.
+#[derive(Clone, Copy)]
+pub(super) struct Example<'a> {
+    pub(super) method: &'a str,
+    pub(super) path: &'a str,
+    pub(super) head: &'a Head,
+    pub(super) client: Client,
+}
+
+impl Example<'_> {
+    /// For the routes of a virtual host that is already selected.
+    pub(super) fn view(&self) -> RequestView<'_> {
+        RequestView {
+            host: "",
+            path: self.path,
+            query: &self.head.query,
+            method: self.method,
+            headers: &self.head.headers,
+            client: Some(self.client.address),
+        }
+    }
+
+    /// What distinguishes the caller; empty if it could be any client.
+    pub(super) fn caller(&self) -> BTreeSet<String> {
+        let range = self.client.range.map(|it| format!("an address in {it}"));
+        self.head
+            .attributes
+            .iter()
+            .filter_map(Attribute::caller)
+            .chain(range)
+            .collect()
+    }
+
+    pub(super) fn is_plaintext(&self) -> bool {
+        self.head.headers.value("x-forwarded-proto").as_deref() != Some("https")
+    }
+
+    pub(super) fn has_credentials(&self) -> bool {
+        let mut all = self.head.attributes.iter();
+        all.any(|it| matches!(it, Attribute::Claim(..) | Attribute::Credential(..)))
+    }
+
+    /// An example has no real certificate or token, so identities and claims are compared as text.
+    pub(super) fn meets(&self, rule: &Rule) -> bool {
+        let Rule {
+            client_ips,
+            identities,
+            claims,
+            request,
+            unless,
+        } = rule;
+        let own = || self.head.attributes.iter();
+        let has_identity = |pattern: &IdentityPattern| {
+            own().any(|it| matches!(it, Attribute::Identity(name) if covers(pattern, name)))
+        };
+        let has_claim = |name: &str, value: &str| {
+            own().any(|it| matches!(it, Attribute::Claim(a, b) if a == name && b == value))
+        };
+        client_ips
+            .as_ref()
+            .is_none_or(|it| it.contains(self.client.address))
+            && request
+                .as_ref()
+                .is_none_or(|it| it.check(&self.view()).is_ok())
+            && identities
+                .as_ref()
+                .is_none_or(|it| it.iter().any(has_identity))
+            && claims
+                .iter()
+                .all(|claim| claim.values.iter().any(|it| has_claim(&claim.name, it)))
+            && unless.as_ref().is_none_or(|it| !self.meets(it))
+    }
+}
+
+fn covers(pattern: &IdentityPattern, name: &str) -> bool {
+    match pattern {
+        IdentityPattern::Any => true,
+        IdentityPattern::UriPrefix(prefix) => name.starts_with(&**prefix),
+        IdentityPattern::DnsSuffix(suffix) => name.ends_with(&**suffix),
+        IdentityPattern::Uri(text)
+        | IdentityPattern::Dns(text)
+        | IdentityPattern::Subject(text) => **text == *name,
+    }
+}

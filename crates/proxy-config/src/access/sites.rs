@@ -1,0 +1,285 @@
+//! The listeners and virtual hosts of one config. Their routes are compiled on first use.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::filters::Guard;
+use crate::kind::listener::ListenerSpec;
+use crate::kind::resource::Resource;
+use crate::kind::split::Targets;
+use crate::kind::virtual_host::route::RouteSpec;
+use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
+use crate::kind::virtual_host::{VirtualHostSpec, may_serve};
+use crate::kind::{Kind, Spec};
+use crate::matching::conditions::Conditions;
+use crate::matching::table::RouteTable;
+use crate::pipeline::set::ConfigSet;
+use crate::policy::files::FilesSpec;
+use crate::value::host::{Domain, split_host};
+use crate::value::path::RequestPath;
+
+pub(super) struct Sites<'a> {
+    pub(super) listeners: Vec<Entrance<'a>>,
+    pub(super) all: Vec<Site<'a>>,
+    /// Indexes into `all` by exact domain. The wildcards are under the empty name.
+    by_domain: BTreeMap<&'a str, Vec<usize>>,
+    /// The indexes of the sites and routes that lead to each upstream.
+    by_upstream: OnceCell<BTreeMap<String, Vec<(usize, usize)>>>,
+}
+
+/// A listener with its filters.
+pub(super) struct Entrance<'a> {
+    pub(super) resource: &'a Resource,
+    pub(super) spec: &'a ListenerSpec,
+    pub(super) guards: Vec<Guard>,
+}
+
+/// A virtual host; or a Service or a listener without HTTP, which have one route for everything.
+pub(super) struct Site<'a> {
+    pub(super) resource: &'a Resource,
+    /// It routes service calls, and attaches to no listener.
+    pub(super) is_internal: bool,
+    routes: OnceCell<Routes>,
+}
+
+pub(super) struct Routes {
+    pub(super) table: RouteTable,
+    /// The indexes of the routes with `client_ips`.
+    pub(super) limited: Vec<usize>,
+    pub(super) shared_guards: Vec<Guard>,
+    /// For each route.
+    pub(super) guards: Vec<Vec<Guard>>,
+    /// For each route.
+    pub(super) upstreams: Vec<Vec<String>>,
+}
+
+impl<'a> Sites<'a> {
+    pub(super) fn new(set: &'a ConfigSet) -> Self {
+        let (mut listeners, mut all) = (Vec::new(), Vec::new());
+        for resource in set.of_kind(Kind::Listener) {
+            if let Spec::Listener(spec) = &resource.spec {
+                listeners.push(Entrance {
+                    resource,
+                    spec,
+                    guards: Guard::all(&spec.filters),
+                });
+                all.extend((!spec.is_http()).then(|| Site::new(resource, false)));
+            }
+        }
+        let mut by_domain = BTreeMap::<_, Vec<usize>>::new();
+        for resource in set.of_kind(Kind::VirtualHost) {
+            for authority in domains(resource) {
+                let name = match &authority.domain {
+                    Domain::Exact(name) => &**name,
+                    Domain::Suffix(_) | Domain::Prefix(_) | Domain::Any => "",
+                };
+                by_domain.entry(name).or_default().push(all.len());
+            }
+            all.push(Site::new(
+                resource,
+                is_service_host(resource) && set.has_services(),
+            ));
+        }
+        Self {
+            listeners,
+            all,
+            by_domain,
+            by_upstream: OnceCell::new(),
+        }
+    }
+
+    /// The virtual hosts with a domain that matches `host`, on any listener and node.
+    pub(super) fn matching(&self, host: &str) -> Vec<&Site<'a>> {
+        let Ok((name, port)) = split_host(host) else {
+            return Vec::new();
+        };
+        let lists = [self.by_domain.get::<str>(&name), self.by_domain.get("")];
+        let sites = lists
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|at| &self.all[*at]);
+        sites
+            .filter(|site| {
+                domains(site.resource)
+                    .iter()
+                    .any(|it| it.matches(&name, port))
+            })
+            .collect()
+    }
+
+    /// The sites that lead to `upstream`, each with the index of the route.
+    pub(super) fn routes_to(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
+        let index = self.by_upstream.get_or_init(|| {
+            let mut index = BTreeMap::<String, Vec<(usize, usize)>>::new();
+            for (at, site) in self.all.iter().enumerate() {
+                for (route, names) in site.upstreams().into_iter().enumerate() {
+                    for name in names {
+                        index.entry(name).or_default().push((at, route));
+                    }
+                }
+            }
+            index
+        });
+        let lists = match upstream.starts_with('/') {
+            true => Vec::from_iter(
+                index
+                    .iter()
+                    .filter(|(it, _)| overlaps(it, upstream))
+                    .map(|(_, it)| it),
+            ),
+            false => Vec::from_iter(index.get(upstream)),
+        };
+        lists
+            .into_iter()
+            .flatten()
+            .map(move |(at, route)| (&self.all[*at], *route))
+    }
+}
+
+/// Whether two upstreams are the same, or one is a directory within the other.
+pub(super) fn overlaps(a: &str, b: &str) -> bool {
+    a == b || (a.starts_with('/') && (a.starts_with(b) || b.starts_with(a)))
+}
+
+impl Entrance<'_> {
+    pub(super) fn serves(&self, site: &Site<'_>) -> bool {
+        std::ptr::eq(self.resource, site.resource)
+            || (!site.is_internal && may_serve(self.resource, site.resource))
+    }
+}
+
+impl<'a> Site<'a> {
+    pub(super) fn new(resource: &'a Resource, is_internal: bool) -> Self {
+        Self {
+            resource,
+            is_internal,
+            routes: OnceCell::new(),
+        }
+    }
+
+    /// Empty unless it is a virtual host.
+    pub(super) fn specs(&self) -> &'a [RouteSpec] {
+        match &self.resource.spec {
+            Spec::VirtualHost(spec) => &spec.routes,
+            _ => &[],
+        }
+    }
+
+    pub(super) fn routes(&self) -> &Routes {
+        self.routes.get_or_init(|| {
+            let Spec::VirtualHost(spec) = &self.resource.spec else {
+                return Routes {
+                    table: RouteTable::new(vec![Conditions::default()]),
+                    limited: Vec::new(),
+                    shared_guards: Vec::new(),
+                    guards: vec![Vec::new()],
+                    upstreams: self.upstreams(),
+                };
+            };
+            let VirtualHostSpec {
+                listeners: _,
+                domains: _,
+                filters,
+                routes,
+                headers: _,
+                error_pages: _,
+                access_log: _,
+                tracing: _,
+                escaped_slashes: _,
+                buffering: _,
+                expect: _,
+            } = spec;
+            Routes {
+                table: RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect()),
+                limited: (0..routes.len())
+                    .filter(|at| routes[*at].matches.client_ips.is_some())
+                    .collect(),
+                shared_guards: Guard::all(filters),
+                guards: routes.iter().map(|it| Guard::all(&it.filters)).collect(),
+                upstreams: self.upstreams(),
+            }
+        })
+    }
+
+    /// For each route, the names of its Clusters and Services, and its directory.
+    fn upstreams(&self) -> Vec<Vec<String>> {
+        let namespace = self.resource.namespace();
+        match &self.resource.spec {
+            Spec::VirtualHost(spec) => {
+                let of_route = |route: &RouteSpec| -> Vec<String> {
+                    route
+                        .to
+                        .iter()
+                        .flat_map(|it| names(it, namespace))
+                        .chain(directory(route))
+                        .collect()
+                };
+                spec.routes.iter().map(of_route).collect()
+            }
+            Spec::Listener(spec) => {
+                let all = spec.routes.iter().map(|it| &it.to).chain(&spec.to);
+                vec![all.flat_map(|it| names(it, namespace)).collect()]
+            }
+            _ => vec![vec![self.resource.id().to_string()]],
+        }
+    }
+}
+
+fn names(targets: &Targets, namespace: &Arc<str>) -> Vec<String> {
+    let mut all = Vec::new();
+    for target in targets.iter().filter(|it| it.weight > 0) {
+        let port = target
+            .port
+            .as_ref()
+            .map(|it| format!(":{it}"))
+            .unwrap_or_default();
+        all.extend(
+            target
+                .cluster
+                .iter()
+                .map(|it| format!("Cluster/{}", it.resolve(namespace))),
+        );
+        all.extend(
+            target
+                .service
+                .iter()
+                .map(|it| format!("Service/{}{port}", it.resolve(namespace))),
+        );
+    }
+    all
+}
+
+/// The part of its root that a route serves, with a trailing slash.
+pub(super) fn directory(route: &RouteSpec) -> Option<String> {
+    // No setting serves hidden files or lists a directory.
+    let FilesSpec {
+        root,
+        extensions: _,
+        index: _,
+        fallback: _,
+        precompressed: _,
+        content_types: _,
+    } = route.files.as_deref()?;
+    let start = route
+        .matches
+        .path_prefix
+        .as_ref()
+        .or(route.matches.path.as_ref());
+    let rewrite = route
+        .rewrite
+        .as_ref()
+        .map(|it| it.compile(&route.matches))
+        .unwrap_or_default();
+    let path = start.map(|it| RequestPath::from_normalized(it.as_str().into()));
+    let below = path
+        .as_ref()
+        .and_then(|it| rewrite.path.apply(it).ok())
+        .unwrap_or_default();
+    Some(format!(
+        "{}{}/",
+        root.trim_end_matches('/'),
+        below.trim_end_matches('/')
+    ))
+}

@@ -1,0 +1,205 @@
+//! The access that a change opens. Each case replaces one text in a config.
+
+mod properties;
+
+use proxy_config::access::{Opening, opened};
+
+use crate::set;
+
+/// Its Secrets, its Plugin and most of its Clusters are absent.
+const CONFIG: &str = "
+{kind: Defaults, trusted_proxies: [10.9.0.0/16], authorization: {default: deny}}
+---
+{kind: Listener, name: plain, bind: ':80', protocol: http}
+---
+{kind: Listener, name: web, bind: ':443', protocol: http, tls: {certificates: [one]}}
+---
+{kind: Listener, name: db, bind: '127.0.0.1:5432', protocol: tcp, to: db,
+ filters: [{authorize: {deny: [{client_ips: [10.7.0.0/16]}]}}],
+ tls: {certificates: [db], client_certificate: {trusted_ca: staff, subject_alt_names: [a.test]}}}
+---
+{kind: VirtualHost, name: upgrade, listeners: [plain], domains: [shop.test],
+ routes: [{redirect: {scheme: https}}]}
+---
+{kind: VirtualHost, name: shop, listeners: [web], domains: [shop.test], routes: [
+ {match: {path_prefix: /admin}, to: admin, filters: [LOGIN]},
+ {match: {path_prefix: /ops}, to: ops, filters: [{authorize: {allow: [{client_ips: [10.1.0.0/16]}]}}]},
+ {match: {path_prefix: /lab, client_ips: [10.2.0.0/16]}, to: lab},
+ {match: {path_prefix: /pay}, to: pay, filters: [{ext_authz: {url: 'http://authz.test/a?key=hush&rd='}}]},
+ {match: {path_prefix: /waf}, to: shop, filters: [{wasm: {plugin: waf}}]},
+ {match: {path: /metrics}, respond: {status: 403}},
+ {match: {path_prefix: /static}, files: {root: /srv/shop/v1}},
+ {to: shop}]}
+---
+{kind: VirtualHost, name: api, listeners: [web], domains: ['*.api.test'], routes: [{to: api}], filters: [
+ {cors: {origins: ['https://a.test']}},
+ {jwt: {audiences: [api], issuer: me, jwks: {url: 'https://id.test/keys'}}},
+ {authorize: {deny: [{path_prefix: /root, unless: {claims: {role: root}}}]}}]}
+---
+{kind: VirtualHost, name: rest, listeners: [web], domains: ['*'], routes: [{respond: {status: 403}}]}
+---
+{kind: VirtualHost, name: parked, listeners: [web], domains: ['*.test'], routes: [{to: parked}]}
+---
+{kind: Cluster, name: pay, endpoints: ['10.0.0.1:443'], tls: {trusted_ca: bank}}
+---
+{kind: Service, name: payments, egress: ['bank.test:443']}
+---
+{kind: Service, name: cart}
+---
+{kind: Authorization, name: payments, service: payments, allow: [{from: [cart]}], deny: [{path: /keys}]}
+END";
+
+const LOGIN: &str = "{oidc: {issuer: 'https://id.test', client_id: shop, \
+                     cookie_secret: {secret: login, key: cookie}}}";
+
+fn change(from: &str, to: &str) -> Vec<Opening> {
+    assert!(CONFIG.contains(from), "{from}");
+    let parse = |text: &str| set(&text.replace("LOGIN", LOGIN).replace("END", ""));
+    let separator = if from == "END" { "---\n" } else { "" };
+    let after = CONFIG.replacen(from, &format!("{separator}{to}"), 1);
+    opened(&parse(CONFIG), &parse(&after))
+}
+
+/// Each line is `old text | new text | part of a row`. `END` adds a document.
+fn check(table: &str, is_grant: bool) {
+    for line in table.trim().lines() {
+        let cells = Vec::from_iter(line.split('|').map(str::trim));
+        let rows = change(cells[0], cells[1]);
+        let says =
+            |row: &Opening, text: &str| format!("{} {}", row.subject, row.text).contains(text);
+        let holds = match cells.get(2) {
+            Some(text) => rows
+                .iter()
+                .any(|it| it.is_grant == is_grant && says(it, text)),
+            None => rows.is_empty(),
+        };
+        assert!(holds, "{line}: {rows:#?}");
+        assert!(
+            !is_grant || rows.iter().all(|it| it.is_grant),
+            "{line}: {rows:#?}"
+        );
+        assert!(!rows.iter().any(|it| says(it, "hush")), "{line}: {rows:#?}");
+    }
+}
+
+#[test]
+fn lost_protections_are_reported() {
+    let table = "
+, filters: [LOGIN] | | shop.test/admin no longer needs a login (filter oidc was removed)
+path_prefix: /admin | path: /admin | not on the route
+path_prefix: /admin | path_prefix: /admin, methods: [GET] | no longer needs a login
+{match: {path_prefix: /admin} | {match: {path_regex: '.*[.]css'}, to: shop}, {match: {path_prefix: /admin} | a login
+{to: api} | {match: {headers: [{name: x-a, exact: hush}]}, skip_filters: [jwt], to: api}, {to: api} | is skipped
+name: shop, | name: shop, nodes: {zone: a}, | not on the host
+audiences: [api], | | any audience
+issuer: me, | | any issuer
+issuer: me, | issuer: me, optional: true, | is optional
+ext_authz: { | ext_authz: {fail_open: true, | check fails
+, filters: [{wasm: {plugin: waf}}] | | Plugin/waf
+10.1.0.0/16 | 0.0.0.0/0 | shop.test/ops now allows traffic
+{allow: [{client | {dry_run: true, allow: [{client | filter authorize denied
+{deny: [{client | {dry_run: true, deny: [{client | Listener/db now allows
+path_prefix: /root | path: /root | filter authorize denied
+, client_ips: [10.2.0.0/16] | | Cluster/lab, which was only reachable with an access rule
+path: /metrics | path: /metric | status 403
+'https://a.test' | '*' | every origin
+/srv/shop/v1 | /srv | above /srv/shop/v1
+redirect: {scheme: https} | to: shop | redirect to HTTPS
+name: parked, listeners: [web], | name: parked, | only reachable with TLS
+, tls: {certificates: [one]} | | Listener/web no longer uses TLS
+trusted_ca: staff | mode: optional, trusted_ca: staff | a client certificate
+, subject_alt_names: [a.test] | | any name
+127.0.0.1:5432 | :5432 | beyond loopback
+10.9.0.0/16 | 0.0.0.0/0 | Listener/web now trusts the forwarded headers of 0.0.0.0/0
+name: web, | name: web, trusted_hops: 1, | of every client
+name: web, | name: web, proxy_protocol: optional, | PROXY headers
+, tls: {trusted_ca: bank} | | Cluster/pay no longer uses TLS
+trusted_ca: bank | | every CA
+, egress: ['bank.test:443'] | | any host
+bank.test:443 | *:443 | *:443
+from: [cart] | from: ['*'] | Service/payments every service may now call it
+, deny: [{path: /keys}] | | calls that were denied
+default: deny | default: allow | Service/cart every service
+END | {kind: VirtualHost, name: x, domains: [v1.api.test], routes: [{to: api}]} | needs a token
+END | {kind: VirtualHost, name: x, domains: [x.example], routes: [{to: admin}]} | with authentication
+END | {kind: Listener, name: x, bind: ':99', protocol: tcp, to: db} | with a client certificate
+";
+    check(table, false);
+}
+
+#[test]
+fn named_callers_are_grants() {
+    let table = "
+from: [cart] | from: [cart, web] | Service/payments web may now call it
+{from: [cart]} | {from: [cart]}, {logins: [ann]} | the login ann
+10.1.0.0/16 | 10.1.0.0/16, 10.3.0.0/16 | 10.3.0.0/16
+10.1.0.0/16 | 10.0.0.0/8 | 10.0.0.0/8
+10.2.0.0/16 | 10.2.0.0/16, 10.3.0.0/16 | now reach Cluster/lab
+10.9.0.0/16 | 10.8.0.0/15 | 10.8.0.0/15
+role: root | role: [root, ops] | role=ops
+'https://a.test' | 'https://a.test', 'https://b.test' | https://b.test
+audiences: [api] | audiences: [api, app] | the audience app
+authz.test | other.test | other.test
+{wasm: {plugin: waf}} | LOGIN | instead of wasm
+[a.test] | [a.test, b.test] | b.test
+'bank.test:443' | 'bank.test:443', 'tax.test:443' | tax.test:443
+";
+    check(table, true);
+}
+
+#[test]
+fn everyday_changes_open_nothing() {
+    let table = "
+END | {kind: VirtualHost, name: x, domains: [x.example], routes: [{to: shop}]}
+END | {kind: Service, name: fresh}
+{to: shop}] | {match: {path_prefix: /blog}, to: blog}, {to: shop}]
+{to: api} | {match: {path: /up}, skip_filters: [jwt], respond: {status: 200}}, {to: api}
+/srv/shop/v1 | /srv/shop/v2
+certificates: [one] | certificates: [two]
+id.test/keys | id.test/new-keys
+{jwt: | {name: token, jwt:
+name: shop, | name: store,
+name: db, | name: postgres,
+['*.api.test'] | [api.example]
+to: admin | to: admin-v2
+10.1.0.0/16 | 10.1.2.0/24
+{to: shop}] | {to: shop, filters: [LOGIN]}]
+{from: [cart]} | {from: [cart], methods: [GET]}
+['bank.test:443'] | []
+";
+    check(table, true);
+}
+
+#[test]
+fn an_id_names_one_opening() {
+    let narrowed = |to: &str| change("path_prefix: /admin", to).remove(0);
+    let one = narrowed("path_prefix: /admin/a");
+    let other = narrowed("path_prefix: /admin/b");
+    assert_eq!(one, narrowed("path_prefix: /admin/a"));
+    assert!(one.id.starts_with("oidc-shop.test-admin-"), "{}", one.id);
+    assert_eq!((&one.subject, &one.text), (&other.subject, &other.text));
+    assert_ne!(one.id, other.id);
+}
+
+#[test]
+fn only_changed_routes_count_towards_the_limit() {
+    let route = |at: u32| {
+        format!(
+            "{{match: {{path_prefix: /big, client_ips: [10.0.{}.{}]}}, to: a}}",
+            at / 250,
+            at % 250
+        )
+    };
+    let routes = Vec::from_iter((0..3000_u32).map(route)).join(",");
+    let config = |path: &str| {
+        set(&format!(
+            "{{kind: Listener, name: web, bind: ':80', protocol: http}}\n---\n\
+             {{kind: VirtualHost, name: a, domains: [a.test], \
+             routes: [{routes}, {{match: {{path: {path}}}, to: b}}]}}"
+        ))
+    };
+    let before = config("/small/a");
+    assert!(opened(&before, &config("/small/b")).is_empty());
+    let rows = opened(&before, &config("/big"));
+    assert!(rows[0].text.contains("not examined") && !rows[0].is_grant);
+}

@@ -1,0 +1,97 @@
+//! Compares the analysis with the compiled router and its filter chains, on random hosts.
+
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::RngSeed;
+use proxy_config::access::opened;
+use proxy_config::{ConfigSet, RequestView, TextHeaders};
+
+use crate::{BASE, compiled, set, with};
+
+const JWT: &str = "{jwt: {jwks: {url: 'https://id.test/keys'}}}";
+const PATHS: &[&str] = &[
+    "path_prefix: /",
+    "path_prefix: /a",
+    "path_prefix: /a/b",
+    "path: /a",
+    "path: /b/b",
+    "path_template: '/{id}/b'",
+    "path_regex: '.*[.]css'",
+];
+const OTHERS: &[&str] = &[
+    "",
+    "",
+    ", methods: [GET]",
+    ", headers: [{name: x-a, exact: b}]",
+    ", query: [{name: q, present: true}]",
+    ", client_ips: [10.0.0.0/8]",
+];
+
+fn route() -> impl Strategy<Value = String> {
+    (select(PATHS), select(OTHERS), 0..3_u8).prop_map(|(path, other, filters)| {
+        let filters = match filters {
+            0 => String::new(),
+            1 => ", skip_filters: [jwt]".to_owned(),
+            _ => format!(", filters: [{JWT}]"),
+        };
+        format!("{{match: {{{path}{other}}}, to: a{filters}}}")
+    })
+}
+
+fn config(routes: &[String], is_protected: bool) -> ConfigSet {
+    let (routes, filter) = (routes.join(", "), if is_protected { JWT } else { "" });
+    let host = format!(
+        "{{kind: VirtualHost, name: shop, domains: [shop.test], filters: [{filter}], \
+         routes: [{routes}, {{to: a}}]}}"
+    );
+    with(&set(BASE), &host)
+}
+
+/// For every kind of request that the conditions distinguish, whether it needs a token.
+fn protected(set: &ConfigSet) -> Vec<bool> {
+    let config = compiled(set).config;
+    let router = config.listeners.values().next().unwrap().router().unwrap();
+    let mut all = Vec::new();
+    for path in "/z /a /a/z /a/b /a/b/z /b/b /z/b /z.css /a/z.css /a/b/z.css".split(' ') {
+        for bits in 0..16_u8 {
+            let has = |bit: u8| bits & bit != 0;
+            let headers = TextHeaders::from_iter(has(1).then_some(("x-a", "b")));
+            let request = RequestView {
+                host: "shop.test",
+                path,
+                query: if has(2) { "q" } else { "" },
+                method: if has(4) { "GET" } else { "PUT" },
+                headers: &headers,
+                client: has(8).then(|| "10.1.1.1".parse().unwrap()),
+            };
+            let route = router.route(&request).unwrap().route;
+            all.push(route.filters.chain(&[]).next().is_some());
+        }
+    }
+    all
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn a_row_appears_exactly_if_a_request_loses_its_filter(
+        routes in prop::collection::vec(route(), 1..5),
+        edits in prop::collection::vec((0..5_usize, route(), any::<bool>()), 1..3),
+        hosts in any::<[bool; 2]>(),
+    ) {
+        let mut edited = routes.clone();
+        for (at, route, replaces) in edits {
+            let at = at % edited.len();
+            match replaces {
+                true => edited[at] = route,
+                false => edited.insert(at, route),
+            }
+        }
+        let (before, after) = (config(&routes, hosts[0]), config(&edited, hosts[1]));
+        let mut pairs = protected(&before).into_iter().zip(protected(&after));
+        let is_opened = pairs.any(|(was, is)| was && !is);
+        let rows = opened(&before, &after);
+        prop_assert_eq!(rows.iter().any(|it| !it.is_grant), is_opened, "{:?}", rows);
+    }
+}
