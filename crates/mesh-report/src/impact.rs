@@ -7,7 +7,8 @@ use model::NodeName;
 use serde::{Deserialize, Serialize};
 
 pub use crate::report::{
-    Assessment, AssessmentResult, Impact, InstanceImpact, MergedRow, NotJudged,
+    AccessRow, Assessment, AssessmentResult, Impact, InstanceImpact, MergedRow, NotJudged,
+    NotJudgedField,
 };
 use crate::report::{Effect, ImpactRow, NodeImpact, SAMPLE_WINDOW};
 use crate::view::Origin;

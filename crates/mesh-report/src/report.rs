@@ -24,7 +24,9 @@ use std::collections::BTreeMap;
 use model::{ConfigRevision, NodeName};
 use serde::{Deserialize, Serialize};
 
-pub use assessment::{Assessment, AssessmentResult, Impact, MergedRow, NotJudged, Proposal};
+pub use assessment::{
+    AccessRow, Assessment, AssessmentResult, Impact, MergedRow, NotJudged, NotJudgedField, Proposal,
+};
 pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
 pub use change_checks::{ChangeChecks, CheckFinding};

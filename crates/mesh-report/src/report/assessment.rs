@@ -35,6 +35,10 @@ pub struct Impact {
     pub instances: Vec<InstanceImpact>,
     /// The nodes whose traffic was not replayed.
     pub not_judged: Vec<NotJudged>,
+    /// The changed fields that nothing has exercised.
+    pub not_judged_fields: Vec<NotJudgedField>,
+    /// The access that the change opens, with grants last.
+    pub access: Vec<AccessRow>,
     /// The rows cover only the namespaces that the caller may read.
     pub limited: bool,
     /// Traffic of the other namespaces would fail. A dry run never reports this.
@@ -45,6 +49,8 @@ pub struct Impact {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MergedRow {
+    /// Its name for `--accept`. Empty unless the traffic would fail.
+    pub id: String,
     /// Its part of [`Impact::total`], from 0 to 1.
     pub share: f64,
     /// The estimated requests or connections.
@@ -57,6 +63,38 @@ pub struct MergedRow {
     pub effect: Effect,
     /// The nodes that had this traffic.
     pub nodes: Vec<String>,
+}
+
+/// Access that a change opens.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AccessRow {
+    /// Its name for `--accept`.
+    pub id: String,
+    /// Such as `shop.example.com/admin`.
+    pub subject: String,
+    /// Such as `no longer needs a login (filter oidc was removed)`.
+    pub text: String,
+    /// The resource that is opened, as `Kind/name` or `Kind/namespace/name`.
+    pub resource: String,
+    /// The resource's namespace.
+    pub namespace: String,
+    /// Only a named caller gains access, which needs no acceptance.
+    pub grant: bool,
+}
+
+/// A changed field that nothing has exercised.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotJudgedField {
+    /// `Kind/name` or `Kind/namespace/name`.
+    pub resource: String,
+    /// The resource's namespace.
+    pub namespace: String,
+    /// The path of the field; empty for the whole resource.
+    pub path: String,
+    /// Why it was not judged.
+    pub reason: String,
 }
 
 /// Nodes whose traffic was not replayed for one reason.
