@@ -114,11 +114,7 @@ impl Event {
     }
 
     fn row(&self) -> EventRow {
-        // FNV-1a, because every node and version must compute the same id.
-        let bytes = self.subject.bytes().chain([0]).chain(self.message.bytes());
-        let hash = bytes.fold(0x811c_9dc5_u32, |hash, byte| {
-            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-        });
+        let hash = crate::digest::digest(&[&self.subject, &self.message]);
         EventRow {
             id: format!("{}-{hash:08x}", self.time_ms),
             time_ms: self.time_ms,

@@ -14,7 +14,7 @@ use crate::report::{Effect, ImpactRow, NodeImpact, SAMPLE_WINDOW};
 use crate::view::Origin;
 
 /// The rows of an impact. Further ones are only counted.
-const ROWS_MAX: usize = 50;
+pub const ROWS_MAX: usize = 50;
 /// A node's texts are truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 300;
 
@@ -71,6 +71,13 @@ impl Replays {
         rows.filter(|row| row.effect == Effect::Fails)
     }
 
+    /// Whether a node had to cut off its rows within a list of failures that all `count`.
+    pub fn omits_failures(&self, count: impl Fn(&ImpactRow) -> bool) -> bool {
+        let fails = |row: &ImpactRow| row.effect == Effect::Fails && count(row);
+        let mut nodes = self.judged.values();
+        nodes.any(|node| node.omitted_rows > 0 && node.rows.iter().all(fails))
+    }
+
     /// The impact on all namespaces.
     pub fn merged(&self) -> Impact {
         let mut impact = self.merge(|_| true);
@@ -103,8 +110,15 @@ impl Replays {
         let mut merged = BTreeMap::new();
         for (name, node) in &self.judged {
             for row in node.rows.iter().filter(|row| is_visible(row)) {
-                let key = (row.effect, &row.traffic, &row.after, &row.before);
-                let sum = merged.entry(key).or_insert_with(|| empty_row(row));
+                let id = (row.effect == Effect::Fails).then(|| row.id());
+                let key = (
+                    row.effect,
+                    &row.traffic,
+                    &row.after,
+                    &row.before,
+                    id.clone(),
+                );
+                let sum = merged.entry(key).or_insert_with(|| empty_row(row, id));
                 sum.count = sum.count.saturating_add(row.count);
                 // The caller of a service may be on a node that was not judged.
                 sum.share = sum.count as f64 / total.max(sum.count).max(1) as f64;
@@ -131,7 +145,7 @@ impl Replays {
     }
 }
 
-fn empty_row(row: &ImpactRow) -> MergedRow {
+fn empty_row(row: &ImpactRow, id: Option<String>) -> MergedRow {
     let mut outcome = truncated(&row.after);
     if row.effect == Effect::Unknown {
         outcome.insert_str(0, "not judged: ");
@@ -140,6 +154,7 @@ fn empty_row(row: &ImpactRow) -> MergedRow {
         outcome += &format!(" (was {})", truncated(&row.before));
     }
     MergedRow {
+        id: id.unwrap_or_default(),
         traffic: truncated(&row.traffic),
         outcome,
         effect: row.effect,
@@ -205,7 +220,32 @@ mod tests {
         assert_eq!(texts, ["<0.1 %", "10 %", "99 %", "100 %"]);
     }
 
+    #[test]
+    fn an_id_depends_on_the_route_but_not_on_the_sample() {
+        let id = |traffic: &str, route: &str, count| {
+            let mut moved = crate::report::Move::default();
+            moved.from.route = Some(route.into());
+            let mut row = row(Effect::Fails, traffic, count);
+            row.moves.push(moved);
+            row.id()
+        };
+        let cart = id("GET shop.test/cart/7", "0", 1);
+        assert!(cart.starts_with("get-shop.test-cart-"), "{cart}");
+        assert_eq!(cart, id("GET shop.test/cart/*", "0", 9));
+        assert_ne!(cart, id("GET shop.test/cart/7", "1", 1));
+        assert_ne!(cart, id("GET shop.test/Cart/7", "0", 1));
+        assert_eq!(id("port 80", "0", 1), id("port 80", "1", 1));
+        assert_ne!(id("a/web → a/db", "0", 1), id("a/web → a/api", "0", 1));
+    }
+
     proptest! {
+        #[test]
+        fn an_id_is_one_shell_word_whatever_clients_send(traffic in ".{0,80}") {
+            let id = row(Effect::Fails, &traffic, 1).id();
+            prop_assert!(!id.starts_with('-'));
+            prop_assert!(id.chars().all(|it| it.is_ascii_alphanumeric() || ".-".contains(it)));
+        }
+
         #[test]
         fn hidden_rows_leave_no_trace_whatever_nodes_report(
             total in 1..=u64::MAX,

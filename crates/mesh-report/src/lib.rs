@@ -3,6 +3,7 @@
 //! This crate does no I/O. Nodes of different versions exchange these types as JSON, so every field
 //! has a default and unknown fields are ignored.
 
+mod digest;
 pub mod doctor;
 pub mod event;
 pub mod impact;

@@ -1,6 +1,6 @@
 //! A proposed change as a node receives it, and its impact on the traffic of all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
@@ -39,6 +39,16 @@ pub struct Impact {
     pub not_judged_fields: Vec<NotJudgedField>,
     /// The access that the change opens, with grants last.
     pub access: Vec<AccessRow>,
+    /// The rows that were cut off at the end of `access`.
+    pub omitted_access: u64,
+    /// The ids of `--accept` that match a row.
+    pub accepted: BTreeSet<String>,
+    /// The ids of the listed rows that refuse a staged change until they are accepted.
+    pub unaccepted: BTreeSet<String>,
+    /// Rows that were cut off refuse it too.
+    pub omits_unaccepted: bool,
+    /// The change opens access to resources that the caller may not change.
+    pub opens_other_namespaces: bool,
     /// The rows cover only the namespaces that the caller may read.
     pub limited: bool,
     /// Traffic of the other namespaces would fail. A dry run never reports this.
@@ -138,7 +148,7 @@ pub enum AssessmentResult {
     DryRun,
     /// It was refused for its impact.
     Refused,
-    /// It fails traffic, and was committed with `--accept-impact`.
+    /// It fails traffic or opens access, and its author accepted that.
     Accepted,
     /// It was committed.
     Committed,
@@ -148,6 +158,11 @@ impl Impact {
     /// Whether traffic that succeeds today would fail or be redirected.
     pub fn fails(&self) -> bool {
         self.fails_other_namespaces || self.rows.iter().any(|row| row.effect == Effect::Fails)
+    }
+
+    /// Whether a protection would be removed, bypassed or opened to everyone.
+    pub fn opens(&self) -> bool {
+        self.opens_other_namespaces || self.access.iter().any(|row| !row.grant)
     }
 
     /// The title of the table.

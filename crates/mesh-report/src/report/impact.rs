@@ -1,13 +1,17 @@
 //! What a proposed config would do to the traffic that one node has sampled.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::counters::FlowKey;
+use crate::digest::digest;
 
 /// How long traffic stays in a node's sample.
 pub const SAMPLE_WINDOW: Duration = Duration::from_secs(15 * 60);
+/// The length of the readable part of a row's id.
+const ID_NAME_CHARS_MAX: usize = 48;
 
 /// The result of replaying a node's sample through its config and a proposed one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +72,35 @@ pub struct ImpactRow {
     pub count: u64,
     /// Where the node counts them.
     pub moves: Vec<Move>,
+}
+
+impl ImpactRow {
+    /// Its name for `--accept`, which needs no quoting in a shell.
+    ///
+    /// It must survive a changing sample, so it depends only on what a node groups requests by
+    /// (method, host, route and first segment), and on the kind of failure.
+    pub fn id(&self) -> String {
+        let is_request = self.traffic.contains('/') && !self.traffic.contains(" → ");
+        let traffic = match self.traffic.match_indices('/').nth(1) {
+            Some((end, _)) if is_request => &self.traffic[..end],
+            _ => self.traffic.as_str(),
+        };
+        let flows = self.moves.iter().map(|it| &it.from);
+        let flows = flows.filter(|_| is_request || traffic == "other traffic");
+        let routes: BTreeSet<_> = flows
+            .map(|it| [it.host.as_deref(), it.route.as_deref()])
+            .collect();
+        // The rest of the text may quote sampled paths and rates.
+        let failure = self.after.split([' ', ':']).next().unwrap_or_default();
+        let routes = routes.into_iter().flatten().flatten();
+        let parts = Vec::from_iter([traffic, failure].into_iter().chain(routes));
+        let words = traffic.split(|it: char| !it.is_ascii_alphanumeric() && it != '.');
+        let words = words
+            .filter(|it| !it.is_empty())
+            .flat_map(|it| it.chars().chain(['-']));
+        let name: String = words.take(ID_NAME_CHARS_MAX).collect();
+        format!("{}{:08x}", name.to_ascii_lowercase(), digest(&parts))
+    }
 }
 
 /// Whether traffic would still succeed, from worst to best.
