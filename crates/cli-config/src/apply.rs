@@ -70,7 +70,7 @@ impl MeshCommand for Apply {
             ..self.change.submission(request)
         };
         if self.dry_run || (self.prune && !self.yes && self.can_ask()) {
-            let plan = submit::plan(session, &request).await;
+            let plan = submit::plan(session, &request, &self.change).await;
             let mut plan = plan.map_err(|error| loaded.locate(error))?;
             loaded.complete_warnings(&mut plan.warnings);
             if self.dry_run || plan.verdict().is_err() {
@@ -79,7 +79,7 @@ impl MeshCommand for Apply {
             let revision = submit::approve(plan, "Apply this plan?").await?;
             submit::options_of(&mut request).expected_config_revision = Some(revision);
         }
-        let report = submit::send(session, &request, output).await;
+        let report = submit::send(session, &request, &self.change, output).await;
         let mut report = report.map_err(|error| loaded.locate(error))?;
         loaded.complete_warnings(&mut report.warnings);
         self.change.finish(report, session, output).await

@@ -112,7 +112,8 @@ impl Edit {
 
 /// Reports an empty change, so that a cancelled edit has the same output as any other.
 async fn show_no_change(session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-    let report = submit::send(session, &change::SubmitRequest::default(), output).await?;
+    let (request, flags) = (change::SubmitRequest::default(), ChangeFlags::default());
+    let report = submit::send(session, &request, &flags, output).await?;
     output.show(&report)
 }
 
@@ -171,7 +172,7 @@ impl<'a> Edits<'a> {
         }
         let options = request.options.get_or_insert_default();
         options.expected_config_revision = Some(plan.unwrap_or_default().config_revision);
-        submit::send(session, &flags.submission(request), output).await
+        submit::send(session, &flags.submission(request), flags, output).await
     }
 
     fn conflicts(&self, shown: &Stored, current: &Stored) -> Vec<DiagnosticLine> {

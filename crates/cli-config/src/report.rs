@@ -1,6 +1,7 @@
 //! The result of a config change, as text and JSON.
 
-mod impact;
+pub(crate) mod acceptance;
+pub(crate) mod impact;
 
 use std::io::{self, Write};
 
@@ -84,11 +85,20 @@ impl ApplyReport {
         response: change::SubmitResponse,
         mode: Mode,
         endpoint: &str,
+        accepted_ids: &[String],
     ) -> Result<Self, CommandError> {
+        // The change may be committed, so an unreadable impact is not an error.
+        let impact: Option<Impact> = serde_json::from_slice(&response.impact).ok();
+        let unmatched = accepted_ids
+            .iter()
+            .filter(|id| impact.as_ref().is_none_or(|it| !it.accepted.contains(*id)));
+        let warnings = response.warnings.into_iter().map(warning);
+        let warnings = warnings
+            .chain(unmatched.map(|id| acceptance::unmatched(id)))
+            .collect();
         Ok(Self {
-            warnings: response.warnings.into_iter().map(warning).collect(),
-            // The change may be committed, so an unreadable impact is not an error.
-            impact: serde_json::from_slice(&response.impact).ok(),
+            warnings,
+            impact,
             refused: response.refused,
             ..Self::new(response.change.unwrap_or_default(), mode, endpoint)?
         })
@@ -100,28 +110,27 @@ impl ApplyReport {
 
     /// Fails if the change is refused for its impact.
     pub(crate) fn verdict(&self) -> Result<(), CommandError> {
-        let message = match &self.impact {
-            _ if !self.refused => return Ok(()),
-            Some(impact) if impact.fails_other_namespaces => {
-                "the change would fail traffic of namespaces that you may not read; nothing was \
-                 changed; if that is intended, ask a user who may to pass --accept-impact"
-            }
-            _ => {
-                "the change would fail or redirect traffic that succeeds today; nothing was \
-                 changed; if that is intended, add --accept-impact"
-            }
-        };
+        if !self.refused {
+            return Ok(());
+        }
+        let message = acceptance::refusal(&self.impact.clone().unwrap_or_default());
         Err(CommandError::new(ErrorKind::Impact, message))
     }
 
-    /// The lines for standard error: a harmful impact that the result does not show, or that there
-    /// was no assessment where one is expected.
+    /// The lines for standard error: an impact that is harmful or that the result does not show, or
+    /// that there was no assessment where one is expected.
     pub(crate) fn impact_warning(&self, is_accepted: bool) -> Vec<String> {
         match &self.impact {
-            Some(it) if it.fails() && !self.shows_impact() => {
-                let warning = "warning: the change fails or redirects traffic that succeeded until \
-                               now; `skein config rollback` undoes it";
-                [vec![warning.to_owned()], impact::lines(it)].concat()
+            Some(it) if !self.shows_impact() => match acceptance::warning(it) {
+                Some(warning) => {
+                    let warning = format!("{warning}; `skein config rollback` undoes it");
+                    [vec![warning], impact::lines(it)].concat()
+                }
+                None => impact::access_lines(&it.access),
+            },
+            // An older edition stages what v0.4 refuses.
+            Some(it) if self.staged && !self.refused && !is_accepted => {
+                Vec::from_iter(acceptance::warning(it))
             }
             None if self.shows_impact() && self.has_effect() && self.restored_version.is_none() => {
                 let ignored = if is_accepted {

@@ -162,7 +162,13 @@ impl MeshCommand for Delete {
             deletes: vec![reference],
             ..self.change.request()
         };
-        let report = submit::send(session, &self.change.submission(request), output).await?;
+        let report = submit::send(
+            session,
+            &self.change.submission(request),
+            &self.change,
+            output,
+        )
+        .await?;
         if report.is_empty() {
             Err(missing)
         } else {

@@ -27,8 +27,11 @@ pub(crate) struct ChangeFlags {
     /// Send the change to the nodes in stages, show the progress, and revert if a stage fails
     #[arg(long)]
     rollout: bool,
-    /// Stage the change even if it fails or redirects traffic that succeeds today, and do not
-    /// revert it for that
+    /// Accept one row of the impact, by the id that a dry run or a refusal prints; repeatable
+    #[arg(long, value_name = "ID")]
+    accept: Vec<String>,
+    /// Stage the change whatever access it opens and whatever traffic it fails or redirects, and do
+    /// not revert it for that
     #[arg(long)]
     accept_impact: bool,
     /// Return as soon as the roll-out has started
@@ -180,14 +183,16 @@ pub(crate) fn options(message: Option<&str>) -> change::ChangeOptions {
 pub(crate) async fn send(
     session: &Session,
     request: &change::SubmitRequest,
+    flags: &ChangeFlags,
     output: &mut Output<'_>,
 ) -> Result<ApplyReport, CommandError> {
-    let submit = async || changes::submit(session, request).await;
+    let submit = async || changes::submit(session, request, &flags.accept).await;
     let response = queue::when_free(session, output, submit).await?;
     ApplyReport::assessed(
         response,
         Mode::Applied,
         session.store().preferred_endpoint(),
+        &flags.accept,
     )
 }
 
@@ -195,11 +200,17 @@ pub(crate) async fn send(
 pub(crate) async fn plan(
     session: &Session,
     request: &change::SubmitRequest,
+    flags: &ChangeFlags,
 ) -> Result<ApplyReport, CommandError> {
     let mut request = request.clone();
     options_of(&mut request).dry_run = true;
-    let response = changes::submit(session, &request).await?;
-    ApplyReport::assessed(response, Mode::DryRun, session.store().preferred_endpoint())
+    let response = changes::submit(session, &request, &flags.accept).await?;
+    ApplyReport::assessed(
+        response,
+        Mode::DryRun,
+        session.store().preferred_endpoint(),
+        &flags.accept,
+    )
 }
 
 pub(crate) fn options_of(request: &mut change::SubmitRequest) -> &mut change::ChangeOptions {

@@ -68,6 +68,10 @@ pub const REFUSAL_PREFIX: &str = "skein: config refused: ";
 /// Follows [`REFUSAL_PREFIX`] if the change can be sent again once the active roll-out has ended.
 pub const MUST_WAIT: &str = "this change must wait for the roll-out of version ";
 
+/// The metadata of `Proposals.Submit` that names the accepted rows, as a JSON array of ids. A client
+/// that omits it is taken to know only `rows`, and gets opened access there too.
+pub const ACCEPT_KEY: &str = "skein-accept";
+
 /// The maximum size of a request or response, in bytes. A larger request fails with `OUT_OF_RANGE`
 /// before it is read. Set it on clients and servers, whose default of 4 MiB is smaller.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;

@@ -75,7 +75,15 @@ fn a_change_that_fails_an_agents_traffic_is_staged_only_if_that_is_accepted() {
     assert_eq!(partial["not_judged"][0]["nodes"], json!([agent.name]));
     dry_run(&mesh, &without_cart, &[], 2);
 
-    let accept = ["--rollout", "--accept-impact", "--timeout=20s"];
+    let id = impact["rows"][0]["id"].as_str().unwrap();
+    let accept = ["--rollout", "--accept", id, "--timeout=20s"];
+    let refused = mesh.try_apply(&shop(&["/other"]), &accept).exits(1).stderr;
+    assert!(
+        refused.contains("--accept get-shop.test-") && !refused.contains(id),
+        "{refused}"
+    );
+    let accept_all = ["--dry-run", "--rollout", "--accept-impact"];
+    mesh.try_apply(&shop(&["/other"]), &accept_all).ok();
     std::thread::scope(|scope| {
         let applying = scope.spawn(|| mesh.try_apply(&without_cart, &accept).ok());
         while !applying.is_finished() {

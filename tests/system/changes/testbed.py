@@ -107,6 +107,8 @@ class Testbed:
         report = json.loads(done.stdout or "{}")
         for row in (report.get("impact") or {}).get("rows", []):
             result.evidence.append(f"impact ({row['effect']}): {row['traffic']}: {row['outcome']}")
+        for row in (report.get("impact") or {}).get("access", []):
+            result.evidence.append(f"access: {row['subject']}: {row['text']}")
         if rollout := report.get("rollout"):
             result.outcome = rollout["state"]
             for stage in rollout["stages"]:

@@ -3,15 +3,19 @@
 use control_api::change::changes_client::ChangesClient;
 use control_api::change::proposals_client::ProposalsClient;
 use control_api::change::rollouts_client::RolloutsClient;
-use control_api::{MESSAGE_BYTES_MAX, change, v1};
+use control_api::{ACCEPT_KEY, MESSAGE_BYTES_MAX, change, v1};
 use store_api::etcdserverpb::MemberListRequest;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_client::{CallChannel, Client, ClientError};
-use tonic::Code;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Code, Request};
 
 use crate::client::options::variable;
 use crate::client::session::Session;
 use crate::error::{CommandError, ErrorKind};
+
+/// The accepted ids must fit into a request's headers.
+const ACCEPT_BYTES_MAX: usize = 32 << 10;
 
 /// `user@host`, which a mesh without authentication records as the author.
 pub fn claimed_author() -> String {
@@ -27,9 +31,18 @@ pub fn claimed_author() -> String {
 pub async fn submit(
     session: &Session,
     request: &change::SubmitRequest,
+    accepted_ids: &[String],
 ) -> Result<change::SubmitResponse, CommandError> {
+    let ids = serde_json::json!(accepted_ids).to_string();
+    let value = ids.parse::<AsciiMetadataValue>().ok();
+    let Some(value) = value.filter(|_| ids.len() <= ACCEPT_BYTES_MAX) else {
+        return Err(CommandError::usage(
+            "--accept: the ids are too many or not printable; pass only those of this change",
+        ));
+    };
     let call = |channel: CallChannel| {
-        let request = request.clone();
+        let mut request = Request::new(request.clone());
+        request.metadata_mut().insert(ACCEPT_KEY, value.clone());
         let mut client = ProposalsClient::new(channel)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -61,7 +61,13 @@ impl MeshCommand for Add {
             }],
             ..self.change.request()
         };
-        let report = submit::send(session, &self.change.submission(request), output).await?;
+        let report = submit::send(
+            session,
+            &self.change.submission(request),
+            &self.change,
+            output,
+        )
+        .await?;
         self.change.finish(report, session, output).await
     }
 }

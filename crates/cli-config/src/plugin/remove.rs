@@ -31,7 +31,13 @@ impl MeshCommand for Remove {
             deletes: vec![reference_to(&id)],
             ..self.change.request()
         };
-        let report = submit::send(session, &self.change.submission(request), output).await;
+        let report = submit::send(
+            session,
+            &self.change.submission(request),
+            &self.change,
+            output,
+        )
+        .await;
         let report = report.map_err(|error| explain_use(&id, error))?;
         if report.is_empty() {
             return Err(CommandError::not_found(format!(

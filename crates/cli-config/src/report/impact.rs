@@ -1,24 +1,90 @@
-//! The table of a change's impact on recent traffic.
+//! The tables of a change's impact: the access that it opens, and its effect on recent traffic.
 
 use cli_base::output::escape;
-use mesh_report::impact::{Impact, InstanceImpact, MergedRow, NotJudged};
+use mesh_report::impact::{
+    AccessRow, Impact, InstanceImpact, MergedRow, NotJudged, NotJudgedField,
+};
 
 /// A longer description of traffic does not widen the other rows.
 const TRAFFIC_WIDTH_MAX: usize = 60;
 /// The nodes that one line names. The JSON has all.
 const NAMES_MAX: usize = 5;
+/// The unjudged fields that are listed. The JSON has the others.
+const FIELDS_MAX: usize = 20;
+const ACCESS_HEADING: &str = "Access that this change opens";
 
-/// The heading, the rows, and what they leave out.
+/// The headings, the rows, and what they leave out.
 pub(super) fn lines(impact: &Impact) -> Vec<String> {
+    let mut access = access_rows(&impact.access);
+    if impact.omitted_access > 0 {
+        access.push(format!("and {} more rows", impact.omitted_access));
+    }
+    if impact.opens_other_namespaces {
+        access.push("it opens access in namespaces that you may not change".to_owned());
+    }
+    let traffic = traffic(impact, !access.is_empty());
+    [
+        section(ACCESS_HEADING, &access),
+        section(&impact.heading(), &traffic),
+    ]
+    .concat()
+}
+
+/// The table of opened access alone.
+pub(crate) fn access_lines(rows: &[AccessRow]) -> Vec<String> {
+    section(ACCESS_HEADING, &access_rows(rows))
+}
+
+fn section(heading: &str, body: &[String]) -> Vec<String> {
+    let heading = (!body.is_empty()).then(|| format!("{heading}:"));
+    let indented = body.iter().map(|line| format!("  {line}"));
+    heading.into_iter().chain(indented).collect()
+}
+
+fn access_rows(rows: &[AccessRow]) -> Vec<String> {
+    let width = width(rows.iter().map(|row| &row.subject));
+    let line = |row: &AccessRow| {
+        let subject = escape::inline(&row.subject);
+        let id = if row.grant { "" } else { row.id.as_str() };
+        with_id(format!("{subject:width$}   {}", row.text), id)
+    };
+    rows.iter().map(line).collect()
+}
+
+fn with_id(line: String, id: &str) -> String {
+    match id {
+        "" => line,
+        id => format!("{line}  [{id}]"),
+    }
+}
+
+/// The width of a column, once its cells are escaped.
+fn width<'a>(cells: impl Iterator<Item = &'a String>) -> usize {
+    let widths = cells.map(|it| escape::inline(it).chars().count());
+    widths
+        .filter(|it| *it <= TRAFFIC_WIDTH_MAX)
+        .max()
+        .unwrap_or(0)
+}
+
+fn traffic(impact: &Impact, opens_access: bool) -> Vec<String> {
     let mut body = rows(&impact.rows);
     body.extend(impact.instances.iter().map(instances));
     if impact.omitted_rows > 0 {
         body.push(format!("and {} more rows", impact.omitted_rows));
     }
+    let fields = &impact.not_judged_fields;
+    body.extend(fields.iter().take(FIELDS_MAX).map(not_judged_field));
+    if fields.len() > FIELDS_MAX {
+        body.push(format!(
+            "not judged: {} more fields",
+            fields.len() - FIELDS_MAX
+        ));
+    }
     if impact.fails_other_namespaces {
         body.push("it fails traffic of namespaces that you may not read".to_owned());
     } else if impact.nodes > 0 {
-        if body.is_empty() {
+        if body.is_empty() && !opens_access {
             body.push(format!(
                 "no difference for {} requests and connections",
                 impact.total
@@ -29,27 +95,17 @@ pub(super) fn lines(impact: &Impact) -> Vec<String> {
         }
     }
     body.extend(impact.not_judged.iter().map(not_judged));
-    let indented = body.iter().map(|line| format!("  {line}"));
-    [format!("{}:", impact.heading())]
-        .into_iter()
-        .chain(indented)
-        .collect()
+    body
 }
 
 fn rows(rows: &[MergedRow]) -> Vec<String> {
     let shares = rows.iter().map(|row| row.share_text().len());
     let share_width = shares.max().unwrap_or(0);
-    // Escape before measuring the widths.
-    let widths = rows
-        .iter()
-        .map(|row| escape::inline(&row.traffic).chars().count());
-    let width = widths
-        .filter(|it| *it <= TRAFFIC_WIDTH_MAX)
-        .max()
-        .unwrap_or(0);
+    let width = width(rows.iter().map(|row| &row.traffic));
     let line = |row: &MergedRow| {
         let (share, traffic) = (row.share_text(), escape::inline(&row.traffic));
-        format!("{share:share_width$}  {traffic:width$}  {}", row.outcome)
+        let line = format!("{share:share_width$}  {traffic:width$}  {}", row.outcome);
+        with_id(line, &row.id)
     };
     rows.iter().map(line).collect()
 }
@@ -71,6 +127,11 @@ fn instances(it: &InstanceImpact) -> String {
     )
 }
 
+fn not_judged_field(field: &NotJudgedField) -> String {
+    let name = format!("{} {}", field.resource, field.path);
+    format!("not judged: {}: {}", name.trim_end(), field.reason)
+}
+
 fn not_judged(NotJudged { reason, nodes }: &NotJudged) -> String {
     let (named, rest) = nodes.split_at(nodes.len().min(NAMES_MAX));
     let names = named.join(", ");
@@ -86,6 +147,28 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn no_difference_means_no_opening_and_no_unjudged_field() {
+        let text = |mut impact: serde_json::Value| {
+            impact["nodes"] = 1.into();
+            lines(&serde_json::from_value(impact).unwrap()).join("\n")
+        };
+        assert!(text(json!({})).contains("no difference"));
+        let field = json!({"resource": "Listener/web", "path": "bind", "reason": "idle"});
+        let unjudged = text(json!({"not_judged_fields": [field]}));
+        assert!(
+            unjudged.ends_with(":\n  not judged: Listener/web bind: idle"),
+            "{unjudged}"
+        );
+        let login = json!({"id": "a", "subject": "shop.test/admin", "text": "needs no login"});
+        let grant =
+            json!({"id": "b", "subject": "Service/db", "text": "web may call", "grant": true});
+        let expected = "Access that this change opens:
+  shop.test/admin   needs no login  [a]
+  Service/db        web may call";
+        assert_eq!(text(json!({"access": [login, grant]})), expected);
+    }
 
     #[test]
     fn columns_align_and_paths_stay_text() {

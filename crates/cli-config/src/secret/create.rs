@@ -121,7 +121,7 @@ impl MeshCommand for Create {
             if_revision: self.merge.then_some(revision),
             ..self.change.submission(request)
         };
-        let mut report = submit::send(session, &request, output).await?;
+        let mut report = submit::send(session, &request, &self.change, output).await?;
         if !removed.is_empty() {
             let (id, keys) = (secret.id(), removed.join(", "));
             let text = format!("{id}: values: this removes {keys}; --merge keeps other values");

@@ -1,27 +1,32 @@
-//! Assesses a validated change before it is committed: its warnings, and its impact on traffic.
+//! Assesses a validated change before it is committed: its warnings, the access that it opens, and
+//! its impact on traffic.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use control_api::v1;
 use mesh_identity::Role;
-use mesh_report::impact::{Assessment, AssessmentResult, Replays};
+use mesh_report::impact::{Assessment, AssessmentResult, Impact, Replays};
+use mesh_report::report::ImpactRow;
 use model::{ConfigRevision, Version};
 use node_agents::feed;
 use node_base::blocking;
 use node_config::admission::DryRun;
 use node_config::history::{self, Access, ChangeRequest};
 use node_config::staging::{record, series};
+use node_config::{edition, openings};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use proxy_config::Diagnostic;
+use proxy_config::access::{Opening, opened};
+use proxy_config::compiled::Edition;
 use rollout::Accepted;
 use store_mvcc::{Caller, Image};
 use tokio::time::Instant;
 
 use crate::control::proposals::Proposer;
-use crate::control::verdict::{Intent, Verdict};
+use crate::control::verdict::{Acceptance, Intent, Opened, Verdict, list_access};
 use crate::control::warnings::Review;
 
 /// For dry runs and staged changes. An agent accepts messages of up to 4 MiB.
@@ -54,7 +59,7 @@ struct Budget {
 pub(super) struct Assessor {
     pub(super) reporters: Reporters,
     pub(super) status: StatusHandle,
-    pub(super) accepts_impact: bool,
+    pub(super) acceptance: Acceptance,
     /// When the client needs its response, if it has a timeout.
     pub(super) respond_by: Option<Instant>,
 }
@@ -91,9 +96,9 @@ impl Assessor {
         let (reviewed, nodes) = (Arc::clone(&candidate), self.status.mesh_status().nodes);
         let warnings = blocking::run(move || reviewed.warnings(&nodes));
         let (warnings, replays) = tokio::join!(warnings, self.replay(&candidate));
-        let accepts_impact = self.accepts_impact;
+        let acceptance = self.acceptance.clone();
         let mut assessed = match replays {
-            Some(replays) => blocking::run(move || candidate.judge(&replays, accepts_impact)).await,
+            Some(replays) => blocking::run(move || candidate.judge(&replays, &acceptance)).await,
             None => Assessed::default(),
         };
         assessed.warnings.extend(warnings);
@@ -175,29 +180,73 @@ impl Candidate {
         review.warnings()
     }
 
-    fn judge(&self, replays: &Replays, accepts_impact: bool) -> Assessed {
+    /// The access that the change opens. It needs no node and no traffic.
+    fn opened(&self, access: &Access<'_>) -> Vec<Opened> {
+        let DryRun { before, after, .. } = &self.validated;
+        let with_permissions = |opening: Opening| {
+            let key = opening.resource.key();
+            Opened {
+                is_visible: access.may_read(key.as_bytes()),
+                may_accept: access.controls(key.as_bytes()),
+                row: openings::row(opening),
+            }
+        };
+        opened(before.resources(), after.resources())
+            .into_iter()
+            .map(with_permissions)
+            .collect()
+    }
+
+    /// The edition before the change counts too, so that a change cannot exempt itself.
+    fn is_strict(&self) -> bool {
+        let configs = [&self.validated.before, &self.validated.after];
+        configs
+            .iter()
+            .any(|it| edition::of(&self.image, it.resources()) >= Edition::V0_4)
+    }
+
+    fn judge(&self, replays: &Replays, acceptance: &Acceptance) -> Assessed {
         let intent = Intent {
             is_dry_run: self.is_dry_run,
             is_staged: self.validated.is_staged,
-            accepts_impact,
-        };
-        let (impact, access) = (replays.merged(), Access::new(&self.image, &self.caller));
-        let verdict = match access.reads_all() {
-            true => Verdict::of(impact.clone(), intent),
-            false => Verdict::limited(replays, intent, |it| access.may_read_namespace(it)),
-        };
-        let result = match verdict.is_refused {
-            _ if self.is_dry_run => AssessmentResult::DryRun,
-            true => AssessmentResult::Refused,
-            false if accepts_impact && impact.fails() => AssessmentResult::Accepted,
-            false => AssessmentResult::Committed,
+            is_strict: self.is_strict(),
+            acceptance,
         };
         let (before, after) = (
             self.validated.before.resources(),
             self.validated.after.resources(),
         );
+        let (mut impact, access) = (replays.merged(), Access::new(&self.image, &self.caller));
+        let (opened, reads_all) = (self.opened(&access), access.reads_all());
+        list_access(&mut impact, opened.iter());
+        let may_read = |namespace: &str| access.may_read_namespace(namespace);
+        let is_visible =
+            |row: &ImpactRow| reads_all || row.namespaces.iter().any(|it| may_read(it));
+        let seen = match reads_all {
+            true => impact.clone(),
+            false => {
+                let fields = impact.not_judged_fields.iter();
+                Impact {
+                    instances: replays.instances(may_read),
+                    not_judged_fields: fields
+                        .filter(|it| may_read(&it.namespace))
+                        .cloned()
+                        .collect(),
+                    ..replays.limited_to(is_visible)
+                }
+            }
+        };
+        let verdict = Verdict::new(seen, replays, &opened, intent, is_visible);
+        let is_harmful = impact.fails() || impact.opens();
+        let accepts_some = acceptance.all || !verdict.impact.accepted.is_empty();
+        let result = match verdict.is_refused {
+            _ if self.is_dry_run => AssessmentResult::DryRun,
+            true => AssessmentResult::Refused,
+            false if accepts_some && is_harmful => AssessmentResult::Accepted,
+            false => AssessmentResult::Committed,
+        };
         let changed = after.changed_since(before).take(RESOURCES_MAX);
-        let is_notable = self.is_thorough() || impact.fails();
+        let is_notable = self.is_thorough() || is_harmful;
         let mut assessed = Assessed {
             verdict: Some(verdict),
             record: is_notable.then(|| Assessment {
@@ -210,7 +259,9 @@ impl Candidate {
             ..Assessed::default()
         };
         if intent.is_staged && result == AssessmentResult::Accepted {
-            assessed.accepted = series::accepted(before, after, replays.failing());
+            let is_accepted = |it: &&ImpactRow| is_visible(it) && acceptance.covers(&it.id());
+            assessed.accepted =
+                series::accepted(before, after, replays.failing().filter(is_accepted));
             if self.image.cluster_version() < ACCEPTS_SINCE {
                 assessed.warnings.push(old_leader_warning());
             }

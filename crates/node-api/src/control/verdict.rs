@@ -3,15 +3,33 @@
 //! A namespace's writer can propose a route for any domain and path. If a dry run's result depended
 //! on the traffic of other namespaces, even by one bit, the writer could spell out their URLs.
 
-use mesh_report::impact::{Impact, Replays};
-use mesh_report::report::ImpactRow;
+use std::collections::BTreeSet;
+
+use mesh_report::impact::{AccessRow, Impact, MergedRow, ROWS_MAX, Replays};
+use mesh_report::report::{Effect, ImpactRow};
+
+/// The impact that the caller has declared intended.
+#[derive(Clone, Default)]
+pub(crate) struct Acceptance {
+    pub(crate) all: bool,
+    pub(crate) ids: BTreeSet<String>,
+}
 
 /// What the caller asks for.
 #[derive(Clone, Copy)]
-pub(crate) struct Intent {
+pub(crate) struct Intent<'a> {
     pub(crate) is_dry_run: bool,
     pub(crate) is_staged: bool,
-    pub(crate) accepts_impact: bool,
+    /// Edition v0.4 applies before or after the change.
+    pub(crate) is_strict: bool,
+    pub(crate) acceptance: &'a Acceptance,
+}
+
+/// Opened access, with the caller's permissions on its resource.
+pub(crate) struct Opened {
+    pub(crate) row: AccessRow,
+    pub(crate) is_visible: bool,
+    pub(crate) may_accept: bool,
 }
 
 /// The response to the caller.
@@ -20,58 +38,172 @@ pub(crate) struct Verdict {
     pub(crate) is_refused: bool,
 }
 
+impl Acceptance {
+    pub(crate) fn covers(&self, id: &str) -> bool {
+        self.all || self.ids.contains(id)
+    }
+}
+
+impl Intent<'_> {
+    fn refuses(self, failing: &ImpactRow) -> bool {
+        self.is_strict || !failing.is_new_prediction
+    }
+}
+
 impl Verdict {
-    /// For a caller that may see all of `impact`.
-    pub(crate) fn of(impact: Impact, intent: Intent) -> Self {
-        let is_refused = intent.is_staged && !intent.accepts_impact && impact.fails();
+    /// Decides by all rows, including those beyond the limit of `impact`, which is the caller's view
+    /// of `replays`. The caller cannot accept an impact on other namespaces.
+    pub(crate) fn new(
+        mut impact: Impact,
+        replays: &Replays,
+        opened: &[Opened],
+        intent: Intent<'_>,
+        is_visible: impl Fn(&ImpactRow) -> bool,
+    ) -> Self {
+        let visible = || opened.iter().filter(|it| it.is_visible);
+        list_access(&mut impact, visible());
+        let (own, hidden): (Vec<_>, Vec<_>) = replays.failing().partition(|it| is_visible(it));
+        let traffic = own.iter().map(|it| (it.id(), intent.refuses(it)));
+        let access = visible().filter(|it| it.may_accept);
+        let access = access.map(|it| (it.row.id.clone(), intent.is_strict && !it.row.grant));
+        sort_ids(&mut impact, traffic.chain(access), intent.acceptance);
+        impact.omits_unaccepted |= !intent.acceptance.all
+            && replays.omits_failures(|it| is_visible(it) && intent.refuses(it));
+
+        let is_foreign = |it: &Opened| !it.may_accept && !it.row.grant;
+        impact.opens_other_namespaces = visible().any(is_foreign);
+        let refuses = |it: &Impact| {
+            let is_unaccepted = !it.unaccepted.is_empty() || it.omits_unaccepted;
+            intent.is_staged && (is_unaccepted || (intent.is_strict && it.opens_other_namespaces))
+        };
+        let mut is_refused = refuses(&impact);
+        // A change that is refused anyway is as good a probe as a dry run.
+        if !intent.is_dry_run && !is_refused {
+            impact.fails_other_namespaces = !hidden.is_empty();
+            impact.opens_other_namespaces = opened.iter().any(is_foreign);
+            is_refused = refuses(&impact)
+                || (intent.is_staged && hidden.iter().any(|it| intent.refuses(it)));
+        }
         Self { impact, is_refused }
     }
 
-    /// For a caller that may read only some namespaces. It cannot accept an impact on the others.
-    pub(crate) fn limited(
-        replays: &Replays,
-        intent: Intent,
-        may_read: impl Fn(&str) -> bool,
-    ) -> Self {
-        let is_visible = |row: &ImpactRow| row.namespaces.iter().any(|it| may_read(it));
-        let mut verdict = Self::of(replays.limited_to(is_visible), intent);
-        verdict.impact.instances = replays.instances(&may_read);
-        // A change that is refused anyway is as good a probe as a dry run.
-        if !intent.is_dry_run && !verdict.is_refused && !replays.failing().all(is_visible) {
-            verdict.impact.fails_other_namespaces = true;
-            verdict.is_refused = intent.is_staged;
+    /// Repeats opened access in the fields that a 0.3 client prints. Otherwise it would report "no
+    /// difference" next to a refusal.
+    pub(crate) fn translate_for_0_3(&mut self) {
+        let (impact, is_refused) = (&mut self.impact, self.is_refused);
+        impact.fails_other_namespaces |= is_refused && impact.opens_other_namespaces;
+        for opened in impact.access.iter().filter(|it| !it.grant) {
+            impact.rows.push(MergedRow {
+                traffic: opened.subject.clone(),
+                outcome: format!("opens access: {}", opened.text),
+                effect: match is_refused && impact.unaccepted.contains(&opened.id) {
+                    true => Effect::Fails,
+                    false => Effect::Changes,
+                },
+                ..MergedRow::default()
+            });
         }
-        verdict
+        impact.rows.sort_by_key(|row| row.effect);
+    }
+}
+
+/// Lists `opened` in `impact`, up to the limit.
+pub(crate) fn list_access<'a>(impact: &mut Impact, opened: impl Iterator<Item = &'a Opened>) {
+    impact.access = opened.map(|it| it.row.clone()).collect();
+    impact.access.sort_by_key(|row| row.grant);
+    impact.omitted_access = impact.access.len().saturating_sub(ROWS_MAX) as u64;
+    impact.access.truncate(ROWS_MAX);
+}
+
+/// Sorts ids, each with whether its row needs acceptance, into the accepted and the unaccepted.
+fn sort_ids(
+    impact: &mut Impact,
+    ids: impl Iterator<Item = (String, bool)>,
+    acceptance: &Acceptance,
+) {
+    let listed = impact.rows.iter().map(|it| &it.id);
+    let listed = BTreeSet::from_iter(listed.chain(impact.access.iter().map(|it| &it.id)));
+    for (id, needs_acceptance) in ids {
+        if acceptance.ids.contains(&id) {
+            impact.accepted.insert(id);
+        } else if needs_acceptance && !acceptance.all {
+            if listed.contains(&id) {
+                impact.unaccepted.insert(id);
+            } else {
+                impact.omits_unaccepted = true;
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use mesh_report::report::{Effect, NodeImpact};
+    use mesh_report::report::NodeImpact;
 
     use super::*;
 
-    /// Whether a writer of `shop` is refused, and whether it learns of other namespaces' traffic.
-    fn decide(failing: &[&str], flags: &str) -> (bool, bool) {
-        let row = |namespace: &&str| ImpactRow {
+    fn failing(namespace: &str, port: usize) -> ImpactRow {
+        ImpactRow {
             effect: Effect::Fails,
-            namespaces: vec![(*namespace).to_owned()],
+            traffic: format!("port {port}"),
+            namespaces: vec![namespace.to_owned()],
             ..ImpactRow::default()
-        };
+        }
+    }
+
+    fn opened(namespace: &str, id: usize) -> Opened {
+        Opened {
+            row: AccessRow {
+                id: id.to_string(),
+                ..AccessRow::default()
+            },
+            is_visible: namespace != "bank",
+            may_accept: namespace == "shop",
+        }
+    }
+
+    /// The verdict for a writer of `shop`. Each word of `flags` is also an accepted id.
+    fn judge(rows: &[ImpactRow], opened: &[Opened], flags: &str) -> Verdict {
         let impact = NodeImpact {
             is_sampling: true,
-            rows: failing.iter().map(row).collect(),
+            rows: rows.to_vec(),
+            omitted_rows: flags.contains("truncated").into(),
             ..NodeImpact::default()
         };
         let mut replays = Replays::default();
         replays.add("n1".parse().unwrap(), Ok(impact));
+        let acceptance = Acceptance {
+            all: flags.contains("accept"),
+            ids: flags.split(' ').map(str::to_owned).collect(),
+        };
         let intent = Intent {
             is_dry_run: flags.contains("dry"),
             is_staged: flags.contains("staged"),
-            accepts_impact: flags.contains("accept"),
+            is_strict: !flags.contains("v0.3"),
+            acceptance: &acceptance,
         };
-        let verdict = Verdict::limited(&replays, intent, |it| it == "shop");
-        (verdict.is_refused, verdict.impact.fails_other_namespaces)
+        let is_visible = |row: &ImpactRow| row.namespaces == ["shop"];
+        Verdict::new(
+            replays.limited_to(is_visible),
+            &replays,
+            opened,
+            intent,
+            is_visible,
+        )
+    }
+
+    /// Whether the writer is refused, and whether it learns of other namespaces. Traffic and access
+    /// follow the same rules.
+    fn decide(namespaces: &[&str], flags: &str) -> (bool, bool) {
+        let rows = Vec::from_iter(namespaces.iter().map(|it| failing(it, 1)));
+        let access = Vec::from_iter(namespaces.iter().map(|it| opened(it, 1)));
+        let (traffic, access) = (judge(&rows, &[], flags), judge(&[], &access, flags));
+        let decision = (traffic.is_refused, traffic.impact.fails_other_namespaces);
+        assert_eq!(
+            decision,
+            (access.is_refused, access.impact.opens_other_namespaces)
+        );
+        decision
     }
 
     #[test]
@@ -83,5 +215,51 @@ mod tests {
         assert_eq!(decide(&["bank", "shop"], "staged"), (true, false));
         assert_eq!(decide(&["bank", "shop"], "staged accept"), (true, true));
         assert_eq!(decide(&["bank"], ""), (false, true));
+    }
+
+    #[test]
+    fn reading_another_namespace_does_not_allow_opening_it() {
+        let verdict = judge(
+            &[],
+            &[opened("default", 1), opened("bank", 2)],
+            "dry staged accept 1 2",
+        );
+        assert!(verdict.is_refused && verdict.impact.accepted.is_empty());
+        assert_eq!(verdict.impact.access.len(), 1);
+    }
+
+    #[test]
+    fn an_older_edition_refuses_only_what_0_3_did() {
+        for namespace in ["shop", "bank"] {
+            let mut rows = [failing(namespace, 1)];
+            assert!(judge(&rows, &[], "staged v0.3").is_refused);
+            rows[0].is_new_prediction = true;
+            assert!(judge(&rows, &[], "staged").is_refused);
+            assert!(!judge(&rows, &[opened(namespace, 1)], "staged v0.3").is_refused);
+        }
+    }
+
+    #[test]
+    fn accepting_the_listed_rows_accepts_no_others() {
+        let remains = |rows: &[ImpactRow], opened: &[Opened], flags: &str| {
+            let ids = Vec::from_iter(judge(rows, opened, flags).impact.unaccepted).join(" ");
+            judge(rows, opened, &format!("{flags} {ids}")).is_refused
+        };
+        let rows = Vec::from_iter((0..=ROWS_MAX).map(|it| failing("shop", it)));
+        let access = Vec::from_iter((0..=ROWS_MAX).map(|it| opened("shop", it)));
+        assert!(!remains(&rows[1..], &access[1..], "staged"));
+        assert!(remains(&rows, &[], "staged") && remains(&[], &access, "staged"));
+        assert!(remains(&rows[1..], &[], "staged truncated"));
+        assert!(!remains(&rows, &access, "staged truncated accept"));
+    }
+
+    #[test]
+    fn a_0_3_client_gets_a_row_for_an_opening_but_a_grant_refuses_nothing() {
+        let mut access = [opened("shop", 1)];
+        let mut verdict = judge(&[], &access, "staged");
+        verdict.translate_for_0_3();
+        assert!(verdict.is_refused && verdict.impact.fails());
+        access[0].row.grant = true;
+        assert!(!judge(&[], &access, "staged").is_refused);
     }
 }

@@ -1,7 +1,9 @@
 //! `skein.change.v1.Proposals`: `Changes.Apply` with a precondition, warnings and the impact.
 
-use control_api::change as pb;
+use std::collections::BTreeSet;
+
 use control_api::change::proposals_server::Proposals;
+use control_api::{ACCEPT_KEY, change as pb};
 use node_base::blocking;
 use node_config::history::{Access, Delivery};
 use node_mesh::reports::Reporters;
@@ -9,12 +11,14 @@ use node_observe::status::handle::StatusHandle;
 use proxy_config::Diagnostic;
 use store_mvcc::Image;
 use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::apply::{self, Apply};
 use super::{ChangeService, check_cluster_version};
 use crate::control::assessor::Assessor;
 use crate::control::precondition;
+use crate::control::verdict::Acceptance;
 use crate::control::writer::{ConfigWriter, Written};
 
 /// Assesses and commits changes through one node's store.
@@ -31,10 +35,15 @@ impl Proposals for ProposalService {
     ) -> Result<Response<pb::SubmitResponse>, Status> {
         let request = std::mem::take(call.get_mut());
         let timeout = rpc::response_timeout(call.metadata().as_ref());
+        let ids = accepted_ids(call.metadata())?;
+        let is_0_3_client = ids.is_none();
         let assessor = Assessor {
             reporters: self.reporters.clone(),
             status: self.status.clone(),
-            accepts_impact: request.accept_impact,
+            acceptance: Acceptance {
+                all: request.accept_impact,
+                ids: ids.unwrap_or_default(),
+            },
             respond_by: timeout.and_then(|it| Instant::now().checked_add(it)),
         };
         let call = call.map(|_| request.change.unwrap_or_default());
@@ -42,7 +51,10 @@ impl Proposals for ProposalService {
             .changes
             .apply_change(call, request.if_revision, Some(assessor));
         let mut written = applying.await?;
-        let assessed = std::mem::take(&mut written.assessed);
+        let mut assessed = std::mem::take(&mut written.assessed);
+        if is_0_3_client && let Some(verdict) = &mut assessed.verdict {
+            verdict.translate_for_0_3();
+        }
         let impact = assessed
             .verdict
             .as_ref()
@@ -90,6 +102,17 @@ impl ChangeService {
             .write(write, planner)
             .await
     }
+}
+
+fn accepted_ids(metadata: &MetadataMap) -> Result<Option<BTreeSet<String>>, Status> {
+    let ids = metadata
+        .get(ACCEPT_KEY)
+        .map(|it| serde_json::from_slice(it.as_bytes()));
+    ids.transpose().map_err(|error| {
+        Status::invalid_argument(format!(
+            "skein: {ACCEPT_KEY} must be a JSON array of ids: {error}"
+        ))
+    })
 }
 
 fn warning(diagnostic: Diagnostic) -> pb::ConfigWarning {

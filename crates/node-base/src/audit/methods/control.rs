@@ -123,7 +123,12 @@ pub(super) fn identities(action: &str, request: Bytes) -> Option<Value> {
 pub(super) fn of_response(response: &dyn Any) -> Option<Value> {
     if let Some(it) = response.downcast_ref::<change::SubmitResponse>() {
         let committed = it.change.as_ref().filter(|_| !it.refused)?;
-        of_response(committed)
+        let mut target = of_response(committed)?;
+        let impact: Value = serde_json::from_slice(&it.impact).unwrap_or_default();
+        if let Some(ids) = impact["accepted"].as_array().filter(|it| !it.is_empty()) {
+            target["accept"] = list(ids.iter().filter_map(Value::as_str), |id| text(id).into());
+        }
+        Some(target)
     } else if let Some(it) = response.downcast_ref::<change::ChangeResponse>() {
         let mut target = applied(it.result.as_ref()?);
         target["staged"] = it.staged.then_some(true).into();

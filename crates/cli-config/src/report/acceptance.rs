@@ -1,0 +1,66 @@
+//! The refusal of an impact that is not accepted, and the warnings about it.
+
+use cli_base::error::DiagnosticLine;
+use mesh_report::impact::Impact;
+use mesh_report::report::Effect;
+
+/// The flags that accept `ids`.
+pub(crate) fn flags<'a>(ids: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(ids.into_iter().map(|id| format!("--accept {id}"))).join(" ")
+}
+
+/// Not an error, because a pipeline may run twice, and traffic may leave the sample.
+pub(crate) fn unmatched(id: &str) -> DiagnosticLine {
+    DiagnosticLine::from_text(format!(
+        "--accept {id} matches no row that you can accept, and has no effect"
+    ))
+}
+
+/// Why a change is refused, and how to accept it.
+pub(super) fn refusal(impact: &Impact) -> String {
+    let ids = &impact.unaccepted;
+    let opens = impact.access.iter().any(|it| ids.contains(&it.id));
+    let fails = impact.rows.iter().any(|it| ids.contains(&it.id));
+    let harm = match (opens, fails) {
+        _ if impact.fails_other_namespaces => "fail traffic of namespaces that you may not read",
+        (true, true) => "open access, and fail or redirect traffic that succeeds today",
+        (true, false) => "open access",
+        (false, false) if impact.omits_unaccepted => "have more impact than is listed",
+        (false, false) if impact.opens_other_namespaces => {
+            "open access in namespaces that you may not change"
+        }
+        (false, _) => "fail or redirect traffic that succeeds today",
+    };
+    let remedy = if impact.omits_unaccepted {
+        "split it so that all rows are listed, or add --accept-impact".to_owned()
+    } else if !ids.is_empty() {
+        format!(
+            "accept every row with --accept-impact, or add {}",
+            flags(ids)
+        )
+    } else if impact.fails_other_namespaces || impact.opens_other_namespaces {
+        "ask a user who may to pass --accept-impact".to_owned()
+    } else {
+        // The rows of a 0.3 server have no ids.
+        "add --accept-impact".to_owned()
+    };
+    format!("the change would {harm}; nothing was changed; if that is intended, {remedy}")
+}
+
+/// The warning about a change that goes ahead with harm that `--accept` does not name.
+pub(super) fn warning(impact: &Impact) -> Option<String> {
+    let ids = &impact.accepted;
+    let (mut access, mut rows) = (impact.access.iter(), impact.rows.iter());
+    let opens =
+        impact.opens_other_namespaces || access.any(|it| !it.grant && !ids.contains(&it.id));
+    let fails = impact.fails_other_namespaces
+        || rows.any(|it| it.effect == Effect::Fails && !ids.contains(&it.id));
+    let harm = match (opens, fails) {
+        (true, true) => "opens access, and fails or redirects traffic that succeeded until now",
+        (true, false) => "opens access",
+        (false, true) => "fails or redirects traffic that succeeded until now",
+        (false, false) if impact.omits_unaccepted => "has more impact than is listed",
+        (false, false) => return None,
+    };
+    Some(format!("warning: the change {harm}"))
+}
