@@ -1,24 +1,36 @@
 //! `skein config validate` and `skein config schema`, which work without a mesh.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 
-use cli_base::error::{CommandError, DiagnosticLine};
+use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Format, Output, Report};
+use mesh_report::impact::AccessRow;
+use node_config::openings;
+use proxy_config::access::opened;
 use proxy_config::{ConfigSet, Diagnostic, Environment, Validated, validate_config};
 use proxy_secrets::{certificate_names, validate_secret};
 use serde::Serialize;
 
 use crate::documents::Inputs;
-use crate::report::write_warnings;
+use crate::report::{acceptance, impact, write_warnings};
 
 /// Validate documents offline, as a complete config
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Example:
-  skein config validate -f config/     # lists every error and exits with 3 if invalid")]
+Examples:
+  skein config validate -f config/               # lists every error and exits with 3 if invalid
+  skein config validate -f config/ --base main/  # also exits with 1 if a protection is lost")]
 pub struct Validate {
     #[command(flatten)]
     inputs: Inputs,
+    /// The complete config before the change: show the access that the change opens, and exit with 1
+    /// unless it is a grant or accepted; repeatable
+    #[arg(long, value_name = "FILE|DIR|-")]
+    base: Vec<PathBuf>,
+    /// Accept one row of opened access, by its id; repeatable
+    #[arg(long, value_name = "ID", requires = "base")]
+    accept: Vec<String>,
     /// Namespace for resources that do not specify one
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
@@ -52,6 +64,15 @@ struct ValidateReport {
     valid: bool,
     resources: usize,
     warnings: Vec<DiagnosticLine>,
+    #[serde(flatten)]
+    comparison: Option<Comparison>,
+}
+
+/// The access that the documents open, compared with `--base`.
+#[derive(Debug, Serialize)]
+struct Comparison {
+    access: Vec<AccessRow>,
+    unaccepted: Vec<String>,
 }
 
 impl Validate {
@@ -78,11 +99,63 @@ impl Validate {
             dns_names: Some(certificate_names),
         }));
         loaded.complete_warnings(&mut warnings);
-        output.show(&ValidateReport {
+        let comparison = match self.base.is_empty() {
+            true => None,
+            false => Some(self.compare(&validated, &mut warnings)?),
+        };
+        let verdict = comparison.as_ref().map_or(Ok(()), Comparison::verdict);
+        let shown = output.show(&ValidateReport {
             valid: true,
             resources: set.len(),
             warnings,
-        })
+            comparison,
+        });
+        // A closed output must not hide an opening from the exit code.
+        verdict.and(shown)
+    }
+
+    fn compare(
+        &self,
+        after: &Validated,
+        warnings: &mut Vec<DiagnosticLine>,
+    ) -> Result<Comparison, CommandError> {
+        let before = self.load_base(warnings).map_err(|mut error| {
+            error.message.insert_str(0, "--base: ");
+            error
+        })?;
+        let found = opened(before.resources(), after.resources());
+        let access = Vec::from_iter(found.into_iter().map(openings::row));
+        let unmatched = self
+            .accept
+            .iter()
+            .filter(|id| access.iter().all(|row| row.id != **id));
+        warnings.extend(unmatched.map(|id| acceptance::unmatched(id)));
+        let unaccepted = access
+            .iter()
+            .filter(|row| !row.grant && !self.accept.contains(&row.id));
+        let unaccepted = unaccepted.map(|row| row.id.clone()).collect();
+        Ok(Comparison { access, unaccepted })
+    }
+
+    fn load_base(&self, warnings: &mut Vec<DiagnosticLine>) -> Result<Validated, CommandError> {
+        let inputs = Inputs::new(self.base.clone());
+        let loaded = inputs.load_for_validation(self.namespace.as_deref())?;
+        // A skipped file may hold a protection.
+        warnings.extend_from_slice(&loaded.omissions);
+        let set: ConfigSet = loaded.resources.iter().cloned().collect();
+        validate_config(&set)
+            .map_err(|errors| loaded.locate(CommandError::invalid_lines(unlocated(errors))))
+    }
+}
+
+impl Comparison {
+    fn verdict(&self) -> Result<(), CommandError> {
+        if self.unaccepted.is_empty() {
+            return Ok(());
+        }
+        let flags = acceptance::flags(&self.unaccepted);
+        let message = format!("the change would open access; if that is intended, add {flags}");
+        Err(CommandError::new(ErrorKind::Impact, message))
     }
 }
 
@@ -105,6 +178,13 @@ impl Report for ValidateReport {
             "resources"
         };
         write_warnings(&self.warnings, out)?;
+        for line in self
+            .comparison
+            .iter()
+            .flat_map(|it| impact::access_lines(&it.access))
+        {
+            writeln!(out, "{line}")?;
+        }
         writeln!(out, "valid: {} {resources}", self.resources)
     }
 }
@@ -127,6 +207,7 @@ mod tests {
             valid: true,
             resources: 2,
             warnings: Vec::new(),
+            comparison: None,
         };
         assert_eq!(
             rendered(&report),
