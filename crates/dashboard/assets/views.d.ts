@@ -116,10 +116,12 @@ export interface Impact {
   window_secs: number; total: number; nodes: number; rows: ImpactRow[]; omitted_rows: number;
   instances: { service: string; action: string; count: number; nodes: string[] }[];
   not_judged: { reason: string; nodes: string[] }[];
+  not_judged_fields: { resource: string; path: string; reason: string }[];
+  access: { id: string; subject: string; text: string; grant: boolean }[]; omitted_access: number;
 }
 export interface ImpactRow {
   share: number; count: number; traffic: string; outcome: string; effect: "fails" | "unknown" | "changes";
-  nodes: string[];
+  id: string; nodes: string[];
 }
 export interface Rollouts extends View { current: Rollout | null; finished: Rollout[] }
 export interface Rollout {

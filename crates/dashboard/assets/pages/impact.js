@@ -44,21 +44,38 @@ function impactCard({ time_ms, author, message, resources, resource_count, resul
     message && h("p", {}, h("q", {}, message)),
     detail(resources.map(format.shortName).join(", "), rest > 0 && ` and ${format.whole(rest)} more`),
     verdict(impact),
+    openedAccess(impact),
   );
-  const rows = table(impact.rows, (row) => `${row.effect} ${row.traffic} ${row.outcome}`, [
+  const rows = table(impact.rows, (row) => `${row.id} ${row.effect} ${row.traffic} ${row.outcome}`, [
     { title: "Effect", class: "narrow", cell: (row) => badge(...EFFECTS[row.effect]) },
     { title: "Share", class: "narrow", cell: (row) => format.percent(100 * row.share) },
     { title: "Traffic", cell: (row) => h("span.mono", {}, row.traffic) },
-    { title: "Outcome", cell: (row) => row.outcome },
+    { title: "Outcome", cell: (row) => h("div", {}, row.outcome, row.id && acceptFlag(row.id)) },
     { title: "Nodes", cell: (row) => format.some(row.nodes) },
   ]);
   const key = `${time_ms} ${author} ${version}`;
   return h("section.card.impact", { key }, head, body, impact.rows.length > 0 && rows, omitted(impact.omitted_rows, ""));
 }
 
+/** @param {string} id */
+function acceptFlag(id) {
+  return detail(h("span.mono", {}, `--accept ${id}`));
+}
+
+/** @param {Impact} impact */
+function openedAccess({ access = [], omitted_access }) {
+  if (access.length === 0) return false;
+  const rows = table(access, (row) => `${row.id} ${row.text}`, [
+    { title: "Effect", class: "narrow", cell: (row) => (row.grant ? badge("grant", "info") : badge("opens", "bad")) },
+    { title: "Subject", cell: (row) => h("span.mono", {}, row.subject) },
+    { title: "Change", cell: (row) => h("div", {}, row.text, !row.grant && acceptFlag(row.id)) },
+  ]);
+  return h("div", {}, h("h3", {}, "Access that this change opens:"), rows, omitted(omitted_access, ""));
+}
+
 /** The conclusion, and the traffic that it rests on. @param {Impact} impact */
 function verdict(impact) {
-  const { total, nodes, window_secs, not_judged } = impact;
+  const { total, nodes, window_secs, not_judged, not_judged_fields = [] } = impact;
   const [tone, text] = conclusion(impact);
   const traffic = `${format.plural(total, "request")} on ${format.plural(nodes, "node")}`;
   return notice(
@@ -68,16 +85,20 @@ function verdict(impact) {
     impact.instances.map(({ count, service, nodes, action }) =>
       detail(`${format.plural(count, "instance")} of ${service} on ${format.some(nodes)} would ${action}.`),
     ),
+    not_judged_fields.map((field) => detail(`Not judged: ${field.resource} ${field.path} (${field.reason})`)),
     not_judged.map((group) => detail(`Not judged: ${format.some(group.nodes)} (${group.reason})`)),
   );
 }
 
 /** @param {Impact} impact @returns {[Tone, string]} */
-function conclusion({ nodes, rows, instances, not_judged }) {
+function conclusion({ nodes, rows, instances, not_judged, access = [], not_judged_fields = [] }) {
   if (rows.some((row) => row.effect === "fails")) return ["bad", "Traffic that succeeded would fail or be redirected"];
+  if (access.some((row) => !row.grant)) return ["bad", "A protection would be removed, bypassed or opened to everyone"];
   if (instances.length > 0) return ["info", "Instances would get new settings, whose effect a replay cannot predict"];
   if (nodes === 0) return ["warn", "No traffic could be replayed"];
   if (rows.some((row) => row.effect === "unknown")) return ["warn", "Some traffic could not be judged"];
+  if (not_judged_fields.length > 0) return ["warn", "Some changed fields could not be judged"];
+  if (access.length > 0) return ["info", "Named callers would gain access"];
   if (rows.length > 0) return ["info", "Some traffic would be served differently"];
   return [not_judged.length > 0 ? "info" : "ok", "The sampled traffic would be handled as before"];
 }
