@@ -4,6 +4,7 @@ mod commands;
 mod git;
 mod history;
 mod impact;
+mod opened_access;
 mod own_checks;
 mod rollouts;
 mod safety;
