@@ -14,6 +14,7 @@
 //! | `policy` | one module per feature: retries, TLS, health checks and so on |
 //! | `kind` | one module per resource kind, and the trait that they implement |
 //! | `pipeline` | parse, link and compile |
+//! | [`fields`] | the fields that a change touches, and what can judge each |
 //! | `registration` | endpoints that register themselves in the store |
 //! | `inspect` | `skein explain` and `skein graph` |
 //! | [`access`] | the access that a change opens |
@@ -25,6 +26,7 @@ pub mod authorization;
 pub mod compiled;
 mod diagnostic;
 pub mod document;
+pub mod fields;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod inspect;

@@ -117,7 +117,7 @@ impl Eq for Resource {}
 
 /// The stored form. `schema` comes first so that a reader sees the version before anything else.
 #[derive(Serialize)]
-struct Stored<'a> {
+pub(crate) struct Stored<'a> {
     schema: u32,
     kind: Kind,
     #[serde(flatten)]
@@ -183,7 +183,7 @@ impl Resource {
         serde_saphyr::to_string(&value).expect("every JSON value has a YAML form")
     }
 
-    fn stored(&self) -> Stored<'_> {
+    pub(crate) fn stored(&self) -> Stored<'_> {
         Stored {
             schema: SCHEMA,
             kind: self.kind(),
