@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::kind::Kind;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::{Kind, Spec};
 use crate::pipeline::scope::TrafficPart;
 use crate::pipeline::set::ConfigSet;
 use crate::value::name::ResourceName;
@@ -44,23 +44,41 @@ pub struct ChangedField {
     pub parts: Vec<TrafficPart>,
 }
 
+impl ChangedField {
+    /// Whether it decides only where traffic goes once that has its route. Other replayed fields may
+    /// also admit refused traffic, or hand traffic to a route with other settings.
+    pub fn is_destination(&self) -> bool {
+        let name = self.path.split('.').find(|it| !it.starts_with("routes["));
+        self.edit == Edit::Changed
+            && matches!(
+                name,
+                Some("to" | "subset" | "rewrite" | "redirect" | "respond")
+            )
+    }
+}
+
 /// The fields that differ, including those without effect on traffic.
 pub fn changed(before: &ConfigSet, after: &ConfigSet) -> Vec<ChangedField> {
     let (mut fields, mut referenced) = (Vec::new(), BTreeMap::new());
     for id in after.changed_since(before) {
         let versions = [before, after].map(|it| it.resource(&id));
         let [old, new] = versions.map(|it| it.map_or(Value::Null, |it| document(it)));
-        fields.extend(
-            walk::differences(id.kind, &old, &new)
-                .into_iter()
-                .map(|it| ChangedField {
-                    parts: parts(after, &id, &[&old, &new], &it),
-                    resource: id.clone(),
-                    path: it.path,
-                    edit: it.edit,
-                    class: it.class,
-                }),
-        );
+        for mut it in walk::differences(id.kind, &old, &new) {
+            let differs = |key: &str| old["labels"][key] != new["labels"][key];
+            if id.kind == Kind::Service
+                && it.path == "labels"
+                && !segment_labels(after).any(differs)
+            {
+                it.class = Class::NoEffect;
+            }
+            fields.push(ChangedField {
+                parts: parts(after, &id, &[&old, &new], &it),
+                resource: id.clone(),
+                path: it.path,
+                edit: it.edit,
+                class: it.class,
+            });
+        }
         // A field that starts or stops referring to a resource has changed itself.
         if let [Some(was), Some(is)] = versions
             && matches!(id.kind, Kind::Secret | Kind::Plugin)
@@ -76,6 +94,16 @@ pub fn changed(before: &ConfigSet, after: &ConfigSet) -> Vec<ChangedField> {
         fields.extend(used);
     }
     fields
+}
+
+/// The labels by which Segments select Services. Nothing reads a Service's other labels.
+fn segment_labels(config: &ConfigSet) -> impl Iterator<Item = &str> {
+    let segments = config.of_kind(Kind::Segment);
+    let keys = segments.filter_map(|it| match &it.spec {
+        Spec::Segment(spec) => Some(spec.service_labels.as_ref()?.keys()),
+        _ => None,
+    });
+    keys.flatten().map(String::as_str)
 }
 
 fn document(resource: &Resource) -> Value {

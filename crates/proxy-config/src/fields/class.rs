@@ -7,8 +7,8 @@ use std::fmt;
 pub enum Class {
     /// Neither clients nor upstreams can see it.
     NoEffect,
-    /// The replay reports everything that it does to a sampled request or connection. In a stage,
-    /// any request exercises it.
+    /// The replay evaluates it for each sampled request or connection. In a stage, any request
+    /// exercises it.
     Replayed,
     /// A staged node tests it without traffic.
     Checked(Check),
@@ -35,7 +35,7 @@ pub enum Check {
     Instances,
 }
 
-/// A kind of traffic. A stage's counters distinguish only those up to [`Self::ErrorResponses`].
+/// A kind of traffic, from the most common to the rarest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Traffic {
     /// Any request, connection or datagram.

@@ -79,7 +79,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
     (
         Class::Checked(Check::Probes),
         "Cluster: probe
-        Service: probe probe_port
+        Service: probe
         HealthCheckSpec: http grpc tcp steps port host timeout healthy_statuses fail_closed
         ProbeStepSpec: send send_hex expect expect_hex",
     ),
@@ -127,6 +127,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         ClusterTlsSpec: auto_sni certificate alpn
         SubsetsSpec: keys fallback default
         Service: protocol ports edge_namespaces balance connect_timeout subsets prefer_zone
+            probe_port
         NamedPortSpec: name port target protocol
         StaticInstanceSpec: name labels weight
         FilterSpec: name compress fault wasm

@@ -11,7 +11,8 @@ use crate::pipeline::schema::json_schema;
 const BASE: &str = "
 {kind: Listener, name: web, bind: ':80', protocol: http}
 {kind: Cluster, name: app, labels: {team: a}, endpoints: ['127.0.0.1:1']}
-{kind: Service, name: pay, labels: {tier: a}}
+{kind: Service, name: pay, labels: {tier: a, note: a}}
+{kind: Segment, name: pci, service_labels: {tier: c}}
 {kind: Secret, name: sso, values: {client: first, cookie: second, spare: third}}
 {kind: VirtualHost, name: shop, domains: [shop.test], routes: [{match: {path: /a}, to: app}, {match: {path: /b}, to: app, filters: [LOGIN]}, {to: {app: 1, next: 2}}]}";
 const LOGIN: &str = "{name: login, oidc: {issuer: 'https://id.test', client_id: shop, \
@@ -58,6 +59,7 @@ fn an_unknown_field_is_never_without_effect() {
 fn each_edit_is_one_field_with_its_class() {
     let cases = "\
         team: a | team: b | Cluster/app labels Changed NoEffect
+        note: a | note: b | Service/pay labels Changed NoEffect
         tier: a | tier: b | Service/pay labels Changed Replayed
         :1' | :2', '127.0.0.1:3' | Cluster/app endpoints Changed Checked(Endpoints)
         http} | http, error_pages: [{statuses: [4xx], html: x}]} | Listener/web error_pages Changed Traffic(ErrorResponses)
@@ -89,7 +91,7 @@ fn a_new_resource_is_one_field_but_new_defaults_are_compared() {
     let mut fields = changed(&ConfigSet::default(), &after);
     fields.retain(|it| it.class != Class::NoEffect);
     let paths = Vec::from_iter(fields.iter().map(|it| it.path.as_str()));
-    assert_eq!(paths, ["route_timeout", "", "", "", ""]);
+    assert_eq!(paths, ["route_timeout", "", "", "", "", ""]);
 }
 
 fn route_numbers() -> impl Strategy<Value = Vec<u8>> {
