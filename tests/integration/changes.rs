@@ -5,6 +5,7 @@ mod git;
 mod history;
 mod impact;
 mod opened_access;
+mod not_judged;
 mod own_checks;
 mod rollouts;
 mod safety;

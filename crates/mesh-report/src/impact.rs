@@ -89,6 +89,11 @@ impl Replays {
         impact
     }
 
+    /// The replays of the nodes that had traffic.
+    pub fn judged(&self) -> impl Iterator<Item = &NodeImpact> {
+        self.judged.values()
+    }
+
     /// The instances that would get other settings, in the namespaces that a caller may read.
     pub fn instances(&self, may_read: impl Fn(&str) -> bool) -> Vec<InstanceImpact> {
         let visible = self.instances.values().filter(|it| may_read(&it.namespace));

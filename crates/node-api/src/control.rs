@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod holders;
 pub(crate) mod keys;
 pub mod mesh;
+mod not_judged;
 mod plan;
 mod precondition;
 mod proposals;

@@ -77,7 +77,7 @@ fn traffic(impact: &Impact, opens_access: bool) -> Vec<String> {
     body.extend(fields.iter().take(FIELDS_MAX).map(not_judged_field));
     if fields.len() > FIELDS_MAX {
         body.push(format!(
-            "not judged: {} more fields",
+            "not judged: at least {} more fields",
             fields.len() - FIELDS_MAX
         ));
     }

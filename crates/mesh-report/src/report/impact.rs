@@ -24,6 +24,9 @@ pub struct NodeImpact {
     /// The estimated requests and connections in that time, including those that failed. A service
     /// call counts on the caller's node only.
     pub total: u64,
+    /// The flows whose successes were replayed, up to a limit. Skein 0.3 reports none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub flows: Vec<FlowKey>,
     /// The traffic that would be handled differently: by effect, and then the largest first.
     pub rows: Vec<ImpactRow>,
     /// The rows that were cut off at the end of the list.

@@ -25,6 +25,7 @@ use rollout::Accepted;
 use store_mvcc::{Caller, Image};
 use tokio::time::Instant;
 
+use crate::control::not_judged::ChangedFields;
 use crate::control::proposals::Proposer;
 use crate::control::verdict::{Acceptance, Intent, Opened, Verdict, list_access};
 use crate::control::warnings::Review;
@@ -219,22 +220,18 @@ impl Candidate {
         let (mut impact, access) = (replays.merged(), Access::new(&self.image, &self.caller));
         let (opened, reads_all) = (self.opened(&access), access.reads_all());
         list_access(&mut impact, opened.iter());
+        let fields = ChangedFields::new(before, after);
+        impact.not_judged_fields = fields.not_judged(replays, |_| true);
         let may_read = |namespace: &str| access.may_read_namespace(namespace);
         let is_visible =
             |row: &ImpactRow| reads_all || row.namespaces.iter().any(|it| may_read(it));
         let seen = match reads_all {
             true => impact.clone(),
-            false => {
-                let fields = impact.not_judged_fields.iter();
-                Impact {
-                    instances: replays.instances(may_read),
-                    not_judged_fields: fields
-                        .filter(|it| may_read(&it.namespace))
-                        .cloned()
-                        .collect(),
-                    ..replays.limited_to(is_visible)
-                }
-            }
+            false => Impact {
+                instances: replays.instances(may_read),
+                not_judged_fields: fields.not_judged(replays, may_read),
+                ..replays.limited_to(is_visible)
+            },
         };
         let verdict = Verdict::new(seen, replays, &opened, intent, is_visible);
         let is_harmful = impact.fails() || impact.opens();

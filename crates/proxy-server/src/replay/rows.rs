@@ -15,6 +15,9 @@ use crate::sample::shape::{Payload, Shape};
 /// The limit of a node's rows.
 const ROWS_MAX: usize = 200;
 
+/// The limit of a node's replayed flows. A field that only the others reach is not judged.
+const FLOWS_MAX: usize = 1024;
+
 /// How many rows may differ only in their traffic. The last one takes the smallest together.
 const SIMILAR_ROWS_MAX: usize = 6;
 
@@ -124,6 +127,7 @@ impl Rows {
         NodeImpact {
             rows,
             omitted_rows,
+            flows: self.successes.into_keys().take(FLOWS_MAX).collect(),
             ..NodeImpact::default()
         }
     }
