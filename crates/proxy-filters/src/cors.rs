@@ -27,6 +27,7 @@ use crate::api::request::Request;
 use crate::headers::{add_vary, list_items};
 use crate::node::NodeContext;
 
+pub(crate) const NO_PRIVATE_NETWORK: &str = "private network not allowed";
 const REQUEST_PRIVATE_NETWORK: &str = "access-control-request-private-network";
 const ALLOW_PRIVATE_NETWORK: &str = "access-control-allow-private-network";
 const PREFLIGHT_VARY: &str = "Origin, Access-Control-Request-Method, \
@@ -93,10 +94,10 @@ struct CorsFilter {
 
 impl Filter for CorsFilter {
     fn on_request<'a>(&'a self, request: &'a mut dyn Request) -> Decision<'a> {
-        if !is_preflight(request) {
+        if !is_preflight(request.method(), request.headers()) {
             return Decision::Continue;
         }
-        let (mut reply, result) = match self.check_preflight(request.headers()) {
+        let (mut reply, result) = match self.reply_to_preflight(request.headers()) {
             Ok(reply) => (reply, "preflight_allowed"),
             Err(rule) => {
                 let message = format!("CORS preflight request denied: {rule}");
@@ -116,17 +117,19 @@ impl Filter for CorsFilter {
         response: &'a mut Response<'_>,
     ) -> Decision<'a> {
         // The reply to a preflight request is already complete.
-        if is_preflight(request) {
+        if is_preflight(request.method(), request.headers()) {
             return Decision::Continue;
         }
         let headers = &mut *response.headers;
+        let had_headers = headers.contains_key(Token::AccessControlAllowOrigin);
         remove_cors_headers(headers);
         // Also without an origin, or a cache would serve this response to a request that has one.
         add_vary(headers, const { HeaderValue::from_static("Origin") });
-        let result = match self.check_origin(request.headers()) {
+        let result = match check_origin(&self.shared.settings, request.headers()) {
             OriginCheck::Missing => return Decision::Continue,
             OriginCheck::NotAllowed => "not_allowed",
             OriginCheck::Allowed(origin) => {
+                request.log().had_cors_headers.get_or_insert(had_headers);
                 self.allow_origin(origin, headers);
                 if let Some(exposed) = &self.expose_headers {
                     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
@@ -139,25 +142,13 @@ impl Filter for CorsFilter {
     }
 }
 
-enum OriginCheck<'a> {
+pub(crate) enum OriginCheck<'a> {
     Missing,
     NotAllowed,
     Allowed(Value<'a>),
 }
 
 impl CorsFilter {
-    fn check_origin<'a>(&self, request: &'a HeaderList) -> OriginCheck<'a> {
-        let is_allowed = |origin: &str| self.shared.settings.allows_origin(origin);
-        let mut lines = request.get_all(Token::Origin);
-        match (lines.next(), lines.next()) {
-            (None, _) => OriginCheck::Missing,
-            (Some(origin), None) if origin.to_str().is_ok_and(is_allowed) => {
-                OriginCheck::Allowed(origin)
-            }
-            _ => OriginCheck::NotAllowed,
-        }
-    }
-
     fn allow_origin(&self, origin: Value<'_>, response: &mut HeaderList) {
         let origin = match self.is_wildcard {
             true => const { HeaderValue::from_static("*") },
@@ -171,24 +162,13 @@ impl CorsFilter {
     }
 
     /// Returns the reply that allows a preflight request, or the rule that denies it.
-    fn check_preflight(&self, request: &HeaderList) -> Result<Box<Reply>, &'static str> {
+    fn reply_to_preflight(&self, request: &HeaderList) -> Result<Box<Reply>, &'static str> {
         let settings = &self.shared.settings;
-        let OriginCheck::Allowed(origin) = self.check_origin(request) else {
-            return Err("origin not allowed");
-        };
-        let method = request.get(ACCESS_CONTROL_REQUEST_METHOD);
-        let method = method.filter(|method| settings.methods.allows(method.as_bytes()));
-        let method = method.ok_or("method not allowed")?;
-        let mut names = list_items(request, &ACCESS_CONTROL_REQUEST_HEADERS);
-        if !names.all(|name| settings.headers.allows(name)) {
-            return Err("header not allowed");
-        }
-        let private_network = request.get(REQUEST_PRIVATE_NETWORK);
-        let private_network = private_network.filter(|value| *value == "true");
-        if private_network.is_some() && !settings.private_network {
-            return Err("private network not allowed");
-        }
-
+        let Preflight {
+            origin,
+            method,
+            private_network,
+        } = check_preflight(settings, request)?;
         let mut reply = Reply::new(StatusCode::OK);
         reply.rule = "preflight".into();
         let headers = &mut reply.headers;
@@ -208,12 +188,56 @@ impl CorsFilter {
     }
 }
 
-fn is_preflight(request: &dyn Request) -> bool {
-    request.method() == Method::OPTIONS
-        && request.headers().contains_key(Token::Origin)
-        && request
-            .headers()
-            .contains_key(ACCESS_CONTROL_REQUEST_METHOD)
+/// What an allowed preflight request asks for.
+pub(crate) struct Preflight<'a> {
+    origin: Value<'a>,
+    method: Value<'a>,
+    private_network: Option<Value<'a>>,
+}
+
+/// The error is the rule that denies the request.
+pub(crate) fn check_preflight<'a>(
+    settings: &Cors,
+    request: &'a HeaderList,
+) -> Result<Preflight<'a>, &'static str> {
+    let OriginCheck::Allowed(origin) = check_origin(settings, request) else {
+        return Err("origin not allowed");
+    };
+    let method = request.get(ACCESS_CONTROL_REQUEST_METHOD);
+    let method = method.filter(|method| settings.methods.allows(method.as_bytes()));
+    let method = method.ok_or("method not allowed")?;
+    let mut names = list_items(request, &ACCESS_CONTROL_REQUEST_HEADERS);
+    if !names.all(|name| settings.headers.allows(name)) {
+        return Err("header not allowed");
+    }
+    let private_network = request.get(REQUEST_PRIVATE_NETWORK);
+    let private_network = private_network.filter(|value| *value == "true");
+    if private_network.is_some() && !settings.private_network {
+        return Err(NO_PRIVATE_NETWORK);
+    }
+    Ok(Preflight {
+        origin,
+        method,
+        private_network,
+    })
+}
+
+pub(crate) fn check_origin<'a>(settings: &Cors, request: &'a HeaderList) -> OriginCheck<'a> {
+    let is_allowed = |origin: &str| settings.allows_origin(origin);
+    let mut lines = request.get_all(Token::Origin);
+    match (lines.next(), lines.next()) {
+        (None, _) => OriginCheck::Missing,
+        (Some(origin), None) if origin.to_str().is_ok_and(is_allowed) => {
+            OriginCheck::Allowed(origin)
+        }
+        _ => OriginCheck::NotAllowed,
+    }
+}
+
+pub(crate) fn is_preflight(method: &Method, headers: &HeaderList) -> bool {
+    method == Method::OPTIONS
+        && headers.contains_key(Token::Origin)
+        && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 /// Removes the upstream's own CORS headers, which could widen the policy.

@@ -60,7 +60,7 @@ struct FaultFactory {
 
 impl FaultFactory {
     fn is_active(&self) -> bool {
-        self.expires_at.is_none_or(|end| SystemTime::now() < end)
+        is_active(self.expires_at, SystemTime::now)
     }
 }
 
@@ -121,6 +121,10 @@ impl Filter for FaultFilter {
             decide()
         }))
     }
+}
+
+pub(crate) fn is_active(expires_at: Option<SystemTime>, now: impl FnOnce() -> SystemTime) -> bool {
+    expires_at.is_none_or(|end| now() < end)
 }
 
 fn is_sampled(percent: Percent) -> bool {

@@ -26,7 +26,7 @@ use crate::node::NodeContext;
 pub(crate) use cache::TokenCache;
 use rejection::Rejection;
 use verifier::{Verified, Verifier};
-pub(crate) use verifier::{claim_header, verify_once};
+pub(crate) use verifier::{allows_audience, claim_header, provider_of, verify_once};
 
 /// How long a request waits for a key set to be fetched.
 const KEY_WAIT_MAX: Duration = Duration::from_secs(3);

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use provider::{Failure, Provider};
 use proxy_client::{Client, ClientOptions};
 use proxy_config::filter::FilterId;
+use proxy_config::filter::credentials::Source;
 use proxy_config::filter::jwt::find_claim;
 use proxy_config::filter::oidc::Oidc;
 use proxy_config::secret::trim_value;
@@ -70,12 +71,7 @@ pub(crate) fn start(
     let client_secret =
         client_secret.map(|it| String::from_utf8_lossy(trim_value(&it)).into_owned());
     // Changing the form of these texts would end all sessions in an upgrade.
-    let route = id
-        .route
-        .as_ref()
-        .map(ToString::to_string)
-        .unwrap_or_default();
-    let filter = format!("{}\n{route}\n{}", id.resource.key(), id.name);
+    let filter = filter_text(id);
     let scope = format!("{filter}\n{}\n{}", settings.issuer, settings.client_id);
     let keys = Keys::derive(&node.open_secret(&settings.cookie_secret)?, &scope);
     Ok(Arc::new(Factory {
@@ -95,6 +91,22 @@ pub(crate) fn start(
         https: Cookies::new(&filter, true),
         results: Results::new(RESULTS, node.workers),
     }))
+}
+
+fn filter_text(id: &FilterId) -> String {
+    let route = id
+        .route
+        .as_ref()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    format!("{}\n{route}\n{}", id.resource.key(), id.name)
+}
+
+/// The cookie that a session starts in, for each scheme.
+pub(crate) fn session_sources(id: &FilterId) -> [Source; 2] {
+    let filter = filter_text(id);
+    [false, true]
+        .map(|is_https| Source::Cookie(Cookies::new(&filter, is_https).first_part().into()))
 }
 
 struct Factory {

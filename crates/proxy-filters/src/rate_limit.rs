@@ -5,7 +5,7 @@ mod bucket;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod headers;
-mod key;
+pub(crate) mod key;
 mod mesh;
 mod pacer;
 mod rate;
@@ -19,19 +19,20 @@ use std::sync::Arc;
 
 use bucket::{Exceeded, Nanos};
 use http::{HeaderValue, StatusCode, header};
-use key::KeyHasher;
+use key::{KeyHasher, parts_id};
 use mesh::MeshStats;
-use proxy_config::filter::rate_limit::{Plan, RateLimit, RateLimitScope};
+use proxy_config::filter::rate_limit::{KeyPart, RateLimit, RateLimitScope};
 use proxy_config::filter::{FilterId, FilterKind};
 use rate::RateLimiter;
 
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
 use crate::api::filter::{Decision, Filter, Response};
-use crate::api::log::Verdict;
+use crate::api::log::{BucketKey, Verdict};
 use crate::api::metrics::{Metric, MetricSink, MetricValue, Results};
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
 use crate::authorize::policy::matches;
+use crate::facts::{Facts, Live, and};
 use crate::key_counts::{CountPermit, KeyCounts};
 use crate::node::NodeContext;
 use crate::shares::ShareExchange;
@@ -88,6 +89,8 @@ struct Limiter {
     /// Those of each plan, and then the filter's own.
     limits: Box<[Limits]>,
     limits_concurrency: bool,
+    /// The id of `by` and its hasher, if the traffic sample cannot keep the values that it names.
+    sampled_key: Option<(u64, KeyHasher)>,
 }
 
 struct Limits {
@@ -127,32 +130,38 @@ impl Limiter {
             }),
         });
         let limits: Box<[Limits]> = limits.collect();
+        let is_hidden = |it: &KeyPart| matches!(it, KeyPart::Header(_) | KeyPart::Claim(_));
+        let sampled_key = settings.by.iter().any(is_hidden).then(|| {
+            (
+                parts_id(&settings.by),
+                KeyHasher::new(state.shares.secret(), "sample"),
+            )
+        });
         Arc::new(Self {
+            sampled_key,
             state,
             settings: settings.clone(),
             limits_concurrency: limits.iter().any(|it| it.concurrency.is_some()),
             limits,
         })
     }
-
-    /// The index in `limits` for a request, unless its client is exempt.
-    fn select(&self, request: &dyn Request) -> Option<usize> {
-        let RateLimit { exempt, plans, .. } = &*self.settings;
-        if exempt.contains(request.client_ip()) {
-            return None;
-        }
-        let plan = plans.iter().position(|plan| is_on_plan(request, plan));
-        Some(plan.unwrap_or(plans.len()))
-    }
 }
 
-fn is_on_plan(request: &dyn Request, plan: &Plan) -> bool {
-    let is_listed = plan.users.as_ref().is_none_or(|users| {
-        let log = request.log();
-        log.user.as_deref().is_some_and(|it| users.contains(it))
-    });
-    let is_match = |rule| matches(rule, request.client_ip(), Some(request));
-    is_listed && plan.rule.as_ref().is_none_or(is_match)
+/// The position of a request's plan, or the number of plans if it has none. `Some(None)` if its
+/// client is exempt, and `None` if that depends on an unknown fact.
+pub(crate) fn select(settings: &RateLimit, facts: &impl Facts) -> Option<Option<usize>> {
+    if settings.exempt.contains(facts.client()?) {
+        return Some(None);
+    }
+    for (index, plan) in settings.plans.iter().enumerate() {
+        let is_listed = and(Some(true), plan.users.as_ref(), |users| {
+            facts.with_user(|user| user.is_some_and(|it| users.contains(it)))
+        });
+        if and(is_listed, plan.rule.as_ref(), |it| matches(it, facts))? {
+            return Some(Some(index));
+        }
+    }
+    Some(Some(settings.plans.len()))
 }
 
 impl FilterFactory for Limiter {
@@ -216,7 +225,11 @@ impl WorkerLimiter {
     /// A rejected request takes neither a permit nor a token.
     fn admit(&self, request: &dyn Request) -> Result<(), Rejection<'_>> {
         let (limiter, by) = (&*self.limiter, &self.limiter.settings.by);
-        let Some(index) = limiter.select(request) else {
+        if let Some((parts, hasher)) = &limiter.sampled_key {
+            let (parts, key) = (*parts, hasher.key(by, request));
+            request.log().bucket = Some(BucketKey { parts, key });
+        }
+        let Some(index) = select(&limiter.settings, &Live::new(request)).flatten() else {
             return Ok(());
         };
         let (Limits { rate, concurrency }, mut permit) = (&limiter.limits[index], None);

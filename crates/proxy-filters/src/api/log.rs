@@ -26,6 +26,10 @@ pub struct FilterLog {
     /// The query to log and trace instead of the received one, which holds credentials. With its
     /// `?`, or empty.
     pub redacted_query: Option<Box<str>>,
+    /// The key in the last rate limit by a header or a claim, for the traffic sample.
+    pub bucket: Option<BucketKey>,
+    /// Whether the response allowed an origin before a `cors` filter did, for the traffic sample.
+    pub had_cors_headers: Option<bool>,
     /// Fault injection delayed the request.
     pub was_delayed: bool,
     /// What plugins have set for the plugins after them. It is not logged.
@@ -33,6 +37,15 @@ pub struct FilterLog {
     /// If a filter sets this, the proxy stores the response flags in it, as Envoy's bit vector: before
     /// a local reply passes through the filters, and before they are dropped.
     pub response_flags: Option<Arc<AtomicU64>>,
+}
+
+/// Stands in for the values that select a rate limit's bucket, which may be credentials.
+#[derive(Debug, Clone, Copy)]
+pub struct BucketKey {
+    /// Identifies the limit's `by`.
+    pub parts: u64,
+    /// The hash of the values, keyed with the mesh's secret.
+    pub key: u64,
 }
 
 /// The values of `proxy_set_property`, by their path.

@@ -11,14 +11,16 @@ use proxy_config::filter::authorize::{
     Authorize, ClaimCondition, IdentityPattern, NamedRule, Rule,
 };
 use proxy_config::filter::credentials::CredentialPolicy;
-use proxy_config::filter::jwt::find_claim;
 use serde_json::Value;
 use tls::PeerIdentity;
 
-use crate::api::request::{Claims, Request};
+use crate::api::request::Request;
+use crate::facts::{Facts, Live, and, any};
 
 /// The claims whose value is a list separated by spaces (RFC 8693, 4.2).
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
+
+const NOT_ALLOWED: &str = "no allow rule matches";
 
 /// The name of the rule that denies a request, or a connection if `request` is `None`.
 pub(super) fn denial<'a>(
@@ -26,15 +28,24 @@ pub(super) fn denial<'a>(
     client: IpAddr,
     request: Option<&dyn Request>,
 ) -> Option<&'a str> {
-    let is_match = |named: &NamedRule| matches(&named.rule, client, request);
-    if let Some(named) = settings.deny.iter().find(|named| is_match(named)) {
-        return Some(&named.name);
+    // Nothing about real traffic is unknown. If it were, it must not pass.
+    decide(settings, &Live { client, request }).unwrap_or(Some(NOT_ALLOWED))
+}
+
+/// The same for any facts. `None` if it depends on an unknown one.
+pub(crate) fn decide<'a>(settings: &'a Authorize, facts: &impl Facts) -> Option<Option<&'a str>> {
+    let mut passes = Some(true);
+    for named in &settings.deny {
+        match matches(&named.rule, facts) {
+            Some(true) => return Some(Some(&named.name)),
+            Some(false) => {}
+            None => passes = None,
+        }
     }
-    let is_allowed = settings
-        .allow
-        .as_ref()
-        .is_none_or(|it| it.iter().any(is_match));
-    (!is_allowed).then_some("no allow rule matches")
+    let is_allowed = and(passes, settings.allow.as_deref(), |rules| {
+        any(rules.iter().map(|it| matches(&it.rule, facts)))
+    })?;
+    Some((!is_allowed).then_some(NOT_ALLOWED))
 }
 
 /// Whether a denied request without a user might be allowed with the headers of a `login`.
@@ -72,7 +83,7 @@ fn matches_after_login(
         let others = known.headers.iter().filter(|it| !is_unknown(it));
         known.to_mut().headers = others.cloned().collect();
     }
-    if !matches_client(rule, request.client_ip(), Some(request)) || !request.matches(&known) {
+    if !matches_client(rule, &Live::new(request))? || !request.matches(&known) {
         return Some(false);
     }
     match &rule.unless {
@@ -81,29 +92,30 @@ fn matches_after_login(
     }
 }
 
-pub(crate) fn matches(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
-    let meets_request = |conditions| request.is_some_and(|it| it.matches(conditions));
-    let is_excepted = |exception| matches(exception, client, request);
-    matches_client(rule, client, request)
-        && rule.request.as_ref().is_none_or(meets_request)
-        && !rule.unless.as_deref().is_some_and(is_excepted)
+pub(crate) fn matches(rule: &Rule, facts: &impl Facts) -> Option<bool> {
+    let result = and(matches_client(rule, facts), rule.request.as_ref(), |it| {
+        facts.meets(it)
+    });
+    and(result, rule.unless.as_deref(), |it| {
+        Some(!matches(it, facts)?)
+    })
 }
 
 /// The conditions on the client's address, certificate and token.
-fn matches_client(rule: &Rule, client: IpAddr, request: Option<&dyn Request>) -> bool {
-    let has_any_identity = |patterns: &[IdentityPattern]| {
-        let peer = request.and_then(Request::peer_identity);
-        peer.is_some_and(|peer| patterns.iter().any(|it| has_identity(peer, it)))
-    };
-    let meets_claim = |condition| {
-        let claims = request.and_then(Request::claims);
-        claims.is_some_and(|claims| has_claim(claims, condition))
-    };
-    rule.client_ips
-        .as_ref()
-        .is_none_or(|it| it.contains(client))
-        && rule.identities.as_deref().is_none_or(has_any_identity)
-        && rule.claims.iter().all(meets_claim)
+fn matches_client(rule: &Rule, facts: &impl Facts) -> Option<bool> {
+    let mut result = and(Some(true), rule.client_ips.as_ref(), |it| {
+        Some(it.contains(facts.client()?))
+    });
+    result = and(result, rule.identities.as_deref(), |patterns| {
+        let peer = facts.identity()?;
+        Some(peer.is_some_and(|peer| patterns.iter().any(|it| has_identity(peer, it))))
+    });
+    for condition in &rule.claims {
+        result = and(result, Some(condition), |it| {
+            Some(has_claim(facts.claim(&it.name)?, it))
+        });
+    }
+    result
 }
 
 fn has_identity(peer: &PeerIdentity, pattern: &IdentityPattern) -> bool {
@@ -121,14 +133,14 @@ fn has_identity(peer: &PeerIdentity, pattern: &IdentityPattern) -> bool {
     }
 }
 
-fn has_claim(claims: &Claims, condition: &ClaimCondition) -> bool {
+fn has_claim(claim: Option<&Value>, condition: &ClaimCondition) -> bool {
     let is_accepted = |text: &str| condition.values.iter().any(|value| **value == *text);
     let is_accepted_scalar = |value: &Value| match value {
         Value::String(text) => is_accepted(text),
         Value::Bool(_) | Value::Number(_) => is_accepted(&value.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => false,
     };
-    match find_claim(claims, &condition.name) {
+    match claim {
         None => false,
         Some(Value::Array(values)) => values.iter().any(is_accepted_scalar),
         Some(Value::String(text)) if SPACE_SEPARATED.contains(&&*condition.name) => {

@@ -58,15 +58,6 @@ impl<'a> Token<'a> {
     pub(super) fn issuer(&self) -> Option<&str> {
         self.claims.get("iss")?.as_str()
     }
-
-    /// The `aud` claim, which is one string or a list.
-    pub(super) fn audiences(&self) -> impl Iterator<Item = &str> {
-        let audiences = match self.claims.get("aud") {
-            Some(Value::Array(all)) => all.as_slice(),
-            one => one.map(std::slice::from_ref).unwrap_or_default(),
-        };
-        audiences.iter().filter_map(Value::as_str)
-    }
 }
 
 /// A token's `alg`. A provider has keys for only one of the two kinds.

@@ -76,13 +76,7 @@ impl Verifier {
 
     pub(super) fn verify(&self, token: &[u8]) -> Result<Verified, Rejection> {
         let token = Token::parse(token)?;
-        let providers = &self.settings.providers;
-        let is_issuer =
-            |it: &Provider| it.issuer.is_none() || it.issuer.as_deref() == token.issuer();
-        let provider = providers
-            .iter()
-            .position(is_issuer)
-            .ok_or(Rejection::WrongIssuer)?;
+        let provider = provider_of(&self.settings, token.issuer()).ok_or(Rejection::WrongIssuer)?;
         let generation = self.generation(provider);
         match &self.keys[provider] {
             Keys::Inline(keys) => signature::verify(&token, keys, provider)?,
@@ -92,9 +86,7 @@ impl Verifier {
                 signature::verify(&token, &keys, provider)?;
             }
         }
-        let audiences = &providers[provider].audiences;
-        let is_allowed = |audience: &str| audiences.iter().any(|allowed| allowed == audience);
-        if !audiences.is_empty() && !token.audiences().any(is_allowed) {
+        if !allows_audience(&self.settings.providers[provider], token.claims.get("aud")) {
             return Err(Rejection::WrongAudience);
         }
         if self.settings.requires_expiration && token.lifetime.expires.is_none() {
@@ -145,6 +137,22 @@ impl Verifier {
             headers: claims.chain(payload).collect(),
         }
     }
+}
+
+/// The position of the provider for a token's issuer.
+pub(crate) fn provider_of(settings: &Jwt, issuer: Option<&str>) -> Option<usize> {
+    let is_issuer = |it: &Provider| it.issuer.is_none() || it.issuer.as_deref() == issuer;
+    settings.providers.iter().position(is_issuer)
+}
+
+/// The `aud` claim is one string or a list.
+pub(crate) fn allows_audience(provider: &Provider, claim: Option<&Value>) -> bool {
+    let audiences = match claim {
+        Some(Value::Array(all)) => all.as_slice(),
+        one => one.map(std::slice::from_ref).unwrap_or_default(),
+    };
+    let is_allowed = |audience: &str| provider.audiences.iter().any(|it| it == audience);
+    provider.audiences.is_empty() || audiences.iter().filter_map(Value::as_str).any(is_allowed)
 }
 
 fn hmac_key(source: &SecretValueSource, node: &NodeContext) -> Result<Vec<u8>, StartError> {

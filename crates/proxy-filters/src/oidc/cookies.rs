@@ -38,6 +38,10 @@ impl Cookies {
         }
     }
 
+    pub(super) fn first_part(&self) -> &str {
+        &self.parts[0]
+    }
+
     /// The sealed session.
     pub(super) fn session(&self, request: &dyn Request) -> Option<Vec<u8>> {
         let mut sealed = Vec::new();

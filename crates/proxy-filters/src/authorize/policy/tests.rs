@@ -145,8 +145,8 @@ proptest! {
         path in "/(a|a/b|c)",
     ) {
         let request = get(&path);
-        let any = |rules: &[&str]| rules.iter().any(|rule| is_match(rule, &request));
+        let matches = |rules: &[&str]| rules.iter().any(|rule| is_match(rule, &request));
         let settings = format!("{{ allow: [{}], deny: [{}] }}", allow.join(","), deny.join(","));
-        prop_assert_eq!(denial_of(&settings, &request).is_none(), any(&allow) && !any(&deny));
+        prop_assert_eq!(denial_of(&settings, &request).is_none(), matches(&allow) && !matches(&deny));
     }
 }
