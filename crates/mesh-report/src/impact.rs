@@ -10,7 +10,7 @@ pub use crate::report::{
     AccessRow, Assessment, AssessmentResult, Impact, InstanceImpact, MergedRow, NotJudged,
     NotJudgedField,
 };
-use crate::report::{Effect, ImpactRow, NodeImpact, SAMPLE_WINDOW};
+use crate::report::{Demand, Effect, ImpactRow, NodeImpact, SAMPLE_WINDOW};
 use crate::view::Origin;
 
 /// The rows of an impact. Further ones are only counted.
@@ -37,6 +37,8 @@ pub struct Replays {
     not_judged: BTreeMap<String, Vec<String>>,
     /// By Service and action.
     instances: BTreeMap<(String, String), InstanceImpact>,
+    /// The requests of all nodes, by their bucket in a mesh-wide rate limit.
+    demands: BTreeMap<u64, Demand>,
 }
 
 impl Replays {
@@ -58,11 +60,35 @@ impl Replays {
         let reason = match replay {
             Ok(it) if !it.is_sampling => "keeps no traffic sample".to_owned(),
             Ok(it) if it.total == 0 && it.rows.is_empty() => "has no recent clients".to_owned(),
-            Ok(it) => return drop(self.judged.insert(node, it)),
+            Ok(it) => return self.add_judged(node, it),
             Err(reason) => truncated(&reason),
         };
         let nodes = self.not_judged.entry(reason).or_default();
         nodes.push(node.to_string());
+    }
+
+    fn add_judged(&mut self, node: NodeName, impact: NodeImpact) {
+        for bucket in &impact.buckets {
+            let sum = self.demands.entry(bucket.id);
+            sum.and_modify(|it| it.include(bucket.demand.arrivals))
+                .or_insert(bucket.demand);
+        }
+        self.judged.insert(node, impact);
+        for node in self.judged.values_mut() {
+            let exceeded = node
+                .buckets
+                .extract_if(.., |it| self.demands[&it.id].is_exceeded());
+            let rows = Vec::from_iter(exceeded.flat_map(|it| it.rows));
+            if !rows.is_empty() {
+                node.add_limited(rows);
+            }
+        }
+    }
+
+    /// Every node's rows of redirects and 4xx responses that are no failures.
+    pub fn intended(&self) -> impl Iterator<Item = &ImpactRow> {
+        let all = self.judged.values().flat_map(|node| &node.rows);
+        all.filter(|row| row.is_intended())
     }
 
     /// Every node's rows of traffic that would fail.

@@ -8,6 +8,7 @@ mod certificate;
 mod change_checks;
 mod checkup;
 mod counters;
+mod demand;
 mod endpoints;
 mod failure;
 mod history;
@@ -34,10 +35,13 @@ pub use checkup::{Backup, Checkup, Dial, DialTarget, Disk, Port};
 pub use counters::{
     Counters, EndpointTraffic, Flow, FlowKey, InFlight, InstanceTraffic, OVERFLOW, SERVICE_PORT,
 };
+pub use demand::{Arrivals, Demand};
 pub use endpoints::{Availability, Ejection, EndpointState, Health};
 pub use failure::{Failure, FailureQuery};
 pub use history::{Interval, TrafficHistory};
-pub use impact::{Effect, ImpactRow, InstanceImpact, Move, NodeImpact, Outcome, SAMPLE_WINDOW};
+pub use impact::{
+    Effect, ImpactRow, InstanceImpact, Move, NodeImpact, Outcome, SAMPLE_WINDOW, SharedBucket,
+};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{StoreVitals, Vitals};

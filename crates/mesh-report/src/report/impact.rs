@@ -1,12 +1,14 @@
 //! What a proposed config would do to the traffic that one node has sampled.
 
 use std::collections::BTreeSet;
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::counters::FlowKey;
 use crate::digest::digest;
+use super::demand::Demand;
 
 /// How long traffic stays in a node's sample.
 pub const SAMPLE_WINDOW: Duration = Duration::from_secs(15 * 60);
@@ -34,6 +36,40 @@ pub struct NodeImpact {
     /// The instances that would get other settings.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub instances: Vec<InstanceImpact>,
+    /// This node's use of the mesh-wide rate limits that get tighter.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub buckets: Vec<SharedBucket>,
+}
+
+impl NodeImpact {
+    /// Adds the rows of an exceeded limit, in place of those that left their traffic unjudged.
+    pub fn add_limited(&mut self, rows: Vec<ImpactRow>) {
+        for row in rows {
+            let mut rest = row.count;
+            self.rows.retain_mut(|it| {
+                if it.effect != Effect::Unknown || it.traffic != row.traffic {
+                    return true;
+                }
+                (it.count, rest) = (it.count.saturating_sub(rest), rest.saturating_sub(it.count));
+                it.count > 0
+            });
+            self.rows.push(row);
+        }
+        self.rows
+            .sort_by_key(|row| (row.effect, Reverse(row.count)));
+    }
+}
+
+/// One node's use of one bucket of a mesh-wide rate limit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedBucket {
+    /// A hash that is the same on all nodes.
+    pub id: u64,
+    /// The limit, and this node's requests.
+    pub demand: Demand,
+    /// What fails here if the nodes exceed the limit together.
+    pub rows: Vec<ImpactRow>,
 }
 
 /// Instances of one Service that would take new settings in one way.
@@ -103,6 +139,12 @@ impl ImpactRow {
             .flat_map(|it| it.chars().chain(['-']));
         let name: String = words.take(ID_NAME_CHARS_MAX).collect();
         format!("{}{:08x}", name.to_ascii_lowercase(), digest(&parts))
+    }
+
+    /// Whether it is a redirect or a 4xx that is no failure, so that a roll-out must expect it.
+    pub fn is_intended(&self) -> bool {
+        self.effect != Effect::Fails
+            && matches!(self.outcome, Outcome::Redirect | Outcome::ClientError)
     }
 }
 
