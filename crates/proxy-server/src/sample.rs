@@ -13,9 +13,7 @@ use std::time::Instant;
 
 use key::Key;
 use shape::Shape;
-#[cfg(test)]
-pub(crate) use stratum::Group;
-pub(crate) use stratum::Hold;
+pub(crate) use stratum::{Group, Hold};
 pub(crate) use table::Sample;
 use table::Table;
 

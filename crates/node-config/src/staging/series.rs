@@ -55,13 +55,15 @@ pub(crate) fn route(config: &ConfigSet, host: &str, label: &str) -> Option<Serie
     Some(Series::Route { host, route })
 }
 
-/// The failures among the `rows` of all nodes, as damage that a roll-out tolerates.
+/// The failures and the intended outcomes among `rows`, as damage that a roll-out tolerates.
 pub fn accepted<'a>(
     before: &ConfigSet,
     after: &ConfigSet,
     rows: impl IntoIterator<Item = &'a ImpactRow>,
 ) -> Vec<Accepted> {
-    let failing = rows.into_iter().filter(|row| row.effect == Effect::Fails);
+    let failing = rows
+        .into_iter()
+        .filter(|row| row.effect == Effect::Fails || row.is_intended());
     let moves = failing.flat_map(|row| row.moves.iter().map(|it| (row.outcome, it)));
     let moves = Vec::from_iter(moves);
     let mut all = Vec::from_iter(

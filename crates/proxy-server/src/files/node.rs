@@ -1,6 +1,7 @@
 //! What a node's workers share to serve files, and the lookup of a request's file.
 
 use std::collections::HashMap;
+use std::io::Read as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -25,6 +26,8 @@ use super::roots::{AllowedRoots, Found, Root, Via};
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for the checks of a config change.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much of a start page is searched for the names of its scripts.
+const START_PAGE_BYTES_MAX: u64 = 256 << 10;
 /// The most files that responses keep open. Further requests get a 503.
 const OPEN_FILES_MAX: usize = 16_384;
 
@@ -110,6 +113,24 @@ impl NodeFiles {
             found.file.open().map(|_| found.via)
         };
         self.with_root(&settings, CHECK_TIMEOUT, find).await
+    }
+
+    /// The start of the file that `/` gets.
+    pub(crate) async fn start_page(
+        self: &Arc<Self>,
+        files: Arc<Files>,
+    ) -> Result<String, FileError> {
+        let settings = files.clone();
+        let read = move |root: Root| -> Result<String, FileError> {
+            let (found, mut page) = (root.find(&files, &FileName::ROOT)?, Vec::new());
+            found
+                .file
+                .open()?
+                .take(START_PAGE_BYTES_MAX)
+                .read_to_end(&mut page)?;
+            Ok(String::from_utf8_lossy(&page).into_owned())
+        };
+        self.with_root(&settings, CHECK_TIMEOUT, read).await
     }
 
     /// Checks that the root and the fallback can be served.

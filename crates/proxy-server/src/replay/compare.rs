@@ -4,13 +4,15 @@
 //! difference.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mesh_report::report::{Effect, Outcome};
-use proxy_config::compiled::{Cluster, HeaderChange, Labels, Protocol, Split, SplitTarget};
+use proxy_config::compiled::{Cluster, Labels, Protocol, Split, SplitTarget};
 
+use super::doubts::{connections_max, forwarding_doubt, handshake_doubt, timeouts};
+use super::redirect::{self, ServedUrls, Target};
 use super::trace::{Certificate, End, Failure, Scope, Trace};
-use super::upstream::{Served, Upstreams, first, resource, untested_port, untested_service};
+use super::upstream::{Served, Upstreams, resource, untested_port, untested_service};
+use super::{files, filters};
 use crate::files::roots::Via;
 
 /// Smaller shares are rounding errors.
@@ -21,10 +23,13 @@ pub(super) struct Comparison<'a> {
     pub(super) new: &'a Trace<'a>,
     pub(super) served: &'a [Served],
     pub(super) upstreams: &'a Upstreams<'a>,
+    pub(super) urls: &'a ServedUrls<'a>,
 }
 
 pub(super) struct Difference {
     pub(super) effect: Effect,
+    /// It is a failure that Skein 0.3 did not predict.
+    pub(super) is_new: bool,
     pub(super) outcome: Outcome,
     pub(super) scope: Scope,
     pub(super) text: String,
@@ -38,6 +43,7 @@ impl Difference {
     fn new(effect: Effect, outcome: Outcome, scope: Scope, text: String) -> Self {
         Self {
             effect,
+            is_new: false,
             outcome,
             scope,
             text,
@@ -73,6 +79,9 @@ impl Comparison<'_> {
         {
             return vec![self.fails(Failure::new(Outcome::Handshake, Scope::ServerName, *reason))];
         }
+        if let Some(retired) = self.retired() {
+            return vec![retired];
+        }
         let mut found = match &new.end {
             End::Fail(failure) => return vec![self.fails(failure.clone())],
             End::OtherProtocol => return vec![self.other_protocol()],
@@ -86,8 +95,15 @@ impl Comparison<'_> {
             found.iter_mut().for_each(|it| it.share *= 1.0 - lost);
             found.push(self.fails(failure.clone()).part(lost, None));
         }
+        found.retain(|it| it.share > SHARE_MIN);
+        if found.iter().all(|it| it.effect != Effect::Fails) {
+            let lost = filters::lost_cors(old, new, found.is_empty()).map(|it| self.fails(it));
+            if let Some(failure) = lost.or_else(|| self.timed_out().filter(|_| found.is_empty())) {
+                return vec![failure];
+            }
+        }
         if let Some(doubt) = self.doubt() {
-            found.retain(|it| it.effect != Effect::Changes);
+            found.retain(|it| it.effect != Effect::Changes || it.outcome == Outcome::Redirect);
             let rest = 1.0 - found.iter().map(|it| it.share).sum::<f64>();
             let split = match &new.end {
                 End::Forward(split) => split.targets.first(),
@@ -95,13 +111,59 @@ impl Comparison<'_> {
             };
             found.push(doubt.part(rest, split));
         }
+        let removed = filters::removed(old, new);
+        if let Some(text) = &removed {
+            for other in found.iter_mut().filter(|it| it.effect != Effect::Fails) {
+                other.text += &format!(", {text}");
+            }
+        }
+        if let Some(text) = removed.or_else(|| filters::changed(old, new)) {
+            let rest = 1.0 - found.iter().map(|it| it.share).sum::<f64>();
+            found.push(Difference::changes(Outcome::Served, text).part(rest, None));
+        }
         found.retain(|it| it.share > SHARE_MIN);
         found
     }
 
+    /// The difference of a path that is no longer served, and that no page needs.
+    fn retired(&self) -> Option<Difference> {
+        let (outcome, text) = match &self.new.end {
+            End::Fail(failure) => (failure.outcome, &*failure.text),
+            end if end.is_fallback() && !self.old.end.is_fallback() => {
+                (Outcome::Served, "the fallback")
+            }
+            _ => return None,
+        };
+        if files::is_refused_on_purpose(self.old, self.new) {
+            return Some(Difference::changes(outcome, text.to_owned()));
+        }
+        let is_renamed = files::is_renamed(self.old, self.new)?;
+        is_renamed
+            .then(|| Difference::changes(outcome, format!("{text}, because its hash changes")))
+    }
+
+    /// The failure of a request whose upstream took longer than a new timeout allows.
+    fn timed_out(&self) -> Option<Difference> {
+        let (End::Forward(split), None) = (&self.new.end, self.new.route?.limits.grpc_timeout_max)
+        else {
+            return None;
+        };
+        let waited = self.old.shape.request()?.waited;
+        let [old, new] = [self.old, self.new].map(|trace| {
+            let [route, stream, idle, ..] = timeouts(trace);
+            route.min(stream).min(idle)
+        });
+        (new < waited && waited <= old).then(|| {
+            let text = format!("times out: the response takes more than {new:?}");
+            self.fails(Failure::since_0_4(Outcome::Error, text))
+                .part(1.0, split.targets.first())
+        })
+    }
+
     /// A failure is certain if the shape takes this route, and is known to succeed today.
-    fn fails(&self, failure: Failure) -> Difference {
+    pub(super) fn fails(&self, failure: Failure) -> Difference {
         let Failure {
+            is_new,
             outcome,
             scope,
             text,
@@ -117,7 +179,10 @@ impl Comparison<'_> {
         if was_local && matches!(self.old.end, End::Forward(_)) {
             return Difference::unknown(scope, format!("{text}, if it succeeds today"));
         }
-        Difference::new(Effect::Fails, outcome, scope, text)
+        Difference {
+            is_new,
+            ..Difference::new(Effect::Fails, outcome, scope, text)
+        }
     }
 
     fn other_protocol(&self) -> Difference {
@@ -156,6 +221,10 @@ impl Comparison<'_> {
             }
             (_, End::File { files, via }) => Some(match via {
                 None => Difference::unknown(Scope::Request, format!("{files}, if the file exists")),
+                Some(Via::Fallback) if files::has_own_content(self.old) => {
+                    let text = format!("no file, so the fallback of {files}");
+                    self.fails(Failure::since_0_4(Outcome::Served, text))
+                }
                 Some(Via::Fallback) => {
                     Difference::changes(Outcome::Served, format!("the fallback of {files}"))
                 }
@@ -166,28 +235,55 @@ impl Comparison<'_> {
                 Outcome::Served,
                 format!("{status}: direct response"),
             )),
-            (old, End::Redirect { status, location }) => {
-                // The path is left out, because it differs for each request.
-                let origin: Vec<_> = location.split('/').take(3).collect();
-                let text = format!("redirect {status} to {}", origin.join("/"));
-                let was_redirected = match old {
-                    End::Redirect {
-                        status: was,
-                        location: to,
-                    } if (was, to) == (status, location) => return None,
-                    End::Redirect { .. } => true,
-                    _ => matches!(
-                        self.old.shape.request()?.upstream_status,
-                        Some(300..=303 | 307 | 308)
-                    ),
-                };
-                Some(match was_redirected {
-                    true => Difference::changes(Outcome::Redirect, text),
-                    false => self.fails(Failure::new(Outcome::Redirect, Scope::Request, text)),
-                })
-            }
+            (_, End::Redirect { status, location }) => self.redirected(*status, location),
             _ => None,
         }
+    }
+
+    fn redirected(&self, status: u16, location: &str) -> Option<Difference> {
+        let (old, request) = (self.old, self.old.shape.request()?);
+        let text = format!(
+            "redirect {status} to {}",
+            redirect::describe(location, &request.path)
+        );
+        let (was_redirected, is_same) = match &old.end {
+            End::Redirect {
+                status: was,
+                location: to,
+            } => (true, *was == status && to == location),
+            _ => (
+                matches!(request.upstream_status, Some(300..=303 | 307 | 308)),
+                false,
+            ),
+        };
+        let [before, after] =
+            [old, self.new].map(|it| redirect::target(old, it, self.upstreams, self.urls));
+        let fails = |text: String| {
+            self.fails(Failure {
+                is_new: was_redirected,
+                ..Failure::new(Outcome::Redirect, Scope::Request, text)
+            })
+        };
+        Some(
+            match (after, redirect::obstacle(self.new, status, location)) {
+                // If its clients follow it, the target has a row of its own.
+                _ if is_same => return None,
+                (Target::Dead(end), _) if !matches!(before, Target::Dead(_)) => {
+                    fails(format!("{text}, which gets {end}"))
+                }
+                _ if was_redirected => Difference::changes(Outcome::Redirect, text),
+                (_, Some(obstacle)) => fails(format!("{text}, which {obstacle}")),
+                (Target::Elsewhere | Target::Dead(_), _) => fails(text),
+                (Target::Works, _) => Difference::changes(Outcome::Redirect, text),
+                (Target::Untested, _) => Difference {
+                    outcome: Outcome::Redirect,
+                    ..Difference::unknown(
+                        Scope::Request,
+                        format!("{text}, if the upstream serves it"),
+                    )
+                },
+            },
+        )
     }
 
     fn forwarded(&self, split: &Split) -> Vec<Difference> {
@@ -244,7 +340,7 @@ impl Comparison<'_> {
     /// The first change on the way whose effect depends on something that is not in the sample.
     fn doubt(&self) -> Option<Difference> {
         let (old, new) = (self.old, self.new);
-        if let Some(text) = self.handshake_doubt() {
+        if let Some(text) = handshake_doubt(old, new) {
             return Some(Difference::unknown(Scope::ServerName, text));
         }
         let (before, after) = (&old.undecided_routes, &new.undecided_routes);
@@ -265,79 +361,9 @@ impl Comparison<'_> {
             (None, None) if connections_max(new) < connections_max(old) => {
                 "connections_per_client is lower".to_owned()
             }
-            (None, None) => self.forwarding_doubt()?.to_owned(),
+            (None, None) => forwarding_doubt(old, new)?.to_owned(),
         };
         Some(Difference::unknown(Scope::Request, text))
-    }
-
-    fn handshake_doubt(&self) -> Option<&'static str> {
-        match (
-            self.old.certificate.as_ref()?,
-            self.new.certificate.as_ref()?,
-        ) {
-            (old, new) if old == new => {}
-            (_, Certificate::Unknown(reason)) => return Some(reason),
-            (Certificate::Unknown(_), Certificate::Invalid(reason)) => return Some(reason),
-            (Certificate::Valid { .. }, Certificate::Valid { .. }) => {
-                return Some("the certificate is from another issuer");
-            }
-            _ => {}
-        }
-        let (old, new) = (
-            self.old.listener?.tls.as_ref()?,
-            self.new.listener?.tls.as_ref()?,
-        );
-        first([
-            (
-                new.client.is_some() && new.client != old.client,
-                "client certificates are verified differently",
-            ),
-            (
-                old.alpn.iter().any(|it| !new.alpn.contains(it)),
-                "an ALPN protocol is no longer offered",
-            ),
-            (
-                new.handshake_timeout < old.handshake_timeout,
-                "a timeout is shorter",
-            ),
-        ])
-    }
-
-    fn forwarding_doubt(&self) -> Option<&'static str> {
-        let (old, new) = (self.old, self.new);
-        let (End::Forward(_), End::Forward(_)) = (&old.end, &new.end) else {
-            return None;
-        };
-        let [old_host, new_host] = [old, new].map(|it| it.route.map(|it| &it.rewrite.host));
-        let [old_body, new_body] =
-            [old, new].map(|it| it.route.and_then(|it| it.limits.body).unwrap_or(u64::MAX));
-        let [old_buffer, new_buffer] =
-            [old, new].map(|it| it.route.map_or(0, |it| it.limits.buffering.request));
-        let may_have_body = old.shape.request().is_some_and(|it| !it.method.is_safe());
-        let is_shorter = timeouts(new)
-            .into_iter()
-            .zip(timeouts(old))
-            .any(|(new, old)| new < old);
-        first([
-            (
-                new.upstream_path != old.upstream_path,
-                "the upstream gets another path",
-            ),
-            (new_host != old_host, "the upstream gets another host"),
-            (
-                request_edits(new).ne(request_edits(old)),
-                "the upstream gets other headers",
-            ),
-            (is_shorter, "a timeout is shorter"),
-            (
-                may_have_body && new_body < old_body,
-                "max_request_body is lower",
-            ),
-            (
-                may_have_body && (new_buffer == 0) != (old_buffer == 0),
-                "request buffering changes",
-            ),
-        ])
     }
 }
 
@@ -347,44 +373,4 @@ pub(super) fn share_of(split: &Split, cluster: &Cluster, subset: Option<&Labels>
         .shares()
         .filter(|(it, _)| it.cluster.key == cluster.key && it.subset.as_ref() == subset);
     targets.map(|(_, weight)| f64::from(weight)).sum::<f64>() / f64::from(split.total)
-}
-
-fn request_edits<'a>(trace: &Trace<'a>) -> impl Iterator<Item = &'a HeaderChange> {
-    let listener = match trace.listener.map(|it| &it.protocol) {
-        Some(Protocol::Http(http)) => &*http.headers.request,
-        _ => &[],
-    };
-    let levels = trace.route.into_iter().flat_map(|route| &route.headers);
-    listener.iter().chain(levels.flat_map(|it| &it.request))
-}
-
-/// The timeouts that can cut the traffic off, with the maximum for those that are disabled.
-fn timeouts(trace: &Trace<'_>) -> [Duration; 5] {
-    let limits = trace.route.map(|route| *route.limits).unwrap_or_default();
-    let (idle, clients) = match trace.listener.map(|it| &it.protocol) {
-        Some(Protocol::Http(http)) => (
-            limits.idle_timeout,
-            Some(http.clients.timeouts(&trace.config.defaults)),
-        ),
-        Some(Protocol::Tcp(tcp)) => (tcp.idle_timeout, None),
-        Some(Protocol::Udp(udp)) => (udp.idle_timeout, None),
-        Some(Protocol::TlsPassthrough(tls)) => (tls.idle_timeout, None),
-        None => (limits.idle_timeout, None),
-    };
-    let all = [
-        limits.timeout,
-        limits.max_stream_duration,
-        idle.or_else(|| clients.map(|it| it.stream_idle)),
-        clients.map(|it| it.head),
-        clients.map(|it| it.request),
-    ];
-    all.map(|time| time.filter(|it| !it.is_zero()).unwrap_or(Duration::MAX))
-}
-
-fn connections_max(trace: &Trace<'_>) -> u32 {
-    let (peer, defaults) = (trace.shape.ends.peer, &trace.config.defaults);
-    let max = trace
-        .listener
-        .and_then(|it| it.connections_max(peer, defaults));
-    max.unwrap_or(u32::MAX)
 }

@@ -1,19 +1,15 @@
-//! Predicts the decisions of filters from their settings. No filter runs, because the sample has no
-//! credentials, and a filter may call a server.
+//! Enters the filters' own predictions in a trace, and compares those of two traces.
 
 use std::sync::Arc;
 
 use mesh_report::report::Outcome;
-use proxy_config::compiled::Percent;
-use proxy_config::filter::authorize::{Authorize, NamedRule, Rule};
-use proxy_config::filter::cors::Cors;
-use proxy_config::filter::credentials::{CredentialPolicy, Source};
-use proxy_config::filter::fault::Fault;
+use proxy_config::compiled::{HeaderChange, Protocol};
 use proxy_config::filter::{FilterConfig, FilterKind};
+use proxy_filters::predict::{Input, Prediction, SampledRequest, Step};
 
-use super::request::{ReplayedRequest, all, any, not};
+use super::request::ReplayedRequest;
 use super::trace::{End, Failure, Scope, Trace};
-use crate::sample::redacted::{Field, SCHEMES};
+use crate::sample::redacted::Field;
 
 /// Passes a request, or a connection, through `filters`. Returns a successful reply of one of them.
 pub(super) fn pass<'a>(
@@ -21,197 +17,127 @@ pub(super) fn pass<'a>(
     filters: impl Iterator<Item = &'a Arc<FilterConfig>>,
     request: Option<&ReplayedRequest<'_>>,
 ) -> Result<Option<End<'a>>, Failure> {
-    let mut earlier = Vec::new();
-    for filter in filters {
-        let input = Input {
-            trace,
-            request,
-            earlier: &earlier,
-        };
-        let denial = |status, reason| {
+    let tls = trace.listener.and_then(|it| it.tls.as_ref());
+    let input = Input {
+        request: request.map(|it| it as &dyn SampledRequest),
+        route: trace.route.map(|it| &**it),
+        client: request.map_or(Some(trace.shape.ends.peer), |it| it.view.client),
+        verifies_clients: tls.is_some_and(|it| it.client.is_some()),
+        verifier: trace.verifier_today,
+        now: trace.node.now(),
+    };
+    trace.filters = Prediction::new(&Vec::from_iter(filters.map(|it| &**it)), input);
+    for &(filter, step) in &trace.filters.steps {
+        let denial = |status, reason: &str| {
             let text = format!("{reason} filter {}", filter.id);
             match request {
                 Some(_) => Failure::status(status, &text),
                 None => Failure::new(Outcome::ClientError, Scope::Request, text),
             }
         };
-        match input.predict(&filter.kind) {
-            Prediction::Pass => {}
-            Prediction::Unknown => trace.undecided_filters.push(filter),
-            Prediction::Reply => return Ok(Some(End::Respond(200))),
-            Prediction::Deny(status, reason) => return Err(denial(status, reason)),
-            Prediction::Abort(status, share) => {
+        match step {
+            Step::Pass => {}
+            Step::Unknown => trace.undecided_filters.push(filter),
+            Step::Reply => return Ok(Some(End::Respond(200))),
+            Step::Deny {
+                status,
+                reason,
+                is_new,
+            } => {
+                return Err(Failure {
+                    is_new,
+                    ..denial(status, reason)
+                });
+            }
+            Step::Abort(status, share) => {
                 let passed = 1.0 - trace.aborted.as_ref().map_or(0.0, |(share, _)| *share);
                 trace.aborted = Some((1.0 - passed * (1.0 - share), denial(status, "injected by")));
             }
         }
-        earlier.push(&filter.kind);
     }
     Ok(None)
 }
 
-enum Prediction {
-    Pass,
-    Unknown,
-    Reply,
-    Deny(u16, &'static str),
-    Abort(u16, f64),
+fn kinds<'a>(trace: &Trace<'a>) -> Vec<&'a FilterKind> {
+    trace
+        .filters
+        .steps
+        .iter()
+        .map(|&(it, _)| &it.kind)
+        .collect()
 }
 
-/// What one filter gets to see.
-struct Input<'a> {
-    trace: &'a Trace<'a>,
-    request: Option<&'a ReplayedRequest<'a>>,
-    earlier: &'a [&'a FilterKind],
-}
-
-impl Input<'_> {
-    fn predict(&self, filter: &FilterKind) -> Prediction {
-        let known = match filter {
-            FilterKind::ApiKey(settings) => self.authenticate(&settings.policy),
-            FilterKind::BasicAuth(settings) => self.authenticate(&settings.policy),
-            FilterKind::Jwt(settings) => self.authenticate(&settings.policy),
-            FilterKind::Oidc(_) => self.require_cookie(),
-            FilterKind::Authorize(settings) => self.authorize(settings),
-            FilterKind::Cors(settings) => self.cors(settings),
-            FilterKind::Fault(settings) => self.fault(settings),
-            FilterKind::RateLimit(settings) => {
-                let client = self.request.and_then(|it| it.view.client);
-                let is_exempt = client.is_some_and(|it| settings.exempt.contains(it));
-                (settings.dry_run || is_exempt).then_some(Prediction::Pass)
-            }
-            FilterKind::Compress(_) | FilterKind::GrpcWeb(_) => Some(Prediction::Pass),
-            FilterKind::ExtAuthz(_) | FilterKind::Wasm(_) => None,
-        };
-        known.unwrap_or(Prediction::Unknown)
-    }
-
-    /// The request, unless an earlier filter may have edited any part of it.
-    fn unedited(&self) -> Option<&ReplayedRequest<'_>> {
-        let edits = |it: &&FilterKind| matches!(it, FilterKind::ExtAuthz(_) | FilterKind::Wasm(_));
-        self.request.filter(|_| !self.earlier.iter().any(edits))
-    }
-
-    fn authenticate(&self, policy: &CredentialPolicy) -> Option<Prediction> {
-        let redacted = &self.unedited()?.sampled.redacted;
-        let is_presented = |source: &Source| match source {
-            Source::Header { name, prefix }
-                if name == "authorization" && SCHEMES.contains(&&**prefix) =>
-            {
-                redacted.has(Field::Scheme(prefix))
-            }
-            Source::Header { name, .. } => {
-                let name = name.as_str();
-                let spellings = [name, &name.replace('-', "_"), &name.replace('_', "-")];
-                any(spellings.map(|name| redacted.has(Field::Header(name))))
-            }
-            Source::Query(name) => redacted.has(Field::Query(name)),
-            Source::Cookie(name) => redacted.has(Field::Cookie(name)),
-        };
-        match any(policy.sources.iter().map(is_presented))? {
-            true => None,
-            false if policy.is_optional => Some(Prediction::Pass),
-            false => Some(Prediction::Deny(401, "no credentials for")),
-        }
-    }
-
-    /// A browser would get a redirect instead of the 401, but not its page either.
-    fn require_cookie(&self) -> Option<Prediction> {
-        let has_cookie = self
-            .unedited()?
-            .sampled
-            .redacted
-            .has(Field::Header("cookie"))?;
-        (!has_cookie).then_some(Prediction::Deny(401, "no session for"))
-    }
-
-    fn authorize(&self, settings: &Authorize) -> Option<Prediction> {
-        let any_of = |rules: &[NamedRule]| any(rules.iter().map(|it| self.matches(&it.rule)));
-        let is_listed = settings.allow.as_deref().map_or(Some(true), any_of);
-        Some(
-            match settings.dry_run || all([not(any_of(&settings.deny)), is_listed])? {
-                true => Prediction::Pass,
-                false => Prediction::Deny(403, "denied by"),
-            },
-        )
-    }
-
-    fn matches(&self, rule: &Rule) -> Option<bool> {
-        let Rule {
-            client_ips,
-            identities,
-            claims,
-            request,
-            unless,
-        } = rule;
-        let (shape, listener) = (self.trace.shape, self.trace.listener);
-        let client = self
-            .request
-            .map_or(Some(shape.ends.peer), |it| it.view.client);
-        let verifies_clients = listener
-            .and_then(|it| it.tls.as_ref()?.client.as_ref())
-            .is_some();
-        let verifies_tokens = self
-            .earlier
+/// Describes a filter that is removed or skipped, and that no other of its type replaces.
+pub(super) fn removed(old: &Trace<'_>, new: &Trace<'_>) -> Option<String> {
+    let (before, after) = (kinds(old), kinds(new));
+    let (filter, _) = old.filters.steps.iter().find(|(filter, _)| {
+        let mut similar = after
             .iter()
-            .any(|it| matches!(it, FilterKind::Jwt(_) | FilterKind::Oidc(_)));
-        // Identities and claims are not sampled, but there are none unless they are verified.
-        let unsampled =
-            |is_needed: bool, is_verified: bool| (!is_needed || !is_verified).then_some(!is_needed);
-        let is_set_earlier = |name: &str| self.earlier.iter().any(|it| it.vouches_for(name));
-        all([
-            client_ips
-                .as_ref()
-                .map_or(Some(true), |set| Some(set.contains(client?))),
-            unsampled(identities.is_some(), verifies_clients),
-            unsampled(!claims.is_empty(), verifies_tokens),
-            request.as_ref().map_or(Some(true), |conditions| {
-                let is_known = !conditions.headers.iter().any(|it| is_set_earlier(&it.name));
-                self.unedited()?
-                    .matches(conditions)
-                    .ok()
-                    .filter(|_| is_known)
-            }),
-            unless
-                .as_ref()
-                .map_or(Some(true), |it| not(self.matches(it))),
-        ])
-    }
+            .filter(|it| it.type_name() == filter.kind.type_name());
+        !similar.any(|it| **it == filter.kind || !before.contains(it))
+    })?;
+    Some(format!("without filter {}", filter.id))
+}
 
-    fn cors(&self, settings: &Cors) -> Option<Prediction> {
-        let view = self.request?.view;
-        let Some(origin) = view.headers.value("origin") else {
-            return Some(Prediction::Pass);
-        };
-        let method = view.headers.value("access-control-request-method");
-        let Some(method) = method.filter(|_| view.method == "OPTIONS") else {
-            // The request is served in any case, but a browser may hide the response.
-            return settings.allows_origin(&origin).then_some(Prediction::Pass);
-        };
-        let names = view
-            .headers
-            .value("access-control-request-headers")
-            .unwrap_or_default();
-        let mut names = names.split(',').map(str::trim).filter(|it| !it.is_empty());
-        let is_allowed = settings.allows_origin(&origin)
-            && settings.methods.allows(method.as_bytes())
-            && names.all(|name| settings.headers.allows(name.as_bytes()));
-        Some(match is_allowed {
-            true => Prediction::Reply,
-            false => Prediction::Deny(403, "preflight denied by"),
-        })
+/// Describes any other difference between the chains.
+pub(super) fn changed(old: &Trace<'_>, new: &Trace<'_>) -> Option<String> {
+    let before = kinds(old);
+    match new
+        .filters
+        .steps
+        .iter()
+        .find(|(it, _)| !before.contains(&&it.kind))
+    {
+        Some((filter, _)) => Some(format!("passes the new settings of filter {}", filter.id)),
+        None => (before != kinds(new)).then(|| "passes its filters in another order".to_owned()),
     }
+}
 
-    fn fault(&self, settings: &Fault) -> Option<Prediction> {
-        let now = self.trace.node.now();
-        let is_active = settings.expires_at(now).is_none_or(|end| now < end);
-        let conditions = settings.conditions.as_ref();
-        if !is_active || !conditions.map_or(Some(true), |it| self.unedited()?.matches(it).ok())? {
-            return Some(Prediction::Pass);
+/// The failure of a cross-origin request whose response a browser would hide from its script.
+/// `is_same_end` is set if the response would come from where it does today.
+pub(super) fn lost_cors(old: &Trace<'_>, new: &Trace<'_>, is_same_end: bool) -> Option<Failure> {
+    let (request, (before, was_allowed)) = (old.shape.request()?, old.filters.cors?);
+    let origin = request.header("origin")?;
+    let is_checked = origin
+        .split_once("://")
+        .is_none_or(|it| it.1 != request.host)
+        && request.header("upgrade").is_none()
+        && request.header("sec-fetch-site") != Some("same-origin")
+        && request
+            .header("sec-fetch-mode")
+            .is_none_or(|it| it == "cors");
+    if !was_allowed || !is_checked || may_write_cors(new) {
+        return None;
+    }
+    let has_cookie = request.redacted.has(Field::Header("cookie")) == Some(true);
+    let lost = match new.filters.cors {
+        Some((_, false)) => "the origin",
+        Some((after, _)) if has_cookie && before.credentials && !after.credentials => {
+            "cookies from"
         }
-        // Whether a delay is too long is up to the client.
-        let abort = settings.abort?;
-        let share = f64::from(abort.percent.millionths()) / f64::from(Percent::WHOLE);
-        Some(Prediction::Abort(abort.status, share))
+        None if is_same_end && !request.notes.as_ref()?.had_cors_headers? => "the origin",
+        _ => return None,
+    };
+    let text = format!("blocked by browsers: CORS no longer allows {lost} {origin}");
+    Some(Failure::since_0_4(Outcome::Served, text))
+}
+
+/// Whether a header edit or a plugin may take the place of the filter.
+fn may_write_cors(trace: &Trace<'_>) -> bool {
+    let routed = trace.route.into_iter().flat_map(|it| &it.headers);
+    let mut levels = Vec::from_iter(routed.map(|it| &**it));
+    if let Some(Protocol::Http(http)) = trace.listener.map(|it| &it.protocol) {
+        levels.push(&http.headers);
     }
+    if let End::Forward(split) = &trace.end {
+        levels.extend(split.targets.iter().map(|it| &it.cluster.headers));
+    }
+    let mut edits = levels
+        .iter()
+        .flat_map(|it| it.response.iter().chain(&it.response_on_success));
+    kinds(trace).iter().any(|it| matches!(it, FilterKind::Wasm(_)))
+        || edits.any(|edit| {
+            use HeaderChange::{Add, AddIfAbsent, Set};
+            matches!(edit, Set(name, _) | Add(name, _) | AddIfAbsent(name, _) if name == "access-control-allow-origin")
+        })
 }

@@ -1,13 +1,15 @@
 //! A sampled request as one listener would see it. A test of it may have an unknown result.
 
 use http::{HeaderValue, Method};
-use http_head::{Token, Value};
+use http_head::{HeaderList, Token, Value};
 use proxy_config::compiled::{ForwardingPolicy, is_forwarded_header};
+use proxy_config::filter::credentials::Source;
 use proxy_config::{Conditions, HeaderCondition, PathCondition, RequestView};
+use proxy_filters::predict::{Notes, SampledRequest, any};
 
 use crate::http::request::forwarded::X_FORWARDED_FOR;
 use crate::protocol::message::RequestHead;
-use crate::sample::redacted::Field;
+use crate::sample::redacted::{Field, SCHEMES};
 use crate::sample::shape::{Request, Shape};
 
 /// The head that routing gets, as far as the sample has it. It has no query.
@@ -62,6 +64,7 @@ pub(super) fn rebuild_head(
 
 pub(super) struct ReplayedRequest<'a> {
     pub(super) sampled: &'a Request,
+    pub(super) headers: &'a HeaderList,
     /// It has no client if the listener trusts forwarded headers that were not sampled.
     pub(super) view: RequestView<'a>,
     pub(super) removes_forwarded_headers: bool,
@@ -152,24 +155,42 @@ impl ReplayedRequest<'_> {
     }
 }
 
-/// "And" where `None` is unknown.
-pub(super) fn all(results: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
-    not(any(results.into_iter().map(not)))
-}
+impl SampledRequest for ReplayedRequest<'_> {
+    fn method(&self) -> &Method {
+        &self.sampled.method
+    }
 
-/// "Or" where `None` is unknown.
-pub(super) fn any(results: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
-    let mut sum = Some(false);
-    for result in results {
-        match result {
-            Some(true) => return result,
-            Some(false) => {}
-            None => sum = None,
+    fn host(&self) -> &str {
+        &self.sampled.host
+    }
+
+    fn headers(&self) -> &HeaderList {
+        self.headers
+    }
+
+    fn presents(&self, source: &Source) -> Option<bool> {
+        let redacted = &self.sampled.redacted;
+        match source {
+            Source::Header { name, prefix }
+                if name == "authorization" && SCHEMES.contains(&&**prefix) =>
+            {
+                redacted.has(Field::Scheme(prefix))
+            }
+            Source::Header { name, .. } => {
+                let name = name.as_str();
+                let spellings = [name, &name.replace('-', "_"), &name.replace('_', "-")];
+                any(spellings.map(|name| redacted.has(Field::Header(name))))
+            }
+            Source::Query(name) => redacted.has(Field::Query(name)),
+            Source::Cookie(name) => redacted.has(Field::Cookie(name)),
         }
     }
-    sum
-}
 
-pub(super) fn not(result: Option<bool>) -> Option<bool> {
-    result.map(|holds| !holds)
+    fn satisfies(&self, conditions: &Conditions) -> Option<bool> {
+        self.matches(conditions).ok()
+    }
+
+    fn notes(&self) -> Option<&Notes> {
+        self.sampled.notes.as_deref()
+    }
 }

@@ -8,11 +8,11 @@ use proxy_config::compiled::{
     Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router,
 };
 use proxy_config::filter::FilterConfig;
-use proxy_config::{Domain, ExplainRequest, RequestView, split_host};
+use proxy_config::{Domain, ExplainRequest, PathCondition, RequestView, split_host};
 
 use super::filters;
 use super::request::{ReplayedRequest, rebuild_head};
-use super::trace::{End, Failure, Scope, Trace, UndecidedRoute};
+use super::trace::{Certificate, End, Failure, Landing, Scope, Trace, UndecidedRoute};
 use crate::files::error::FileError;
 use crate::files::name::FileName;
 use crate::http::forward::upgrade;
@@ -51,13 +51,17 @@ pub(super) fn serve<'a>(
     routes: Routes<'a, '_>,
     request: &Request,
 ) -> Result<End<'a>, Failure> {
-    match serve_once(trace, routes, request)? {
-        End::Redirect { .. } if is_loop(trace, routes, request) == Some(true) => Err(Failure::new(
+    let end = serve_once(trace, routes, request)?;
+    if matches!(end, End::Redirect { .. }) {
+        trace.landing = follow(trace, routes, request);
+    }
+    match trace.landing {
+        Some(Landing::Loop) => Err(Failure::new(
             Outcome::Redirect,
             Scope::Request,
             "redirect loop",
         )),
-        end => Ok(end),
+        _ => Ok(end),
     }
 }
 
@@ -92,6 +96,7 @@ fn serve_once<'a>(
     let headers = TrustedHeaders::after_edits(target.host, &head.headers);
     let request = ReplayedRequest {
         sampled,
+        headers: &head.headers,
         view: RequestView {
             host: routes.service_host.unwrap_or(target.host),
             path: &target.path.normalized,
@@ -115,8 +120,12 @@ fn serve_once<'a>(
         _ => Failure::status(403, reason.details()),
     })?;
     let body_max = route.action.split().and(route.limits.body);
-    if body_max.is_some_and(|max| sampled.body_bytes > max) {
-        return Err(Failure::status(413, ReplyReason::BodyTooLarge.details()));
+    if let Some(max) = body_max.filter(|max| sampled.body_bytes.max(sampled.received_bytes) > *max)
+    {
+        return Err(Failure {
+            is_new: sampled.body_bytes <= max,
+            ..Failure::status(413, ReplyReason::BodyTooLarge.details())
+        });
     }
     match filters::pass(trace, route.filters.chain(routes.filters), Some(&request))? {
         Some(reply) => Ok(reply),
@@ -144,7 +153,10 @@ fn find_route<'a>(
             false => request.matches(conditions),
         };
         match result {
-            Ok(true) => return Some(route),
+            Ok(true) => {
+                trace.names_path = names(&conditions.path, request.view.path);
+                return Some(route);
+            }
             Ok(false) => {}
             Err(input) => trace.undecided_routes.push(UndecidedRoute {
                 input,
@@ -153,6 +165,14 @@ fn find_route<'a>(
         }
     }
     None
+}
+
+fn names(condition: &PathCondition, path: &str) -> bool {
+    match condition {
+        PathCondition::Exact(_) => true,
+        PathCondition::Prefix(it) => it.trim_end_matches('/') == path.trim_end_matches('/'),
+        pattern => !pattern.matches("/"),
+    }
 }
 
 fn act<'a>(
@@ -234,38 +254,46 @@ fn find_file<'a>(
 }
 
 /// Follows redirects as a client would. `None` if they leave this node, or cannot be followed.
-fn is_loop<'a>(first: &Trace<'a>, mut routes: Routes<'a, 'a>, request: &Request) -> Option<bool> {
+fn follow<'a>(first: &Trace<'a>, mut routes: Routes<'a, 'a>, request: &Request) -> Option<Landing> {
     let (mut shape, mut request) = (first.shape.clone(), request.clone());
+    let (mut listener, mut connects) = (first.listener, true);
     for _ in 0..REDIRECTS_MAX {
         let mut trace = Trace::new(&shape, first.config, first.node);
-        let End::Redirect { status, location } = serve_once(&mut trace, routes, &request).ok()?
-        else {
-            return Some(false);
-        };
-        let Action::Redirect(redirect) = &trace.route?.action else {
+        (trace.listener, trace.verifier_today) = (listener, first.verifier_today);
+        let end = serve_once(&mut trace, routes, &request).unwrap_or_else(End::Fail);
+        if !trace.undecided_routes.is_empty() {
             return None;
+        }
+        let (status, mut location) = match end {
+            End::Redirect { status, location } => (status, location),
+            end => return landing(end, request, trace.upstream_path).filter(|_| connects),
         };
-        request.redacted.is_query_stripped |= redirect.strip_query;
+        request.redacted.is_query_stripped |= match &trace.route?.action {
+            Action::Redirect(redirect) => redirect.strip_query,
+            action => matches!(action, Action::Respond(_)),
+        };
         if status == 303 || (status < 303 && request.method == Method::POST) {
             request.method = Method::GET;
         }
-        let url = ExplainRequest::get(&location)
-            .ok()
-            .filter(|_| trace.undecided_routes.is_empty())?;
+        // A load balancer in front may map ports and terminate TLS, so the client's view counts.
+        let proto = request.header(X_FORWARDED_PROTO);
+        let was_https = proto.map_or_else(|| shape.tls.is_some(), |it| it == "https");
+        if location.starts_with('/') && !location.starts_with("//") {
+            let scheme = if was_https { "https" } else { "http" };
+            location = format!("{scheme}://{}{location}", request.host);
+        }
+        let url = ExplainRequest::get(&location).ok()?;
         let ((old_name, old_port), (name, port)) =
             (split_host(&request.host).ok()?, split_host(&url.host).ok()?);
-        // A load balancer in front may map ports and terminate TLS, so the client's view counts.
-        let proto = request
-            .headers
-            .iter()
-            .find(|(name, _)| name == X_FORWARDED_PROTO);
-        let was_https = proto.map_or_else(|| shape.tls.is_some(), |(_, proto)| proto == "https");
-        if (url.https, port) != (was_https, old_port) {
+        let is_other_port = (url.https, port) != (was_https, old_port);
+        if is_other_port {
             let mut listeners = first.config.listeners.values();
-            routes = listeners.find_map(|it| match &it.protocol {
-                Protocol::Http(http) if Some(it.bind.port()) == url.port => Some(http.into()),
+            let (found, http) = listeners.find_map(|it| match &it.protocol {
+                Protocol::Http(http) if Some(it.bind.port()) == url.port => Some((it, http)),
                 _ => None,
             })?;
+            (listener, routes) = (Some(&**found), http.into());
+            connects &= found.tls.is_some() == url.https;
             request
                 .headers
                 .retain(|(name, _)| name != X_FORWARDED_PROTO);
@@ -279,9 +307,31 @@ fn is_loop<'a>(first: &Trace<'a>, mut routes: Routes<'a, 'a>, request: &Request)
             return None;
         }
         if let Some(tls) = &mut shape.tls {
-            tls.server_name = Some(name.into());
+            tls.server_name = Some(Box::from(&*name));
+            if is_other_port || name != old_name {
+                let found = first
+                    .node
+                    .certificate(listener?, Some(&*name), shape.ends.local.ip());
+                connects &= matches!(found, Certificate::Valid { .. });
+            }
         }
-        (request.host, request.path) = (url.host.clone(), url.path);
+        request.path = url.path.split('?').next()?.to_owned();
+        request.host = url.host;
     }
-    Some(true)
+    Some(Landing::Loop)
+}
+
+fn landing(end: End<'_>, request: Request, upstream_path: String) -> Option<Landing> {
+    Some(match end {
+        End::Fail(failure) => Landing::Fail(failure.text),
+        End::Forward(split) => Landing::Forward {
+            split,
+            host: request.host,
+            path: request.path,
+            upstream_path,
+        },
+        End::File { via: None, .. } => return None,
+        end if end.is_fallback() => Landing::Fallback,
+        _ => Landing::Local,
+    })
 }

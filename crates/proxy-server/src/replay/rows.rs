@@ -8,6 +8,7 @@ use proxy_config::compiled::Caller;
 use proxy_config::normalize_host;
 
 use super::compare::{Comparison, Difference, share_of};
+use super::redirect::is_token;
 use super::trace::{End, Scope, Trace};
 use super::upstream::{Served, resource};
 use crate::sample::shape::{Payload, Shape};
@@ -20,9 +21,6 @@ const FLOWS_MAX: usize = 1024;
 
 /// How many rows may differ only in their traffic. The last one takes the smallest together.
 const SIMILAR_ROWS_MAX: usize = 6;
-
-/// A path is shown up to a segment of this length that has a digit, because it may be a token.
-const TOKEN_BYTES_MIN: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Rows {
@@ -48,15 +46,32 @@ struct Sum {
 
 impl Rows {
     pub(super) fn add(&mut self, comparison: &Comparison<'_>, weight: f64) {
-        let Comparison {
-            old, new, served, ..
-        } = comparison;
+        let Comparison { old, served, .. } = comparison;
         let flow = |served: &Served| old.flow(served.cluster.as_ref()).unwrap_or_default();
         let total: f64 = served.iter().map(|it| it.share).sum();
         for served in *served {
             *self.successes.entry(flow(served)).or_default() += weight * served.share / total;
         }
-        for difference in comparison.differences() {
+        self.add_differences(comparison, comparison.differences(), weight);
+    }
+
+    /// No rows yet, for other differences of the same traffic.
+    pub(super) fn for_same_traffic(&self) -> Self {
+        Self {
+            rows: BTreeMap::new(),
+            successes: self.successes.clone(),
+        }
+    }
+
+    pub(super) fn add_differences(
+        &mut self,
+        comparison: &Comparison<'_>,
+        differences: Vec<Difference>,
+        weight: f64,
+    ) {
+        let Comparison { old, new, .. } = comparison;
+        let flow = |served: &Served| old.flow(served.cluster.as_ref()).unwrap_or_default();
+        for difference in differences {
             let to = match difference.outcome {
                 Outcome::Lost => None,
                 Outcome::Handshake => new.label.clone().map(|listener| FlowKey {
@@ -68,6 +83,7 @@ impl Rows {
             for (served, share) in origins(comparison, &difference) {
                 let row = ImpactRow {
                     effect: difference.effect,
+                    is_new_prediction: difference.is_new,
                     outcome: difference.outcome,
                     after: difference.text.clone(),
                     before: before(old, served, &difference),
@@ -104,7 +120,7 @@ impl Rows {
                 let count = round(sum.count());
                 let moves = sum.moves.into_iter().map(|(moved, count)| Move {
                     count: round(count),
-                    of: round(self.successes[&moved.from]),
+                    of: round(self.successes.get(&moved.from).copied().unwrap_or(count)),
                     ..moved
                 });
                 rows.push(ImpactRow {
@@ -139,8 +155,6 @@ impl Sum {
     }
 
     fn add_path(&mut self, path: &str) {
-        let is_token =
-            |it: &str| it.len() >= TOKEN_BYTES_MIN && it.contains(|c: char| c.is_ascii_digit());
         let shown = path.split('/').take_while(|it| !is_token(it));
         let (common, has_more) = self
             .path
@@ -229,6 +243,9 @@ fn before(old: &Trace<'_>, served: &Served, difference: &Difference) -> String {
             format!("Listener/{}", listener.name)
         }
         (_, End::Forward(_), Some(cluster)) => resource(cluster, served.subset.as_ref()),
+        (_, End::File { files, .. }, _) if old.end.is_fallback() => {
+            format!("the fallback of {files}")
+        }
         (_, End::File { files, .. }, _) => files.to_string(),
         (_, End::Respond(status), _) => format!("direct response {status}"),
         (_, End::Redirect { status, .. }, _) => format!("redirect {status}"),

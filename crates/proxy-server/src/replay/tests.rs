@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use mesh_report::report::Effect;
+use mesh_report::impact::Replays;
+use mesh_report::report::{Arrivals, Effect};
 use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::compiled::Files;
@@ -31,6 +32,10 @@ struct Node(Arc<CompiledConfig>);
 impl NodeState for Node {
     fn file(&self, _: &Arc<Files>, _: FileName) -> Result<Via, FileError> {
         Err(FileError::NotFound)
+    }
+
+    fn start_page(&self, _: &Arc<Files>) -> Option<String> {
+        None
     }
 
     fn now(&self) -> SystemTime {
@@ -161,7 +166,7 @@ fn routes_and_exemptions_see_the_sampled_client() {
         match: {client_ips: [192.0.2.0/24]}, to: app =>
         match: {client_ips: [10.0.0.0/8]}, to: app => Fails 100 404
         filters: [rate_limit: {concurrent: 1}], to: app => Unknown 100
-        filters: [rate_limit: {concurrent: 1, exempt: [192.0.2.7]}], to: app =>";
+        filters: [rate_limit: {concurrent: 1, exempt: [192.0.2.7]}], to: app => Changes 100 passes";
     check(&shape, BASE, "to: app", cases);
 
     let old = BASE.replace("to: app", "match: {client_ips: [192.0.2.7]}, to: app");
@@ -219,7 +224,12 @@ fn routes_fail_move_or_cannot_be_judged() {
         redirect: {host: a} => Fails 100 redirect loop
         redirect: {host: b} => Fails 100 redirect 301 to http://b
         match: {path: /cart}, redirect: {path: /x}}, {redirect: {path: /cart} => Fails 100 redirect loop
-        match: {path: /cart}, redirect: {path: /x}}, {to: app => Fails 100 redirect 301
+        match: {path: /cart}, redirect: {path: /x}}, {to: app => Unknown 100 redirect 301 to http://a/x, if
+        match: {path: /cart}, redirect: {path: /x}}, {respond: {status: 200} => Changes 100 redirect 301 to http://a/x
+        match: {path: /cart}, redirect: {path: /x}}, {to: app, rewrite: {path: /cart} => Changes 100 redirect
+        match: {path: /cart}, redirect: {path: /x} => Fails 100 redirect 301 to http://a/x, which gets 404
+        match: {path: /cart}, redirect: {path: /x}}, {to: empty => Fails 100 redirect 301 to http://a/x, which gets 503
+        match: {path: /x}, to: app}, {redirect: {path: /x} => Fails 100 redirect 301 to http://a/x, which loses the path
         to: app, match: {methods: [POST]} => Fails 100 404
         to: app, match: {headers: [{name: x-other, exact: a}]} => Fails 100 404
         to: app, match: {headers: [{name: x-team, present: true}]} =>
@@ -246,13 +256,13 @@ fn filters_are_judged_without_credentials() {
     let shape = Shape::http("a/", &[("authorization", "Basic eDp5"), ("cookie", "id=1")]);
     let cases = "
         jwt: {jwks: {url: 'https://k.test/'}} => Fails 100 401
-        jwt: {jwks: {url: 'https://k.test/'}, optional: true} =>
+        jwt: {jwks: {url: 'https://k.test/'}, optional: true} => Changes 100 without filter compress
         jwt: {jwks: {url: 'https://k.test/'}, from: [cookie: id]} => Unknown 100 depends on filter jwt
         authorize: {deny: [client_ips: [192.0.2.0/24]]} => Fails 100 403
-        authorize: {deny: [client_ips: [192.0.2.0/24]], dry_run: true} =>
-        authorize: {deny: [{unless: {methods: [GET]}}]} =>
+        authorize: {deny: [client_ips: [192.0.2.0/24]], dry_run: true} => Changes 100 without
+        authorize: {deny: [{unless: {methods: [GET]}}]} => Changes 100 without
         authorize: {allow: [claims: {role: admin}]} => Fails 100 403
-        fault: {abort: {status: 503, percent: 30}} => Fails 30 503
+        fault: {abort: {status: 503, percent: 30}} => Fails 30 503; Changes 70 without
         fault: {delay: {duration: 1s}} => Unknown 100
         rate_limit: {requests: 1, per: 1s} => Unknown 100";
     check(&shape, &old, "compress: {}", cases);
@@ -310,6 +320,81 @@ fn rows_name_their_traffic_and_its_flows() {
     assert_eq!((moved.count, moved.of, impact.total), (200, 500, 500));
     assert_eq!(moved.from.cluster.as_deref(), Some("default/app"));
     assert_eq!(moved.to.as_ref().unwrap().host, None);
+}
+
+#[test]
+fn a_skipped_filter_is_a_difference() {
+    let old = BASE.replace(
+        "routes:",
+        "filters: [authorize: {deny: [path: /x]}], routes:",
+    );
+    let cases = "
+        to: app, skip_filters: [authorize] => Changes 100 without filter authorize
+        to: next, skip_filters: [authorize] => Changes 100 Cluster/next, without filter";
+    check(&Shape::http("a/", &[]), &old, "to: app", cases);
+}
+
+#[test]
+fn an_upload_is_judged_by_its_size_its_wait_and_its_method() {
+    let shape = edited(Shape::http("a/", &[]), |it| {
+        it.method = http::Method::POST;
+        (it.received_bytes, it.waited) = (2000, Duration::from_secs(2));
+    });
+    let cases = "
+        to: app, max_request_body: 1KiB => Fails 100 413
+        to: app, max_request_body: 2KiB => Unknown 100
+        to: app, timeout: 1s => Fails 100 times out
+        to: app, timeout: 3s => Unknown 100
+        match: {path: /}, redirect: {path: /x}}, {to: app => Fails 100 redirect 301 to http://a/x, which loses the method";
+    check(&shape, BASE, "to: app", cases);
+}
+
+#[test]
+fn a_tighter_limit_fails_if_the_nodes_that_share_it_exceed_it() {
+    // Each of three nodes has 90 requests a minute, and three open responses.
+    let arrivals = Arrivals {
+        count: 90,
+        first_secs: 60,
+        last_secs: 0,
+    };
+    let group = Group {
+        shapes: vec![Arc::new(Shape::http("a/", &[]))],
+        count: 90,
+        arrivals: [arrivals; 2],
+        open: 3,
+        is_one_client: true,
+        ..Group::default()
+    };
+    let sample = Sample {
+        groups: vec![group],
+        ..Sample::default()
+    };
+    let limited = |limit: &str| {
+        let route = format!("to: app, filters: [rate_limit: {{by: client_ip, {limit}}}]");
+        config(&BASE.replace("to: app", &route))
+    };
+    let ample = "requests: 600, per: 1m";
+    for (before, after, fails) in [
+        (ample, "requests: 600, per: 1h", true),
+        (ample, "requests: 120, per: 1m", false),
+        (ample, "requests: 120, per: 1m, scope: mesh", true),
+        (ample, "requests: 300, per: 1m, scope: mesh", false),
+        (ample, "requests: 1, per: 1m, dry_run: true", false),
+        (ample, "concurrent: 2", true),
+        (ample, "concurrent: 3", false),
+        ("requests: 50, per: 1m", "requests: 60, per: 1m", false),
+        ("concurrent: 1, exempt: [192.0.2.7]", "concurrent: 1", true),
+    ] {
+        let (old, mut replays) = (limited(before), Replays::default());
+        let impact = replay(&sample, &old, &limited(after), &Node(old.clone()));
+        for node in ["n1", "n2", "n3"] {
+            replays.add(node.parse().unwrap(), Ok(impact.clone()));
+        }
+        let rows = replays.merged().rows;
+        let rows = Vec::from_iter(rows.iter().map(|it| (it.effect == Effect::Fails, it.count)));
+        assert_eq!(rows, [(fails, 270)], "{after}");
+        assert!(replays.failing().all(|it| it.is_new_prediction));
+    }
 }
 
 fn configs() -> impl Strategy<Value = String> {

@@ -9,6 +9,7 @@ use proxy_config::compiled::{
     Cluster, CompiledConfig, Files, Listener, Route, Service, ServicePort, Split,
 };
 use proxy_config::filter::FilterConfig;
+use proxy_filters::predict::Prediction;
 
 use crate::files::error::FileError;
 use crate::files::name::FileName;
@@ -28,6 +29,9 @@ pub(crate) trait NodeState {
 
     /// How this node's disk would serve `name`.
     fn file(&self, files: &Arc<Files>, name: FileName) -> Result<Via, FileError>;
+
+    /// The text of the file that `/` gets.
+    fn start_page(&self, files: &Arc<Files>) -> Option<String>;
 }
 
 /// A listener's certificate, as a client would judge it.
@@ -52,6 +56,13 @@ pub(super) struct Trace<'a> {
     pub(super) listener: Option<&'a Listener>,
     pub(super) certificate: Option<Certificate>,
     pub(super) route: Option<&'a Arc<Route>>,
+    /// The route is for this path in particular, and not for everything below a shorter one.
+    pub(super) names_path: bool,
+    pub(super) filters: Prediction<'a>,
+    /// The filter that verifies the credentials in the running config, if this is another.
+    pub(super) verifier_today: Option<&'a FilterConfig>,
+    /// Where a redirect leads, if it can be followed.
+    pub(super) landing: Option<Landing>,
     /// Routes that may have matched first. The trace assumes that they did not.
     pub(super) undecided_routes: Vec<UndecidedRoute>,
     /// Filters that may have refused. The trace assumes that they did not.
@@ -95,8 +106,31 @@ pub(super) enum End<'a> {
     NotSent,
 }
 
+impl End<'_> {
+    pub(super) fn is_fallback(&self) -> bool {
+        matches!(self, Self::File { via, .. } if *via == Some(Via::Fallback))
+    }
+}
+
+/// The end of a series of redirects.
+pub(super) enum Landing {
+    Loop,
+    Fail(String),
+    /// A file or a direct response.
+    Local,
+    Fallback,
+    Forward {
+        split: Split,
+        host: String,
+        path: String,
+        upstream_path: String,
+    },
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Failure {
+    /// Skein 0.3 did not predict it.
+    pub(super) is_new: bool,
     pub(super) outcome: Outcome,
     pub(super) scope: Scope,
     pub(super) text: String,
@@ -124,6 +158,10 @@ impl<'a> Trace<'a> {
             listener: None,
             certificate: None,
             route: None,
+            names_path: false,
+            filters: Prediction::default(),
+            verifier_today: None,
+            landing: None,
             undecided_routes: Vec::new(),
             undecided_filters: Vec::new(),
             lacks_forwarded_headers: false,
@@ -148,9 +186,17 @@ impl Failure {
     pub(super) fn new(outcome: Outcome, scope: Scope, text: impl Into<String>) -> Self {
         let text = text.into();
         Self {
+            is_new: false,
             outcome,
             scope,
             text,
+        }
+    }
+
+    pub(super) fn since_0_4(outcome: Outcome, text: impl Into<String>) -> Self {
+        Self {
+            is_new: true,
+            ..Self::new(outcome, Scope::Request, text)
         }
     }
 

@@ -87,7 +87,7 @@ impl<'a> Upstreams<'a> {
                     Some(SubsetFallback::Default(labels)) => has(labels),
                     Some(SubsetFallback::None) | None => Some(false),
                 };
-                super::request::any([has(subset.as_ref().unwrap_or(&any)), fallback])
+                proxy_filters::predict::any([has(subset.as_ref().unwrap_or(&any)), fallback])
             })
     }
 

@@ -24,9 +24,12 @@ pub(super) fn has_public_value(name: &str) -> bool {
         name,
         "access-control-request-headers"
             | "access-control-request-method"
+            | "access-control-request-private-network"
             | "connection"
             | "content-type"
             | "origin"
+            | "sec-fetch-mode"
+            | "sec-fetch-site"
             | "upgrade"
             | "user-agent"
             | "x-forwarded-for"

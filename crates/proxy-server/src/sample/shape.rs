@@ -1,11 +1,13 @@
 //! What the sample keeps of one request or connection.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use http::header::HeaderName;
 use http::{HeaderValue, Method, Version};
 use http_head::{Token, Value};
 use proxy_config::compiled::{Caller, Listener, ResourceName};
+use proxy_filters::predict::Notes;
 
 use super::redacted::{Redacted, has_public_value};
 use crate::net::io::Stream;
@@ -90,6 +92,11 @@ pub(crate) struct Request {
     /// 0 if it is unknown.
     pub(crate) head_bytes: usize,
     pub(crate) body_bytes: u64,
+    /// What had been read of the body when the response started, also without a length.
+    pub(crate) received_bytes: u64,
+    /// The time from the end of the request to the upstream's response head; 0 if it is unknown.
+    pub(crate) waited: Duration,
+    pub(crate) notes: Option<Box<Notes>>,
     /// `None` after a local reply.
     pub(crate) upstream_status: Option<u16>,
 }
@@ -166,8 +173,17 @@ impl Request {
             body_bytes: length
                 .and_then(|it| parse_length(it.as_bytes()))
                 .unwrap_or(0),
+            received_bytes: 0,
+            waited: Duration::ZERO,
+            notes: None,
             upstream_status: None,
         }
+    }
+
+    /// The value of a header, if it is kept.
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.headers.iter().find(|it| it.0 == name)?;
+        value.to_str().ok()
     }
 }
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use mesh_report::report::SAMPLE_WINDOW;
+use mesh_report::report::{Arrivals, SAMPLE_WINDOW};
 
 use super::shape::Shape;
 
@@ -56,6 +56,7 @@ pub(super) struct Stratum {
     pub(super) successes: Window,
     /// With the time of their capture, oldest first.
     pub(super) shapes: Vec<(u32, Arc<Shape>)>,
+    pub(super) first_success: u32,
     last_success: u32,
     /// The errors since then under the current config.
     errors: u32,
@@ -70,6 +71,12 @@ pub(crate) struct Group {
     /// Each stands for an equal part of `count`.
     pub(crate) shapes: Vec<Arc<Shape>>,
     pub(crate) count: u64,
+    /// Those of the window, and those of the current and the previous minute.
+    pub(crate) arrivals: [Arrivals; 2],
+    /// The responses and connections that have not ended.
+    pub(crate) open: u64,
+    /// All of it has one address and one user.
+    pub(crate) is_one_client: bool,
     /// Identifies the stratum on all workers.
     pub(crate) key: u64,
     pub(crate) last_success: u32,
@@ -112,12 +119,23 @@ impl Stratum {
         !is_old(self.last_success)
     }
 
-    pub(super) fn read(&self, key: u64) -> Group {
+    pub(super) fn read(&self, key: u64, now: u32, is_one_client: bool) -> Group {
+        let arrivals = [MINUTES - 1, 1].map(|minutes| {
+            let earlier = &self.successes.past[..MINUTES - 1 - minutes];
+            Arrivals {
+                count: self.successes.total - earlier.iter().copied().map(u64::from).sum::<u64>(),
+                first_secs: (now - self.first_success).min(minutes as u32 * 60 + now % 60),
+                last_secs: now - self.last_success,
+            }
+        });
         let keeps_failing =
             self.errors >= FAILING_ERRORS && self.last_error - self.first_error >= FAILING_SECS;
         Group {
             shapes: self.shapes.iter().map(|(_, it)| it.clone()).collect(),
             count: self.successes.total.max(self.open()).max(1),
+            arrivals,
+            open: self.open(),
+            is_one_client,
             key,
             last_success: self.last_success,
             failing_since: match self.hold.has_failed.get() {

@@ -66,6 +66,7 @@ pub(super) struct Table {
 struct Class {
     parent: Option<usize>,
     children: u16,
+    is_one_client: bool,
     /// The traffic that belongs to none of the children.
     stratum: Option<Box<Stratum>>,
 }
@@ -110,6 +111,9 @@ impl Table {
         if is_due || (draw < SHAPES_MAX && self.credit >= CAPTURE_COST) {
             self.credit = self.credit.saturating_sub(CAPTURE_COST);
             let kept = stratum.shapes.len();
+            if kept == 0 {
+                stratum.first_success = self.now;
+            }
             if kept == 0 || (kept < SHAPES_MAX && self.shapes < CAPACITY[LEVELS_MAX - 1]) {
                 self.shapes += 1;
             } else {
@@ -159,10 +163,8 @@ impl Table {
             if let Some(parent) = parent.and_then(|id| self.classes.get_mut(&id)) {
                 parent.children += 1;
             }
-            self.classes
-                .entry(levels[depth] as usize)
-                .or_default()
-                .parent = parent;
+            let class = self.classes.entry(levels[depth] as usize).or_default();
+            (class.parent, class.is_one_client) = (parent, depth + 1 == levels.len());
         }
     }
 
@@ -230,7 +232,14 @@ impl Table {
     }
 
     pub(super) fn read(&self) -> Sample {
-        let group = |(id, class): (&usize, &Class)| Some(class.stratum.as_ref()?.read(*id as u64));
+        let group = |(id, class): (&usize, &Class)| {
+            Some(
+                class
+                    .stratum
+                    .as_ref()?
+                    .read(*id as u64, self.now, class.is_one_client),
+            )
+        };
         Sample {
             groups: self.classes.iter().filter_map(group).collect(),
             failed: self.failed.total,

@@ -172,6 +172,43 @@ async fn a_path_leads_to_a_file_an_index_or_a_fallback() {
 }
 
 #[tokio::test]
+async fn a_lost_file_is_predicted_to_fail_unless_no_page_needs_it() {
+    let site = Site::start("{files: {root: ~/www/v1, fallback: /index.html}}").await;
+    site.create("v1/app.1a.js renamed/app.2b.js stale/app.2b.js");
+    for (release, hash) in [
+        ("v1", "1a"),
+        ("renamed", "2b"),
+        ("stale", "1a"),
+        ("bare", "2b"),
+    ] {
+        let page = format!("<script src='/app.{hash}.js'></script>");
+        site.write(&format!("{release}/index.html"), page);
+    }
+    for path in ["/", "/app.1a.js", "/orders/7", "/wp-login.php"] {
+        assert_eq!(site.proxy.get(path).await.status, 200);
+    }
+    let release = |name: &str| site.config.replace("www/v1", &format!("www/{name}"));
+    let refuse = |path: &str| {
+        let route = format!("{{match: {{path_prefix: {path}}}, respond: {{status: 403}}}}");
+        site.config.replace("{files:", &(route + ", {files:"))
+    };
+    for (new, expected) in [
+        (release("renamed"), ""),
+        (release("stale"), "GET a/app.1a.js"),
+        (release("bare"), "GET a/app.1a.js"),
+        (refuse("/wp-login.php"), ""),
+        (refuse("/orders"), "GET a/orders/7"),
+        (refuse("/app.1a.js"), "GET a/app.1a.js"),
+    ] {
+        let (old, new) = (compiled(&site.config), compiled(&new));
+        let rows = site.proxy.server.impact(old, new).await.rows;
+        let failing = rows.iter().filter(|it| it.effect == Effect::Fails);
+        let traffic: String = failing.map(|it| &*it.traffic).collect();
+        assert!(!rows.is_empty() && traffic == expected, "{rows:#?}");
+    }
+}
+
+#[tokio::test]
 async fn only_regular_files_inside_an_allowed_root_are_served() {
     let route = |name| {
         format!(

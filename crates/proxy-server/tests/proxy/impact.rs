@@ -1,5 +1,8 @@
 //! The predicted impact of a config, compared with what the proxy then does.
 
+use aws_lc_rs::hmac;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use mesh_report::report::{Effect, NodeImpact};
 use testkit::eventually;
 use tokio::net::UdpSocket;
@@ -22,28 +25,143 @@ fn site(listener: &str, backend: &Backend) -> String {
     )
 }
 
-#[tokio::test]
-async fn predictions_equal_the_statuses_after_the_change() {
-    const REQUESTS: [(&str, &str, &str); 4] = [
-        ("GET", "/", "\r\n"),
-        ("GET", "/beta", "x-team: red\r\n\r\n"),
-        ("GET", "/stable", "x-team: blue\r\n\r\n"),
-        ("POST", "/cart", "content-length: 3\r\n\r\nabc"),
-    ];
-    const RED: &str = "match: {headers: [{name: x-team, exact: red}]}";
-    let send = async |proxy: &TestProxy, (method, path, rest): (&str, &str, &str)| {
+/// The method, the path, and all that follows the host.
+type Request<'a> = (&'a str, &'a str, &'a str);
+
+/// The status of the second of two requests, or `blocked` if a browser would hide a success.
+async fn outcome(proxy: &TestProxy, (method, path, rest): Request<'_>) -> String {
+    let send = async || {
         let mut client = proxy.connect().await;
         client
             .send(&format!("{method} {path} HTTP/1.1\r\nhost: a\r\n{rest}"))
             .await;
-        client.response().await.status
+        client.response().await
     };
+    send().await;
+    let response = send().await;
+    let is_hidden = response.header("access-control-allow-origin").is_empty();
+    match response.status {
+        200 if is_hidden && rest.contains("origin: https://b") => "blocked".to_owned(),
+        status => status.to_string(),
+    }
+}
+
+/// Predicts a change, makes it, compares the outcomes, and reverts it. Returns how many failed.
+async fn compare(
+    proxy: &mut TestProxy,
+    backend: &Backend,
+    [old, new]: [&str; 2],
+    requests: &[Request<'_>],
+) -> usize {
+    let (seen, mut failed) = (backend.seen().len(), 0);
+    let rows = impact(proxy, old, new).await.rows;
+    assert_eq!(backend.seen().len(), seen);
+    proxy.apply(new).await;
+    for &request in requests {
+        let traffic = format!("{} a{}", request.0, request.1);
+        let row = rows
+            .iter()
+            .find(|it| it.traffic == traffic && it.effect == Effect::Fails);
+        let status = outcome(proxy, request).await;
+        assert!(
+            row.map_or("200", |it| &it.after).contains(&status),
+            "{new}: {traffic} got {status}: {rows:#?}"
+        );
+        failed += usize::from(row.is_some());
+    }
+    proxy.apply(old).await;
+    failed
+}
+
+const GUARDED_ROUTES: &str = "\
+    {match: {path: /jwt}, to: app, filters: [\
+      jwt: {issuer: id, audiences: [api], jwks: {hmac: {secret: s, key: k}}}, \
+      authorize: {allow: [claims: {role: admin}]}]}, \
+    {match: {path: /basic}, to: app, filters: [\
+      basic_auth: {users: {ann: '{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g='}}, \
+      rate_limit: {requests: 1, per: 1h, by: user, \
+        plans: [{name: gold, users: [ann], requests: 900, per: 1m}]}]}, \
+    {match: {path: /tenant}, to: app, filters: [\
+      rate_limit: {requests: 800, per: 1m, by: {header: x-tenant}}]}, \
+    {match: {path: /open}, to: app}, \
+    {to: app, filters: [cors: {origins: ['https://b'], methods: [PUT]}]}";
+
+#[tokio::test]
+async fn predictions_equal_the_statuses_after_the_change_of_a_filter() {
+    let (backend, issuer) = (Backend::with_body("hi").await, Backend::with_body("").await);
+    let (secret, claims) = ("s".repeat(32), r#"{"iss":"id","aud":"api","role":"admin"}"#);
+    let token = [r#"{"alg":"HS256"}"#, claims]
+        .map(|it| BASE64.encode(it))
+        .join(".");
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let tag = BASE64.encode(hmac::sign(&key, token.as_bytes()));
+    let bearer = format!("authorization: Bearer {token}.{tag}\r\n\r\n");
+    let basic = "authorization: Basic YW5uOnBhc3N3b3Jk\r\n\r\n";
+    let preflight = "origin: https://b\r\naccess-control-request-method: PUT\r\n\r\n";
+    let requests = [
+        ("GET", "/jwt", &*bearer),
+        ("GET", "/basic", basic),
+        ("GET", "/tenant", "x-tenant: t\r\n\r\n"),
+        ("GET", "/open", "cookie: theme=dark\r\n\r\n"),
+        ("GET", "/cross", "origin: https://b\r\n\r\n"),
+        ("GET", "/same", "origin: http://a\r\n\r\n"),
+        ("OPTIONS", "/cross", preflight),
+    ];
+    let old = site("", &backend).replace("ROUTES", GUARDED_ROUTES)
+        + &format!("---\n{{kind: Secret, name: s, values: {{k: {secret}}}}}");
+    let oidc = format!(
+        "/open}}, filters: [oidc: {{issuer: 'http://{}', client_id: app, \
+         cookie_secret: {{secret: s, key: k}}}}]",
+        issuer.address
+    );
+    let mut proxy = TestProxy::start(&old).await;
+    for request in requests {
+        assert_eq!(outcome(&proxy, request).await, "200", "{request:?}");
+    }
+    for (part, replacement, failures) in [
+        ("issuer: id", "issuer: other", 1),
+        ("[api]", "[web]", 1),
+        ("[api]", "[web, api]", 0),
+        ("role: admin", "role: owner", 1),
+        ("role: admin", "roles: admin", 1),
+        ("{ann:", "{bob:", 1),
+        ("[ann]", "[anne]", 1),
+        ("900, per: 1m", "700, per: 1m", 0),
+        ("800, per: 1m", "1, per: 1h", 1),
+        ("/open}", &*oidc, 1),
+        ("[PUT]", "[POST]", 1),
+        ("'https://b'", "'https://c'", 2),
+        ("'https://b'", "'https://c', 'https://b'", 0),
+    ] {
+        let new = old.replace(part, replacement);
+        let failed = compare(&mut proxy, &backend, [&old, &new], &requests).await;
+        assert_eq!(failed, failures, "{replacement}");
+    }
+    let new = old.replace("cors: {origins: ['https://b'], methods: [PUT]}", "");
+    let failed = compare(&mut proxy, &backend, [&old, &new], &requests[..6]).await;
+    assert_eq!(failed, 1);
+}
+
+#[tokio::test]
+async fn predictions_equal_the_statuses_after_the_change() {
+    const REQUESTS: [Request<'_>; 5] = [
+        ("GET", "/", "\r\n"),
+        ("GET", "/beta", "x-team: red\r\n\r\n"),
+        ("GET", "/stable", "x-team: blue\r\n\r\n"),
+        ("POST", "/cart", "content-length: 3\r\n\r\nabc"),
+        (
+            "POST",
+            "/stream",
+            "transfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
+        ),
+    ];
+    const RED: &str = "match: {headers: [{name: x-team, exact: red}]}";
     let backend = Backend::with_body("hi").await;
     let site = site("", &backend);
     let old = site.replace("ROUTES", &format!("{{{RED}, to: app}}, {{to: app}}"));
     let mut proxy = TestProxy::start(&old).await;
     for request in REQUESTS {
-        assert_eq!(send(&proxy, request).await, 200);
+        assert_eq!(outcome(&proxy, request).await, "200");
     }
     // Each change is reverted, so the sample also has the traffic of all earlier ones.
     for routes in [
@@ -58,24 +176,11 @@ async fn predictions_equal_the_statuses_after_the_change() {
             "{{to: app, filters: [api_key: {{keys: {{k: 'sha256:{:064}'}}}}]}}",
             1
         ),
+        "{to: app, filters: [rate_limit: {requests: 1, per: 1h}]}",
         "{name: all, to: app}",
     ] {
-        let (new, seen) = (site.replace("ROUTES", routes), backend.seen().len());
-        let rows = impact(&proxy, &old, &new).await.rows;
-        assert_eq!(backend.seen().len(), seen);
-        proxy.apply(&new).await;
-        for request in REQUESTS {
-            let traffic = format!("{} a{}", request.0, request.1);
-            let row = rows
-                .iter()
-                .find(|it| it.traffic == traffic && it.effect == Effect::Fails);
-            let status = send(&proxy, request).await.to_string();
-            assert!(
-                row.map_or("200", |it| &it.after).contains(&status),
-                "{routes}: {traffic} got {status}: {rows:#?}"
-            );
-        }
-        proxy.apply(&old).await;
+        let new = site.replace("ROUTES", routes);
+        compare(&mut proxy, &backend, [&old, &new], &REQUESTS).await;
     }
 
     proxy

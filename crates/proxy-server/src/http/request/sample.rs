@@ -1,11 +1,14 @@
 //! Adds a routed request to the traffic sample when its response starts.
 
 use http::Method;
+use http_head::Token;
 use proxy_config::compiled::{Action, Caller, DiscoveryTarget, Service, ServicePort};
-use proxy_config::filter::FilterKind;
 use proxy_config::{Conditions, RequestView, split_host};
+use proxy_filters::predict::{Notes, rules};
 
 use super::context::RequestContext;
+use super::filter_data::FilterData;
+use crate::protocol::message::Framing;
 use crate::sample::key::Key;
 use crate::sample::shape::{Call, Payload, Request, Shape, Source, Tls};
 use crate::sample::{Hold, Observed};
@@ -51,10 +54,29 @@ fn classify(context: &RequestContext<'_>, key: &mut Key) {
     key.end_level();
     key.text(head.method.as_str());
     key.text(context.target.host);
+    if context.framing != Framing::Empty {
+        // A class for each power of two above 1 KiB, so that rare large bodies are sampled.
+        let kibibytes = context.upload.received.get().saturating_sub(1) >> 10;
+        key.number(kibibytes.leading_zeros().into());
+    }
     key.end_level();
     key.path(&context.target.path.normalized);
+    if let Some(data) = &context.filter_data {
+        classify_client(context, data, key);
+    }
     let variant = head.headers.len() << 1 | usize::from(context.target.query.is_empty());
     key.client(head.origin.client.unwrap_or(connection.ends.peer), variant);
+}
+
+/// Tells apart the clients at one address that filters may treat differently.
+#[inline(never)]
+fn classify_client(context: &RequestContext<'_>, data: &FilterData, key: &mut Key) {
+    let log = data.log.borrow();
+    key.text(log.user.as_deref().unwrap_or_default());
+    key.number(log.bucket.map_or(0, |it| it.key));
+    if let Some(origin) = context.received.headers.get(Token::Origin) {
+        key.text(origin.to_str().unwrap_or_default());
+    }
 }
 
 #[cold]
@@ -121,7 +143,20 @@ fn request(context: &RequestContext<'_>, status: u16) -> Request {
         .filter(|it| it.starts_with('/'));
     let path = spelled.unwrap_or_else(|| target.path.full());
     let forwarding = (context.listener.clients).forwarding(&config.defaults, config.edition());
+    let is_timed = context.upstream.is_some() && !context.was_delayed;
+    let completed = context.upload.completed.get().filter(|_| is_timed);
+    let notes = context.filter_data.as_ref().map(|data| {
+        let chain = context.route.filters.chain(&context.listener.filters);
+        Notes::new(
+            &data.log.borrow(),
+            data.claims.as_deref(),
+            chain.map(|it| &it.kind),
+        )
+    });
     let mut request = Request {
+        received_bytes: context.upload.received.get(),
+        waited: completed.map(|it| it.elapsed()).unwrap_or_default(),
+        notes: notes.map(Box::new),
         was_trusted: forwarding.trusts(context.connection.ends.peer),
         upstream_status: context.upstream.as_ref().map(|_| status),
         ..Request::new(head, target.host, path, view.query)
@@ -140,13 +175,9 @@ fn conditions<'a>(
     let host = context.listener.router.virtual_host(host);
     let own = host.and_then(|host| host.routes().nth(context.route.index));
     let filters = context.route.filters.chain(&context.listener.filters);
-    let policies = filters.filter_map(|filter| match &filter.kind {
-        FilterKind::Authorize(settings) => Some(settings),
-        _ => None,
-    });
-    let rules = policies.flat_map(|it| it.deny.iter().chain(it.allow.iter().flatten()));
+    let rules = filters.flat_map(|filter| rules(&filter.kind));
     let routes = host.into_iter().flat_map(|host| host.routes());
     (own.into_iter().map(|(conditions, _)| conditions))
-        .chain(rules.filter_map(|named| named.rule.request.as_ref()))
+        .chain(rules.filter_map(|rule| rule.request.as_ref()))
         .chain(routes.map(|(conditions, _)| conditions))
 }

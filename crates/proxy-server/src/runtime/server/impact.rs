@@ -89,6 +89,12 @@ impl NodeState for LiveNode {
         found
     }
 
+    fn start_page(&self, files: &Arc<Files>) -> Option<String> {
+        let page = Handle::current().block_on(self.files.start_page(files.clone()));
+        self.is_disk_stalled.set(page == Err(FileError::Timeout));
+        page.ok()
+    }
+
     fn certificate(&self, listener: &Listener, name: Option<&str>, local: IpAddr) -> Certificate {
         let mut listeners = self.listeners.borrow_mut();
         let known = listeners.entry(std::ptr::from_ref(listener).addr());
