@@ -255,11 +255,13 @@ impl Candidate {
             }),
             ..Assessed::default()
         };
-        if intent.is_staged && result == AssessmentResult::Accepted {
-            let is_accepted = |it: &&ImpactRow| is_visible(it) && acceptance.covers(&it.id());
+        if intent.is_staged {
+            let accepted = replays.failing().filter(|it| acceptance.covers(&it.id()));
+            let expected = accepted.chain(replays.intended());
             assessed.accepted =
-                series::accepted(before, after, replays.failing().filter(is_accepted));
-            if self.image.cluster_version() < ACCEPTS_SINCE {
+                series::accepted(before, after, expected.filter(|it| is_visible(it)));
+            if result == AssessmentResult::Accepted && self.image.cluster_version() < ACCEPTS_SINCE
+            {
                 assessed.warnings.push(old_leader_warning());
             }
         }
