@@ -131,6 +131,11 @@ def check_rollouts(mesh: Mesh, config: str) -> None:
     check(wrong.returncode and "revert" in wrong.stdout + wrong.stderr, f"a wrong port was not reverted: {wrong}")
     passed("a roll-out reverts a probe that all fail")
     mesh.wait_until_synced()
+    opened = config.replace("fail_closed: true", "fail_closed: false")
+    wrong = server.host.attempt("skein", "apply", "-f", "-", "--rollout", stdin=opened)
+    check(wrong.returncode and "the health settings" in wrong.stdout + wrong.stderr, f"not reverted: {wrong}")
+    passed("a roll-out reverts a change that lets the replicas in")
+    mesh.wait_until_synced()
 
 
 def check_switchover(mesh: Mesh, machines: list[Machine]) -> None:

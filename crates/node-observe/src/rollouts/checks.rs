@@ -41,6 +41,8 @@ pub struct ChecksPart {
 struct State {
     /// The config that the node ran while it waited for the change.
     waited_with: Option<Arc<CompiledConfig>>,
+    /// The checker for the newest roll-out, with the health at its start.
+    prepared: Option<(ConfigRevision, ChangeChecker)>,
     run: Option<Run>,
 }
 
@@ -53,6 +55,7 @@ struct Run {
 
 impl ReportPart for ChecksPart {
     fn fill(&self, request: &ReportRequest, report: &mut Report) {
+        self.prepare(request);
         let Some(&revision) = request.checks.get(&self.checker.node.node) else {
             return;
         };
@@ -66,7 +69,9 @@ impl ReportPart for ChecksPart {
                 it.config_revision.0 + 1 == revision.0 && active.revision() == revision
             };
             let before = state.waited_with.take().filter(is_adjacent);
-            state.run = Some(self.start(revision, before, active));
+            let prepared = state.prepared.as_ref().filter(|it| it.0 == revision);
+            let checker = prepared.map_or(&self.checker, |it| &it.1).clone();
+            state.run = Some(self.start(checker, revision, before, active));
         }
         let run = state.run.as_ref().filter(|it| it.revision == revision);
         report.checks = Some(
@@ -90,6 +95,7 @@ impl ChecksPart {
             node: options.target(),
             network: Arc::new(Network(dns)),
             retry_time: RETRY_TIME,
+            earlier_health: Arc::default(),
         };
         Self {
             checker,
@@ -99,14 +105,32 @@ impl ChecksPart {
         }
     }
 
+    /// Notes the health when a roll-out asks its first node for checks. In later stages, a repaired
+    /// probe has already made instances healthy.
+    fn prepare(&self, request: &ReportRequest) {
+        let mut revisions = request.checks.values();
+        let Some(&revision) = revisions.next() else {
+            return;
+        };
+        let mut state = self.state.lock();
+        if state.prepared.as_ref().is_none_or(|it| it.0 != revision) {
+            let mut checker = self.checker.clone();
+            if revisions.next().is_none() {
+                checker.earlier_health = checker.proxy.health();
+            }
+            state.prepared = Some((revision, checker));
+        }
+    }
+
     /// Without `before`, as after a restart, the earlier config comes from the disk.
     fn start(
         &self,
+        checker: ChangeChecker,
         revision: ConfigRevision,
         before: Option<Arc<CompiledConfig>>,
         active: Arc<ActiveConfig>,
     ) -> Run {
-        let (checker, data_dir) = (self.checker.clone(), self.data_dir.clone());
+        let data_dir = self.data_dir.clone();
         let (after, node) = (Arc::clone(&active.compiled.config), checker.node.clone());
         let load = move || {
             let mut kept = previous::load(&data_dir).unwrap_or_default();

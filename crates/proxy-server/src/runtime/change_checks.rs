@@ -8,6 +8,7 @@ mod clusters;
 mod dial;
 mod files;
 mod listeners;
+mod selection;
 #[cfg(test)]
 mod tests;
 mod uses;
@@ -17,11 +18,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use check::{Check, Choice, Expected, Failure, Test};
+use check::{Check, Choice, Expected, Failure, FailureKind, Test};
 use futures_util::{StreamExt, stream};
+use mesh_health::HealthView;
 use mesh_report::report::{ChangeChecks, CheckFinding};
 use proxy_config::DnsName;
-use proxy_config::compiled::{Cluster, CompiledConfig, DiscoveryTarget, Endpoint, TargetNode};
+use proxy_config::compiled::{
+    Cluster, CompiledConfig, DiscoveryTarget, Edition, Endpoint, TargetNode,
+};
 use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -56,6 +60,8 @@ pub struct ChangeChecker {
     pub network: Arc<dyn NodeNetwork>,
     /// How long a failing check is retried.
     pub retry_time: Duration,
+    /// The health of endpoints before any node ran the change; empty if that is unknown.
+    pub earlier_health: Arc<HealthView>,
 }
 
 /// What the checks need to know that the proxy does not.
@@ -109,6 +115,19 @@ impl ChangeChecker {
         checks.extend(files::checks(before, after));
         checks.extend(clusters::checks(before, after));
         checks.extend(clusters::instance_checks(before, after, &self.node));
+        checks.extend(clusters::instance_selections(
+            before,
+            after,
+            &self.earlier_health,
+        ));
+        if before.edition().min(after.edition()) < Edition::V0_4 {
+            // What these find may be intended, and earlier releases let it pass.
+            for check in &mut checks {
+                if matches!(check.test, Test::Selects(_)) {
+                    check.expected = Expected::Nothing;
+                }
+            }
+        }
         checks.sort_by_cached_key(Check::rank);
         checks
     }
@@ -120,6 +139,9 @@ impl ChangeChecker {
                 return Ok(());
             };
             match &check.expected {
+                _ if error.kind == FailureKind::Unclear => {
+                    return Err(Problem::Unverified(error.cause));
+                }
                 Expected::ToPass => {}
                 Expected::Nothing => return Err(Problem::Unverified(error.cause)),
                 Expected::AsBefore(earlier) => {
@@ -135,7 +157,8 @@ impl ChangeChecker {
                 }
             }
             attempts += 1;
-            let patience = self.retry_time * if error.is_pending { PENDING_FACTOR } else { 1 };
+            let is_pending = error.kind == FailureKind::Pending;
+            let patience = self.retry_time * if is_pending { PENDING_FACTOR } else { 1 };
             if attempts >= ATTEMPTS_MIN && started.elapsed() >= patience {
                 return Err(Problem::Regression(error.cause));
             }
@@ -174,6 +197,7 @@ impl ChangeChecker {
                 running.await.map_err(Failure::new)?
             }
             Test::Files(files) => self.proxy.files.check(files).await.map_err(Failure::new),
+            Test::Selects(it) => Box::pin(selection::compare(it, &self.proxy, connectors)).await,
             Test::Exists(cluster, choice) => self.endpoints(cluster, choice).map(drop),
             Test::Connects(dialed) => {
                 let endpoints = self.endpoints(&dialed.cluster, &dialed.choice)?;
@@ -199,7 +223,9 @@ fn record(results: &mut ChangeChecks, check: Check, result: Result<(), Problem>)
         (Ok(()), Test::Listening(_)) => return results.listeners += 1,
         (Ok(()), Test::Handshake(_)) => return results.names += 1,
         (Ok(()), Test::Connects(_)) => return results.endpoints += 1,
-        (Ok(()), Test::Exists(..) | Test::Files(_) | Test::Impossible(_)) => return,
+        (Ok(()), Test::Exists(..) | Test::Files(_) | Test::Selects(_) | Test::Impossible(_)) => {
+            return;
+        }
         (Err(Problem::Regression(cause)), _) => (&mut results.failed, cause),
         (Err(Problem::Unverified(cause)), _) => {
             results.unverified_count += 1;

@@ -21,6 +21,7 @@ pub(super) enum Test {
     Listening(Arc<Listener>),
     Handshake(Handshake),
     Connects(Dial),
+    Selects(Selection),
     /// The node can serve the root and the fallback.
     Files(Arc<Files>),
     /// The cluster has such an endpoint, which cannot be dialed.
@@ -65,6 +66,16 @@ pub(super) struct Dial {
     pub(super) probe: Option<Box<HealthCheck>>,
 }
 
+/// No excluded endpoint starts to take traffic, and panic mode does not start.
+pub(super) struct Selection {
+    pub(super) old: Arc<Cluster>,
+    pub(super) new: Arc<Cluster>,
+    /// With `None` for all endpoints.
+    pub(super) subsets: Vec<Option<Labels>>,
+    /// The old probe is known to have worked, even if all these endpoints fail it.
+    pub(super) passed_elsewhere: bool,
+}
+
 /// Some endpoints of a cluster.
 #[derive(Clone)]
 pub(super) enum Choice {
@@ -80,8 +91,16 @@ pub(super) enum Choice {
 /// A failed attempt.
 pub(super) struct Failure {
     pub(super) cause: String,
+    pub(super) kind: FailureKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    Plain,
     /// What is missing may be on its way.
-    pub(super) is_pending: bool,
+    Pending,
+    /// The result speaks neither for nor against the config.
+    Unclear,
 }
 
 impl Check {
@@ -110,14 +129,21 @@ impl Failure {
     pub(super) fn new(cause: impl Display) -> Self {
         Self {
             cause: cause.to_string(),
-            is_pending: false,
+            kind: FailureKind::Plain,
+        }
+    }
+
+    pub(super) fn unclear(cause: &str) -> Self {
+        Self {
+            cause: cause.to_owned(),
+            kind: FailureKind::Unclear,
         }
     }
 
     pub(super) fn pending(cause: &str) -> Self {
         Self {
             cause: cause.to_owned(),
-            is_pending: true,
+            kind: FailureKind::Pending,
         }
     }
 }

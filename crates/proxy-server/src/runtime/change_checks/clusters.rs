@@ -6,13 +6,15 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use mesh_health::{Health, HealthView};
 use mesh_report::report::CheckFinding;
 use proxy_config::compiled::{
     Cluster, CompiledConfig, DiscoveryTarget, DnsFamily, Endpoint, HealthCheck, Labels, ProbeMode,
     Service, TargetNode,
 };
 
-use super::check::{Check, Choice, Dial, Expected, Test};
+use super::check::{Check, Choice, Dial, Expected, Selection, Test};
+use super::selection;
 use super::uses::{Novelty, Usage, usages};
 
 /// An entry of a cluster's `endpoints`, or its `service`.
@@ -81,6 +83,18 @@ pub(super) fn checks(before: &CompiledConfig, after: &CompiledConfig) -> Vec<Che
             own.extend(used.limit());
         }
         checks.extend(own);
+        if used.is_recompiled() && !usage.subsets.is_empty() {
+            let renamed = || sources(new).keys().find_map(|it| orphans.get(it).copied());
+            checks.extend(used.old.or_else(renamed).and_then(|old| {
+                let selection = Selection {
+                    old: Arc::clone(old),
+                    new: Arc::clone(new),
+                    subsets: usage.subsets.keys().cloned().collect(),
+                    passed_elsewhere: false,
+                };
+                selection_check(new, selection)
+            }));
+        }
     }
     checks
 }
@@ -213,6 +227,49 @@ fn probe_check(
         test: test(new),
         expected: Expected::AsBefore(Box::new(test(old))),
     })
+}
+
+fn selection_check(named: &Cluster, selection: Selection) -> Option<Check> {
+    selection::differs(&selection.old, &selection.new).then(|| Check {
+        subject: subject(named, Some("the health settings")),
+        test: Test::Selects(selection),
+        expected: Expected::ToPass,
+    })
+}
+
+/// Compares what the probes of changed Services select among the instances on this node.
+pub(super) fn instance_selections(
+    before: &CompiledConfig,
+    after: &CompiledConfig,
+    earlier_health: &HealthView,
+) -> Vec<Check> {
+    let probed = |service: &Service| {
+        Arc::new(Cluster {
+            probe: (service.probe_mode != ProbeMode::Passive).then(|| service.probe.clone()),
+            panic_threshold: 0,
+            ..Cluster::clone(&service.probed_port().local)
+        })
+    };
+    let changes = after.services.changed_since(&before.services);
+    let checks = changes.filter_map(|change| {
+        // Without a probe, only an instance that is down was excluded.
+        let old = change
+            .before
+            .filter(|it| it.probe_mode == ProbeMode::Active)?;
+        let (new, health) = (
+            change.after?,
+            earlier_health.clusters.get(&old.outbound.key),
+        );
+        let selection = Selection {
+            old: probed(old),
+            new: probed(new),
+            subsets: vec![None],
+            passed_elsewhere: health
+                .is_some_and(|all| all.values().any(|it| *it == Health::Healthy)),
+        };
+        selection_check(&new.outbound, selection)
+    });
+    checks.collect()
 }
 
 fn sources(cluster: &Cluster) -> BTreeMap<Source<'_>, Placement<'_>> {

@@ -34,12 +34,18 @@ pub(super) async fn any(
     for offset in 0..all.len().min(ENDPOINTS_PER_ATTEMPT) {
         let endpoint = &all[(attempt as usize * ENDPOINTS_PER_ATTEMPT + offset) % all.len()];
         attempts.push(Box::pin(async move {
-            one(endpoint, dial, dialer, connectors)
-                .await
-                .map_err(|cause| match dial.choice {
-                    Choice::Listed(_) => cause,
-                    _ => format!("{}: {cause}", endpoint.label()),
-                })
+            one(
+                endpoint,
+                &dial.settings,
+                dial.probe.as_deref(),
+                dialer,
+                connectors,
+            )
+            .await
+            .map_err(|cause| match dial.choice {
+                Choice::Listed(_) => cause,
+                _ => format!("{}: {cause}", endpoint.label()),
+            })
         }));
     }
     select_ok(attempts).await.map(drop).map_err(Failure::new)
@@ -100,7 +106,7 @@ pub(super) fn endpoints(
     }
 }
 
-fn is_from(endpoint: &Endpoint, origin: &DiscoveryTarget) -> bool {
+pub(super) fn is_from(endpoint: &Endpoint, origin: &DiscoveryTarget) -> bool {
     match (&endpoint.source, origin) {
         (
             EndpointSource::Resolved(name) | EndpointSource::SrvTarget { name, .. },
@@ -111,13 +117,15 @@ fn is_from(endpoint: &Endpoint, origin: &DiscoveryTarget) -> bool {
     }
 }
 
-async fn one(
+/// Runs `probe`, or else connects with the cluster's `settings`.
+pub(super) async fn one(
     endpoint: &Endpoint,
-    dial: &Dial,
+    settings: &Cluster,
+    probe: Option<&HealthCheck>,
     dialer: &Dialer,
     connectors: &Connectors,
 ) -> Result<(), String> {
-    if let Some(probe) = &dial.probe {
+    if let Some(probe) = probe {
         let probe = HealthCheck {
             socket: endpoint.socket.clone(),
             hostname: endpoint.hostname.clone(),
@@ -126,7 +134,6 @@ async fn one(
         let result = Box::pin(check(endpoint.address, &probe, dialer, connectors)).await;
         return result.map_err(|error| error.to_string());
     }
-    let settings = &dial.settings;
     let probe = HealthCheck {
         kind: HealthCheckKind::Tcp,
         http: settings.http,

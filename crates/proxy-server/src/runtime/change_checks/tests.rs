@@ -10,7 +10,7 @@ use rcgen::{
 };
 use serde_json::json;
 use tls::{ClientAuth, PemSource, ServerContext, ServerSettings, Version};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
@@ -18,6 +18,7 @@ use crate::net::io::Stream;
 use crate::runtime::options::ProxyOptions;
 
 const WEB: &str = "{kind: Listener, name: web, bind: ':80', protocol: http}";
+const V0_4: &str = "{kind: Defaults, edition: v0.4}";
 const TCP: &str = "{kind: Listener, name: db, bind: ':81', protocol: tcp, to: a}";
 
 #[derive(Debug)]
@@ -65,6 +66,7 @@ async fn checked(base: &[&str], change: &[&str]) -> ChangeChecks {
         node,
         network: Arc::new(Network),
         retry_time: Duration::ZERO,
+        earlier_health: Arc::default(),
     };
     let results = watch::Sender::default();
     checker.run(before, after, &results).await;
@@ -390,6 +392,63 @@ async fn only_a_new_root_that_cannot_be_served_fails_the_change() {
             Err("/b of VirtualHost/shop: the root"),
         ),
         (&[WEB, &old], &[&tuned], Ok("")),
+    ])
+    .await;
+}
+
+/// A server that responds to the first bytes of each connection.
+fn responding(respond: impl Fn(SocketAddr, &str) -> String + Copy + Send + 'static) -> SocketAddr {
+    let (listener, address) = listening();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut request = vec![0; 4096];
+                let length = stream.read(&mut request).await.unwrap_or(0);
+                let response = respond(address, &String::from_utf8_lossy(&request[..length]));
+                let _ = stream.write_all(response.as_bytes()).await;
+                let _ = stream.shutdown().await;
+                let _ = stream.read_to_end(&mut request).await;
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_probe_must_keep_excluded_endpoints_out() {
+    let all =
+        ["role:master", "role:slave", "role:slave"].map(|it| responding(move |_, _| it.into()));
+    let probed = |at: &[SocketAddr], expect: &str, closed: bool| {
+        let steps = format!("[{{send: INFO, expect: '{expect}'}}]");
+        cluster(
+            "a",
+            at,
+            &format!("probe: {{steps: {steps}, timeout: 3s, fail_closed: {closed}}}"),
+        )
+    };
+    let [primary, replicas, broken, any] =
+        ["master", "slave", "typo", "role"].map(|it| probed(&all, it, true));
+    let [open, open_replicas, open_any] =
+        ["master", "slave", "role"].map(|it| probed(&all, it, false));
+    let [pair, open_pair] = [true, false].map(|it| probed(&all[..2], "master", it));
+    let (single, unprobed) = (probed(&all[..1], "master", true), cluster("a", &all, ""));
+    let reworded = probed(&all, "role:slave", false);
+    let base = [V0_4, TCP, &primary];
+    assert_cases(&[
+        (&base, &[&open], Err("panic mode starts")),
+        (&base, &[&replicas], Err("was excluded")),
+        (&base, &[&any], Err("was excluded")),
+        (&base, &[&unprobed], Err("was excluded")),
+        (
+            &[V0_4, TCP, &pair],
+            &[&open_pair],
+            Err("without `fail_closed`"),
+        ),
+        (&[V0_4, TCP, &broken], &[&open_any], Ok("accept")),
+        (&[V0_4, TCP, &single], &[&open_any], Ok("accept")),
+        (&[V0_4, TCP, &unprobed], &[&open_replicas], Ok("accept")),
+        (&[V0_4, TCP, &open_replicas], &[&reworded], Ok("accept")),
+        (&[TCP, &primary], &[&open], Ok("panic mode starts")),
     ])
     .await;
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mesh_health::HealthView;
 use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
 use proxy_config::HashInput;
 use proxy_config::compiled::{Cluster, Endpoint, Labels};
@@ -16,6 +17,11 @@ use crate::http::explain_hash_key;
 use crate::stats::access_log::output::FailingLog;
 
 impl ProxyServer {
+    /// The current health of all endpoints.
+    pub fn health(&self) -> Arc<HealthView> {
+        self.metrics.sources().health.clone()
+    }
+
     /// The cluster with this key (`namespace/name`), including its discovered endpoints.
     pub fn cluster(&self, key: &str) -> Option<Arc<Cluster>> {
         let shared = self.shared(key)?;
