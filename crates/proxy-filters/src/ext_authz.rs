@@ -35,12 +35,16 @@ use crate::api::factory::{ClusterClient, FilterFactory, StartError, WorkerContex
 use crate::api::filter::{Decision, Filter, Response};
 use crate::api::log::Verdict;
 use crate::api::metrics::{MetricSink, Results};
+use crate::api::provider::ProviderError;
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
 use crate::node::NodeContext;
+use crate::testing::TestRequest;
 
 /// Maximum size of the body of a service's response, which may be a login page.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// What [`check`] adds to the timeout.
+const CONNECT_TIME: Duration = Duration::from_secs(2);
 /// A filter logs at most one failed check in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Marks a request that was allowed without a decision, under Envoy's name.
@@ -122,43 +126,88 @@ impl Checker {
 
     async fn check(&self, attributes: Attributes<'_>) -> Result<Outcome, Failure> {
         let (settings, request) = (self.settings(), attributes.request);
-        let mut call = match &settings.protocol {
-            Protocol::Http(http) => http_protocol::encode(attributes, settings, http)?,
-            Protocol::Grpc(grpc) => grpc_protocol::encode(attributes, settings, grpc),
-        };
-        for (name, value) in &settings.service_headers {
-            call.headers_mut().insert(name.to_http(), value.to_http());
-        }
-        let response = self.send(call).await?;
-        match &settings.protocol {
-            Protocol::Http(http) => http_protocol::decode(response, request, settings, http),
-            Protocol::Grpc(_) => grpc_protocol::decode(&response, settings.status_on_error),
-        }
-    }
-
-    async fn send(
-        &self,
-        mut call: http::Request<Bytes>,
-    ) -> Result<proxy_client::Response, Failure> {
-        let limits = Limits {
-            timeout: self.settings().timeout,
-            body_bytes_max: RESPONSE_BYTES_MAX,
-        };
-        let result = match &self.settings().service {
+        let (call, limits) = (encode(attributes, settings)?, limits(settings));
+        let result = match &settings.service {
             Service::Cluster(name) => self.clusters.send(name, call, limits).await,
-            Service::Url(url) => {
-                let mut parts = url.uri().clone().into_parts();
-                parts.path_and_query = call.uri().path_and_query().cloned();
-                let uri = Uri::from_parts(parts);
-                *call.uri_mut() = uri.map_err(|_| Failure::invalid("the check has no path"))?;
-                self.client.send(call, limits).await
-            }
+            Service::Url(_) => self.client.send(call, limits).await,
         };
-        result.map_err(|error| match error {
+        let response = result.map_err(|error| match error {
             // The service did respond, and this may be a denial.
             Error::BodyTooLarge | Error::InvalidResponse(_) => Failure::invalid(error.to_string()),
             Error::Timeout | Error::Failed(_) => Failure::unavailable(error.to_string()),
-        })
+        })?;
+        decode(response, request, settings)
+    }
+}
+
+fn encode(
+    attributes: Attributes<'_>,
+    settings: &ExtAuthz,
+) -> Result<http::Request<Bytes>, Failure> {
+    let mut call = match &settings.protocol {
+        Protocol::Http(http) => http_protocol::encode(attributes, settings, http)?,
+        Protocol::Grpc(grpc) => grpc_protocol::encode(attributes, settings, grpc),
+    };
+    for (name, value) in &settings.service_headers {
+        call.headers_mut().insert(name.to_http(), value.to_http());
+    }
+    if let Service::Url(url) = &settings.service {
+        let mut parts = url.uri().clone().into_parts();
+        parts.path_and_query = call.uri().path_and_query().cloned();
+        let uri = Uri::from_parts(parts);
+        *call.uri_mut() = uri.map_err(|_| Failure::invalid("the check has no path"))?;
+    }
+    Ok(call)
+}
+
+fn limits(settings: &ExtAuthz) -> Limits {
+    Limits {
+        timeout: settings.timeout,
+        body_bytes_max: RESPONSE_BYTES_MAX,
+    }
+}
+
+fn decode(
+    response: proxy_client::Response,
+    request: &dyn Request,
+    settings: &ExtAuthz,
+) -> Result<Outcome, Failure> {
+    match &settings.protocol {
+        Protocol::Http(http) => http_protocol::decode(response, request, settings, http),
+        Protocol::Grpc(_) => grpc_protocol::decode(&response, settings.status_on_error),
+    }
+}
+
+/// Asks the service about a `GET /` without credentials. Any web server may respond to that with
+/// a 200 or a 404, so only a denial shows an authorization service.
+pub(crate) async fn check(
+    settings: &ExtAuthz,
+    host: &str,
+    client: &Client,
+) -> Result<(), ProviderError> {
+    let unclear = |text: &str| ProviderError::Unclear(text.to_owned());
+    if matches!(settings.service, Service::Cluster(_)) {
+        return Err(unclear("only a request can show how its cluster decides"));
+    }
+    let request = || TestRequest {
+        host: host.to_owned(),
+        ..TestRequest::new(Method::GET, "/", &[])
+    };
+    let call = Attributes::of(&request(), settings)
+        .ok()
+        .and_then(|it| encode(it, settings).ok());
+    let call = call.ok_or_else(|| unclear("the check cannot be built"))?;
+    // Unlike most requests, this one has to connect first.
+    let limits = Limits {
+        timeout: settings.timeout + CONNECT_TIME,
+        ..limits(settings)
+    };
+    let response = client.send(call, limits).await;
+    let response = response.map_err(|error| ProviderError::Failed(error.to_string()))?;
+    match decode(response, &request(), settings).map_err(|it| unclear(&it.cause))? {
+        Outcome::Denied(it) if matches!(it.status.as_u16(), 302 | 303 | 307 | 401 | 403) => Ok(()),
+        Outcome::Denied(it) => Err(unclear(&format!("it responded with {}", it.status))),
+        Outcome::Allowed(_) => Err(unclear("it allows a request without credentials")),
     }
 }
 

@@ -101,11 +101,7 @@ impl RemoteKeys {
         let client = Client::new(options).map_err(|error| failed(&error))?;
         let runtime = Handle::try_current().map_err(|error| failed(&error))?;
         let file = cache_dir.map(|dir| KeyFile::new(dir, settings));
-        let shared = Arc::new(Shared {
-            settings: settings.clone(),
-            status: watch::Sender::new(Status::new(file.as_ref().and_then(KeyFile::load))),
-            generation: AtomicU64::new(0),
-        });
+        let shared = Arc::new(Shared::new(settings, file.as_ref()));
         let task = runtime.spawn(shared.clone().keep_fresh(client.restricted(permits), file));
         Ok(Self {
             namespace: namespace.clone(),
@@ -172,7 +168,24 @@ impl Drop for RemoteKeys {
     }
 }
 
+/// Fetches the keys once, and discards them.
+pub(crate) async fn check(settings: &Arc<RemoteJwks>, client: &Client) -> Result<(), String> {
+    let (keys, _) = Shared::new(settings, None).fetch(client).await?;
+    match keys.keys().is_empty() {
+        true => Err("the key set has no usable key".to_owned()),
+        false => Ok(()),
+    }
+}
+
 impl Shared {
+    fn new(settings: &Arc<RemoteJwks>, file: Option<&KeyFile>) -> Self {
+        Self {
+            settings: settings.clone(),
+            status: watch::Sender::new(Status::new(file.and_then(KeyFile::load))),
+            generation: AtomicU64::new(0),
+        }
+    }
+
     async fn keep_fresh(self: Arc<Self>, client: Client, file: Option<KeyFile>) {
         let mut updates = self.status.subscribe();
         // Each is logged when it changes, not for every fetch.

@@ -34,6 +34,7 @@ mod oidc;
 mod password_checks;
 mod permits;
 pub mod predict;
+mod providers;
 mod rate_limit;
 pub mod session_store;
 pub mod shares;
@@ -49,6 +50,7 @@ pub use api::factory::{ClusterClient, FilterFactory, StartError, WorkerContext};
 pub use api::filter::{ConnectionDecision, Decision, Filter, LocalFuture, Response};
 pub use api::log::{BucketKey, FilterLog, PluginProperties, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
+pub use api::provider::{Logins, ProviderError};
 pub use api::reply::{Flag, Reply};
 pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};
 pub use compress::negotiate::{choose_encoding, parse_weight};
@@ -58,6 +60,7 @@ pub use jwks::KeySets;
 pub use key_counts::{CountPermit, KeyCounts, client_network};
 pub use node::{DialPolicy, NodeContext};
 pub use password_checks::PasswordChecks;
+pub use providers::Provider;
 
 /// Creates the node-wide state of a built-in filter. Returns `None` for a plugin. It may read
 /// files, and runs outside any worker.

@@ -32,6 +32,7 @@ use tokio::runtime::Handle;
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
 use crate::api::filter::{Decision, Filter, Response};
 use crate::api::metrics::{MetricSink, Results};
+use crate::api::provider::{Logins, ProviderError};
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::{Claims, Request};
 use crate::jwt::{TokenCache, claim_header};
@@ -63,13 +64,7 @@ pub(crate) fn start(
     let client = Client::new(options).map_err(|error| StartError(error.to_string()))?;
     let client = client.restricted(node.permits_of(&id.resource.name.namespace));
     let runtime = Handle::try_current().map_err(|error| StartError(error.to_string()))?;
-    let client_secret = settings
-        .client_secret
-        .as_ref()
-        .map(|it| node.open_secret(it))
-        .transpose()?;
-    let client_secret =
-        client_secret.map(|it| String::from_utf8_lossy(trim_value(&it)).into_owned());
+    let client_secret = client_secret(settings, node)?;
     // Changing the form of these texts would end all sessions in an upgrade.
     let filter = filter_text(id);
     let scope = format!("{filter}\n{}\n{}", settings.issuer, settings.client_id);
@@ -86,6 +81,7 @@ pub(crate) fn start(
             keys,
             runtime,
             refreshes: Mutex::default(),
+            logins: Mutex::default(),
         }),
         http: Cookies::new(&filter, false),
         https: Cookies::new(&filter, true),
@@ -109,6 +105,24 @@ pub(crate) fn session_sources(id: &FilterId) -> [Source; 2] {
         .map(|is_https| Source::Cookie(Cookies::new(&filter, is_https).first_part().into()))
 }
 
+/// Tries the provider as a login at `host` would.
+pub(crate) async fn check(
+    settings: &Arc<Oidc>,
+    host: &str,
+    client: Client,
+    node: &NodeContext,
+) -> Result<(), ProviderError> {
+    let secret = client_secret(settings, node).map_err(|it| ProviderError::Failed(it.0))?;
+    let provider = Provider::new(settings.clone(), secret, client);
+    provider.check(host).await
+}
+
+fn client_secret(settings: &Oidc, node: &NodeContext) -> Result<Option<String>, StartError> {
+    let source = settings.client_secret.as_ref();
+    let secret = source.map(|it| node.open_secret(it)).transpose()?;
+    Ok(secret.map(|it| String::from_utf8_lossy(trim_value(&it)).into_owned()))
+}
+
 struct Factory {
     sessions: Arc<Sessions>,
     http: Cookies,
@@ -123,6 +137,10 @@ impl FilterFactory for Factory {
             index: worker.index,
             cache: RefCell::new(TokenCache::new(CACHE_BYTES_MAX)),
         }))
+    }
+
+    fn logins(&self) -> Logins {
+        self.sessions.logins.lock().clone()
     }
 
     fn metrics(&self, sink: &mut dyn MetricSink) {

@@ -1,4 +1,5 @@
 //! Support for the unit tests of filters: a request without a proxy, and a compiled config.
+//! A staged node also asks an authorization service about such a request.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;

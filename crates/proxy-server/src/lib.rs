@@ -59,7 +59,7 @@ pub use outbound::egress::{Egress, EgressError};
 pub use outbound::network::CallerNetwork;
 pub use outbound::options::ServiceOptions;
 pub use proxy_secrets::{PlaintextKeys, PrivateKeys};
-pub use runtime::change_checks::{ChangeChecker, NodeNetwork};
+pub use runtime::change_checks::{ChangeChecker, ChangedLogins, NodeNetwork};
 pub use runtime::listener_plan::ListenerOutcome;
 pub use runtime::liveness::{WorkerLiveness, WorkerState};
 pub use runtime::metrics::ProxyMetrics;

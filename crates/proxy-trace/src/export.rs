@@ -15,6 +15,7 @@ use proxy_config::compiled::Tracing;
 use tokio::runtime::Builder;
 use tokio::sync::{oneshot, watch};
 
+pub use self::collector::check_collector;
 use self::task::{Control, ExportTask};
 use crate::queue::{QueueReceiver, SpanQueue};
 

@@ -29,6 +29,6 @@ mod testing;
 
 pub use context::SpanContext;
 pub use conventions::{AttemptSpan, Exchange, FilterReply, RequestSpan};
-pub use export::Exporter;
+pub use export::{Exporter, check_collector};
 pub use propagation::Trace;
 pub use queue::{SpanBuffer, SpanCounts, SpanQueue};

@@ -14,6 +14,8 @@ pub struct ChangeChecks {
     pub names: u32,
     /// The endpoints, and groups of endpoints, that accept a connection.
     pub endpoints: u32,
+    /// The login providers, key servers, authorization services and collectors that work.
+    pub providers: u32,
     /// The first things that the version has broken.
     pub failed: Vec<CheckFinding>,
     /// The first things that could not be checked, or whose failure is not the version's.
@@ -45,6 +47,12 @@ impl ChangeChecks {
                 "endpoint accepts",
                 "endpoints accept",
                 "connections",
+            ),
+            (
+                self.providers,
+                "provider responds",
+                "providers respond",
+                "as expected",
             ),
         ];
         let passed = passed

@@ -5,7 +5,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use imbl::ordmap::DiffItem;
@@ -21,7 +21,7 @@ use proxy_config::compiled::CompiledConfig;
 use proxy_config::{Change, ConfigSet, DnsName, compile};
 use proxy_dns::DnsDiscovery;
 use proxy_secrets::PrivateKeys;
-use proxy_server::{ChangeChecker, NodeNetwork, ProxyServer};
+use proxy_server::{ChangeChecker, ChangedLogins, NodeNetwork, ProxyServer};
 use service_local::owner::of_listener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -49,6 +49,8 @@ struct State {
 struct Run {
     revision: ConfigRevision,
     results: watch::Receiver<ChangeChecks>,
+    /// Logins are judged for as long as the leader asks.
+    logins: Arc<OnceLock<ChangedLogins>>,
     /// Aborts the checks when it is dropped.
     _task: JoinSet<()>,
 }
@@ -74,10 +76,11 @@ impl ReportPart for ChecksPart {
             state.run = Some(self.start(checker, revision, before, active));
         }
         let run = state.run.as_ref().filter(|it| it.revision == revision);
-        report.checks = Some(
-            run.map(|it| it.results.borrow().clone())
-                .unwrap_or_default(),
-        );
+        let results = run.map(|it| it.results.borrow().clone());
+        let results = report.checks.insert(results.unwrap_or_default());
+        if let Some(logins) = run.and_then(|it| it.logins.get()) {
+            logins.report(&self.checker.proxy, results);
+        }
     }
 }
 
@@ -139,10 +142,15 @@ impl ChecksPart {
             Some(compile(&undone, &node, Some(&active.compiled), revision).config)
         };
         let (sender, results) = watch::channel(ChangeChecks::default());
+        let logins = Arc::new(OnceLock::new());
+        let found = Arc::clone(&logins);
         let mut task = JoinSet::new();
         task.spawn(async move {
             match blocking::run(move || before.or_else(load)).await {
-                Some(before) => checker.run(before, after, &sender).await,
+                Some(before) => {
+                    found.get_or_init(|| ChangedLogins::between(&before, &after));
+                    checker.run(before, after, &sender).await;
+                }
                 None => sender.send_modify(|it| {
                     let message = "the node has no earlier config to compare with".to_owned();
                     it.unverified.push(CheckFinding {
@@ -156,6 +164,7 @@ impl ChecksPart {
         Run {
             revision,
             results,
+            logins,
             _task: task,
         }
     }

@@ -10,6 +10,7 @@ use proxy_config::filter::FilterKind;
 
 use super::filter::{Filter, LocalFuture};
 use super::metrics::MetricSink;
+use super::provider::Logins;
 
 /// The state of one configured filter that all workers share. It survives config changes that leave
 /// the filter's settings and position as they are.
@@ -21,6 +22,11 @@ pub trait FilterFactory: Send + Sync {
     /// The filter with new settings, if it carries state over to them. Otherwise it is started again.
     fn reconfigure(&self, _settings: &FilterKind) -> Option<Arc<dyn FilterFactory>> {
         None
+    }
+
+    /// The results of its logins, if it has any.
+    fn logins(&self) -> Logins {
+        Logins::default()
     }
 
     /// Reports the filter's metrics, for one scrape.

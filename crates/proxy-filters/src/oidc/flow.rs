@@ -97,10 +97,12 @@ impl Flow<'_> {
             return Err(refused("missing login cookie"));
         }
         if let Some(error) = parameter("error") {
-            return Err(refused(&format!(
-                "the provider reported {}",
-                quoted(&error)
-            )));
+            let failure = refused(&format!("the provider reported {}", quoted(&error)));
+            // The other errors of RFC 6749, 4.1.2.1, are about the user or an outage.
+            if error.starts_with("invalid_") || error == "unauthorized_client" {
+                sessions.count_login(Some(&failure));
+            }
+            return Err(failure);
         }
         // RFC 9207.
         let metadata = sessions.provider.metadata().await?;
@@ -108,7 +110,9 @@ impl Flow<'_> {
             return Err(refused("issuer not allowed"));
         }
         let code = parameter("code").ok_or_else(|| refused("missing code"))?;
-        let session = Box::pin(sessions.create(&login, &code, site(request))).await?;
+        let session = Box::pin(sessions.create(&login, &code, site(request))).await;
+        sessions.count_login(session.as_ref().err());
+        let session = session?;
         request.log().user = session
             .claims
             .get("sub")

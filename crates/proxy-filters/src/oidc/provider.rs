@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::request::Builder;
 use http::{Request, header};
 use parking_lot::Mutex;
-use proxy_client::{Client, Limits};
+use proxy_client::{Client, Limits, Response};
 use proxy_config::filter::jwt::KeySet;
 use proxy_config::filter::oidc::Oidc;
 use serde::Deserialize;
@@ -17,6 +17,8 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::sealed::random_text;
+use crate::api::provider::ProviderError;
 use crate::api::request::Claims;
 use crate::discovery::{self, quoted};
 use crate::jwt::verify_once;
@@ -32,6 +34,7 @@ const DISCOVERY_RETRY_DELAY: Duration = Duration::from_secs(2);
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// Further logins get a 503. Any client can start one, so refreshes do not share this limit.
 const LOGINS_MAX: usize = 256;
+const NO_USERINFO: &str = "there is no UserInfo endpoint; remove `userinfo`";
 
 /// Why a login or a refresh failed. The text is for logs, and holds no token.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -145,13 +148,24 @@ impl Provider {
 
     /// Exchanges a code or a refresh token.
     pub(super) async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, Failure> {
-        let (metadata, id) = (self.metadata().await?, self.settings.client_id.as_str());
+        let (metadata, secret) = (self.metadata().await?, self.client_secret.as_deref());
+        let (request, body) =
+            Self::token_request(&metadata, &self.settings.client_id, secret, grant);
+        self.json("token", request, body).await
+    }
+
+    fn token_request(
+        metadata: &Metadata,
+        id: &str,
+        secret: Option<&str>,
+        grant: &[(&str, &str)],
+    ) -> (Builder, String) {
         let mut request = Request::post(&metadata.token_endpoint)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
         let has_basic = methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));
         let mut fields = grant.to_vec();
-        match self.client_secret.as_deref() {
+        match secret {
             Some(secret) if has_basic => {
                 // RFC 6749, 2.3.1: both parts are form-encoded first.
                 let pair = BASE64_STANDARD.encode(form(&[(id, secret)]).replace('=', ":"));
@@ -160,7 +174,54 @@ impl Provider {
             Some(secret) => fields.extend([("client_id", id), ("client_secret", secret)]),
             None => fields.push(("client_id", id)),
         }
-        self.json("token", request, form(&fields)).await
+        (request, form(&fields))
+    }
+
+    /// Takes the steps of a login that need no user, with a code that was never issued.
+    pub(super) async fn check(&self, host: &str) -> Result<(), ProviderError> {
+        let failed = |error: Failure| ProviderError::Failed(error.to_string());
+        let metadata = self.discover().await.map_err(failed)?;
+        self.fetch_keys(&metadata).await.map_err(failed)?;
+        if self.settings.uses_userinfo && metadata.userinfo_endpoint.is_none() {
+            return Err(ProviderError::Failed(NO_USERINFO.into()));
+        }
+        let (random, uri) = (
+            random_text(),
+            format!("https://{host}{}", self.settings.callback_path),
+        );
+        let grant = [
+            ("grant_type", "authorization_code"),
+            ("code", "skein-rollout-check"),
+            ("code_verifier", random.as_str()),
+            ("redirect_uri", uri.as_str()),
+        ];
+        let (id, secret) = (
+            self.settings.client_id.as_str(),
+            self.client_secret.as_deref(),
+        );
+        let (request, body) = Self::token_request(&metadata, id, secret, &grant);
+        let response = self.exchange("token", request, body).await;
+        refuses_only_the_code(&response.map_err(failed)?)?;
+        // Some providers look at the code first, and respond like this to any client.
+        let (request, body) = match secret {
+            Some(_) => Self::token_request(&metadata, id, Some(&random), &grant),
+            None => Self::token_request(&metadata, &random, None, &grant),
+        };
+        let control = self.exchange("token", request, body).await;
+        match control.map(|it| refuses_only_the_code(&it)) {
+            Ok(Err(ProviderError::Rejected(_) | ProviderError::Failed(_))) => Ok(()),
+            _ => Err(ProviderError::Unclear(
+                "the token endpoint does not show whether it accepts the client".into(),
+            )),
+        }
+    }
+
+    async fn fetch_keys(&self, metadata: &Metadata) -> Result<KeySet, Failure> {
+        let request = Request::get(&metadata.jwks_uri);
+        let body = self.send("key", request, String::new()).await;
+        let body = body.map_err(|error| Failure::Unavailable(error.to_string()))?;
+        let keys = KeySet::from_fetched(&body).map(|(keys, _)| keys);
+        keys.map_err(|error| Failure::Unavailable(error.to_string()))
     }
 
     /// The claims of a valid ID token (3.1.3.7). The caller checks the nonce.
@@ -172,15 +233,7 @@ impl Provider {
             Some(claims) => claims,
             // Tokens come only from the provider, so no client can force this fetch.
             None => {
-                let body = self
-                    .send("key", Request::get(&metadata.jwks_uri), String::new())
-                    .await;
-                let body = body.map_err(|error| Failure::Unavailable(error.to_string()))?;
-                let keys = KeySet::from_fetched(&body);
-                let keys = Arc::new(
-                    keys.map_err(|error| Failure::Unavailable(error.to_string()))?
-                        .0,
-                );
+                let keys = Arc::new(self.fetch_keys(&metadata).await?);
                 *lock(&metadata.keys) = Some(keys.clone());
                 verify_once(token, &keys, CLOCK_SKEW).map_err(invalid)?
             }
@@ -191,9 +244,7 @@ impl Provider {
 
     pub(super) async fn userinfo(&self, access_token: &str) -> Result<Claims, Failure> {
         let Some(url) = self.metadata().await?.userinfo_endpoint.clone() else {
-            return Err(Failure::Refused(
-                "there is no UserInfo endpoint; remove `userinfo`".into(),
-            ));
+            return Err(Failure::Refused(NO_USERINFO.into()));
         };
         let request =
             Request::get(url).header(header::AUTHORIZATION, format!("Bearer {access_token}"));
@@ -212,7 +263,12 @@ impl Provider {
         })
     }
 
-    async fn send(&self, endpoint: &str, request: Builder, body: String) -> Result<Bytes, Failure> {
+    async fn exchange(
+        &self,
+        endpoint: &str,
+        request: Builder,
+        body: String,
+    ) -> Result<Response, Failure> {
         let failed =
             |error: String| Failure::Unavailable(format!("the {endpoint} endpoint: {error}"));
         let request = request
@@ -225,7 +281,11 @@ impl Provider {
             .with_own_connections()
             .send(request, LIMITS)
             .await;
-        let response = response.map_err(|error| failed(error.to_string()))?;
+        response.map_err(|error| failed(error.to_string()))
+    }
+
+    async fn send(&self, endpoint: &str, request: Builder, body: String) -> Result<Bytes, Failure> {
+        let response = self.exchange(endpoint, request, body).await?;
         if response.status.is_success() {
             return Ok(response.body);
         }
@@ -242,6 +302,27 @@ impl Provider {
             400 | 401 | 403 => Failure::Refused(text),
             _ => Failure::Unavailable(text),
         })
+    }
+}
+
+/// Reads the token endpoint's response to an unknown code (RFC 6749, 5.2).
+fn refuses_only_the_code(response: &Response) -> Result<(), ProviderError> {
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    // Okta reports an unknown client in `errorCode`.
+    let code = body["error"]
+        .as_str()
+        .or_else(|| body["errorCode"].as_str());
+    let mut text = format!("the token endpoint responded with {}", response.status);
+    text.extend(code.map(|it| format!(": {}", quoted(it))));
+    match (response.status.as_u16(), code.unwrap_or_default()) {
+        // Auth0 sends a 403, and older versions of Dex `invalid_request`.
+        (400 | 403, "invalid_grant") | (400, "invalid_request") => Ok(()),
+        (401, "invalid_client" | "unauthorized_client" | "access_denied") => {
+            Err(ProviderError::Rejected(text))
+        }
+        // Keycloak's response to a bad client. Elsewhere it may be about the guessed redirect URI.
+        (400, "invalid_client" | "unauthorized_client") => Err(ProviderError::Failed(text)),
+        _ => Err(ProviderError::Unclear(text)),
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::cookies::SESSION_BYTES_MAX;
 use super::provider::{Failure, Provider, Tokens};
 use super::sealed::{Keys, Login, Session, Stored};
+use crate::api::provider::Logins;
 use crate::api::request::Claims;
 use crate::session_store::{Operation, Realm, SessionId, lock, now};
 
@@ -58,9 +59,23 @@ pub(super) struct Sessions {
     pub(super) realm: Arc<Realm>,
     pub(super) runtime: Handle,
     pub(super) refreshes: Mutex<HashMap<SessionId, Refresh>>,
+    pub(super) logins: Mutex<Logins>,
 }
 
 impl Sessions {
+    /// An outage of the provider is no evidence about the settings.
+    pub(super) fn count_login(&self, failure: Option<&Failure>) {
+        let mut logins = self.logins.lock();
+        match failure {
+            None => logins.succeeded += 1,
+            Some(Failure::Unavailable(_)) => {}
+            Some(Failure::Refused(cause)) => {
+                logins.failed += 1;
+                logins.last_error.clone_from(cause);
+            }
+        }
+    }
+
     pub(super) fn redirect_uri(&self, login: &Login) -> String {
         format!("{}{}", login.origin, self.settings.callback_path)
     }

@@ -46,7 +46,7 @@ pub(crate) struct FilterChanges {
 
 /// The filters of the active config.
 pub(crate) struct NodeFilters {
-    node: NodeContext,
+    pub(crate) node: NodeContext,
     plugins: proxy_wasm::Host,
     state: Mutex<State>,
 }

@@ -1,13 +1,14 @@
 //! A staged node's own checks of a config change, which need no traffic.
 //!
-//! `listeners`, `clusters` and `files` compare the two configs and list the checks, and this module
-//! runs them. No check passes through a worker, so none is counted, sampled or logged.
+//! `listeners`, `clusters`, `files` and `providers` compare the two configs and list the checks,
+//! and this module runs them. None passes through a worker, so none is counted, sampled or logged.
 
 mod check;
 mod clusters;
 mod dial;
 mod files;
 mod listeners;
+mod providers;
 mod selection;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use check::{Check, Choice, Expected, Failure, FailureKind, Test};
 use futures_util::{StreamExt, stream};
 use mesh_health::HealthView;
 use mesh_report::report::{ChangeChecks, CheckFinding};
+pub use providers::ChangedLogins;
 use proxy_config::DnsName;
 use proxy_config::compiled::{
     Cluster, CompiledConfig, DiscoveryTarget, Edition, Endpoint, TargetNode,
@@ -120,10 +122,11 @@ impl ChangeChecker {
             after,
             &self.earlier_health,
         ));
+        checks.extend(providers::checks(before, after));
         if before.edition().min(after.edition()) < Edition::V0_4 {
             // What these find may be intended, and earlier releases let it pass.
             for check in &mut checks {
-                if matches!(check.test, Test::Selects(_)) {
+                if matches!(check.test, Test::Selects(_) | Test::Calls(_)) {
                     check.expected = Expected::Nothing;
                 }
             }
@@ -144,10 +147,14 @@ impl ChangeChecker {
                 }
                 Expected::ToPass => {}
                 Expected::Nothing => return Err(Problem::Unverified(error.cause)),
+                Expected::AsBefore(_) if error.kind == FailureKind::Certain => {}
                 Expected::AsBefore(earlier) => {
+                    let fails = |result: Result<(), Failure>| {
+                        result.is_err_and(|it| it.kind != FailureKind::Unclear)
+                    };
                     // Twice, so that one lost packet does not excuse the change either.
-                    if self.attempt(earlier, attempts, connectors).await.is_err()
-                        && self.attempt(earlier, attempts, connectors).await.is_err()
+                    if fails(self.attempt(earlier, attempts, connectors).await)
+                        && fails(self.attempt(earlier, attempts, connectors).await)
                     {
                         return Err(Problem::Unverified(format!(
                             "{}, and it failed before the change too",
@@ -198,6 +205,7 @@ impl ChangeChecker {
             }
             Test::Files(files) => self.proxy.files.check(files).await.map_err(Failure::new),
             Test::Selects(it) => Box::pin(selection::compare(it, &self.proxy, connectors)).await,
+            Test::Calls(call) => providers::attempt(call, &self.proxy.filters.node).await,
             Test::Exists(cluster, choice) => self.endpoints(cluster, choice).map(drop),
             Test::Connects(dialed) => {
                 let endpoints = self.endpoints(&dialed.cluster, &dialed.choice)?;
@@ -223,6 +231,7 @@ fn record(results: &mut ChangeChecks, check: Check, result: Result<(), Problem>)
         (Ok(()), Test::Listening(_)) => return results.listeners += 1,
         (Ok(()), Test::Handshake(_)) => return results.names += 1,
         (Ok(()), Test::Connects(_)) => return results.endpoints += 1,
+        (Ok(()), Test::Calls(_)) => return results.providers += 1,
         (Ok(()), Test::Exists(..) | Test::Files(_) | Test::Selects(_) | Test::Impossible(_)) => {
             return;
         }

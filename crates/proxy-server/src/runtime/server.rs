@@ -56,7 +56,7 @@ pub struct ProxyServer {
     used_services: UsedServices,
     certificates: Arc<Certificates>,
     managed_certificates: ManagedCertificates,
-    filters: Arc<NodeFilters>,
+    pub(super) filters: Arc<NodeFilters>,
     pub(super) files: Arc<NodeFiles>,
     span_exporter: Exporter,
     filter_errors: watch::Sender<Vec<FilterError>>,

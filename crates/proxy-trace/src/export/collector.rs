@@ -145,6 +145,27 @@ impl Collector {
     }
 }
 
+/// Sends an export without spans, and returns whether the collector accepted it. One that works may
+/// still refuse an empty export.
+///
+/// # Errors
+/// The collector is unreachable, or refuses the path or the credentials.
+pub async fn check_collector(settings: SpanExport) -> Result<bool, String> {
+    let prepare = move || Collector::new(settings, "").prepare(std::iter::empty(), &Clock::now());
+    let export = tokio::task::spawn_blocking(prepare)
+        .await
+        .map_err(|it| it.to_string())?;
+    let export = export.map_err(|it| it.message().to_owned())?;
+    let response = export.client.send(export.request, LIMITS).await;
+    let response = response.map_err(|it| it.to_string())?;
+    match response::check(export.protocol, &response) {
+        Err(error) if matches!(response.status.as_u16(), 401 | 403 | 404) => {
+            Err(error.message().to_owned())
+        }
+        result => Ok(result.is_ok()),
+    }
+}
+
 /// An encoded request that has yet to be delivered.
 #[derive(Debug)]
 pub(super) struct Export {

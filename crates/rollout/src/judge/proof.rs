@@ -17,7 +17,7 @@ const DUE_MIN: f64 = 0.5;
 /// A series that lacks this many requests without any harm has handed them to another.
 const MOVED: f64 = 6.0;
 /// The results of a node's checks that are shown.
-const PHRASES_MAX: usize = 4;
+const PHRASES_MAX: usize = 5;
 
 /// What speaks for the running stage.
 pub(super) struct Proof<'a> {

@@ -4,7 +4,7 @@
 # summary: The oidc filter in Chromium with two providers, through refreshes, a killed node and a lost quorum
 # needs: root ip unshare openssl node chromium chromedriver node:oidc-provider=npm:oidc-provider@9
 # needs: oidc-provider-mock=pip:oidc-provider-mock==0.3.*,pip:Authlib==1.6.*
-# takes: 2m
+# takes: 3m
 """Follows docs/traffic/filters/oidc.md on three servers and an agent, behind a TCP load balancer."""
 
 import contextlib
@@ -191,6 +191,22 @@ def check_second_provider(site: Site) -> None:
     passed("a provider that is built on Authlib works too")
 
 
+def check_rollouts(site: Site, issuer: str, client_id: str, client_secret: str) -> None:
+    node, cookie = site.first, secrets.token_hex(32)
+
+    def secret(client: str) -> str:
+        return f"{{kind: Secret, name: login, values: {{client: '{client}', cookie: '{cookie}'}}}}"
+
+    host = virtual_host(issuer).replace("client_id: app", f"client_id: '{client_id}'")
+    node.apply("\n---\n".join(["{kind: RolloutPolicy, bake: 1s, min_requests: 0}", secret("old"), host]), "--wait")
+    node.apply(secret(client_secret), "--rollout")
+    detail = node.json("rollout", "status")["rollout"]["stages"][0]["detail"]
+    confirm("1 provider responds" in detail, f"{issuer} confirms the right client secret")
+    confirm("sessions are no evidence" in detail, "the roll-out reports that it saw no login")
+    done = node.host.attempt("skein", "apply", "-f", "-", "--rollout", *node.connection_flags(), stdin=secret("wrong"))
+    confirm(done.returncode == 1 and "invalid_client" in done.stdout + done.stderr, "a wrong one is reverted")
+
+
 def main() -> None:
     with sandbox(isolated=True) as box:
         Upstream(port=9000, handler=Application)
@@ -200,6 +216,11 @@ def main() -> None:
         check_refresh(site, check_login(site))
         check_outages(site, check_endings(site))
         check_second_provider(site)
+        check_rollouts(site, ISSUER, "app", CLIENT_SECRET)
+        # This provider accepts any secret of a client that is not registered.
+        body, headers = json.dumps({"redirect_uris": [f"{APP}/oauth2/callback"]}), {"content-type": "application/json"}
+        client = request(f"{SECOND_ISSUER}/oauth2/clients", "POST", body, headers=headers).json()
+        check_rollouts(site, SECOND_ISSUER, client["client_id"], client["client_secret"])
 
 
 if __name__ == "__main__":

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use mesh_report::report::CheckFinding;
 use proxy_config::Address;
 use proxy_config::compiled::{
-    Cluster, DiscoveryTarget, Endpoint, Files, HealthCheck, Labels, Listener,
+    Cluster, DiscoveryTarget, Endpoint, Files, HealthCheck, Labels, Listener, SpanExport,
 };
+use proxy_filters::Provider;
 use tls::ServerContext;
 
 pub(super) struct Check {
@@ -22,6 +23,7 @@ pub(super) enum Test {
     Handshake(Handshake),
     Connects(Dial),
     Selects(Selection),
+    Calls(Call),
     /// The node can serve the root and the fallback.
     Files(Arc<Files>),
     /// The cluster has such an endpoint, which cannot be dialed.
@@ -66,6 +68,17 @@ pub(super) struct Dial {
     pub(super) probe: Option<Box<HealthCheck>>,
 }
 
+/// An outside party works with these settings.
+pub(super) enum Call {
+    Filter {
+        provider: Provider,
+        namespace: Arc<str>,
+        /// One that the filter serves.
+        host: String,
+    },
+    Collector(Box<SpanExport>),
+}
+
 /// No excluded endpoint starts to take traffic, and panic mode does not start.
 pub(super) struct Selection {
     pub(super) old: Arc<Cluster>,
@@ -101,6 +114,8 @@ pub(super) enum FailureKind {
     Pending,
     /// The result speaks neither for nor against the config.
     Unclear,
+    /// The config is wrong, even if the earlier one is too.
+    Certain,
 }
 
 impl Check {

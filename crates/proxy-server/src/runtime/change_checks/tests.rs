@@ -452,3 +452,99 @@ async fn a_probe_must_keep_excluded_endpoints_out() {
     ])
     .await;
 }
+
+/// An OpenID provider whose client `app` has the secret `right`. Other clients get this refusal.
+fn provider(status: u16, field: &'static str, code: &'static str) -> SocketAddr {
+    responding(move |at, request| {
+        let url = |path: &str| format!("http://{at}{path}");
+        let key = json!({"kty": "OKP", "crv": "Ed25519", "x": "WGZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmZmY"});
+        let document = json!({
+            "issuer": url(""), "authorization_endpoint": url("/auth"),
+            "token_endpoint": url("/token"), "jwks_uri": url("/keys"),
+        });
+        let (status, body) = match request.split(' ').nth(1).unwrap_or_default() {
+            "/.well-known/openid-configuration" => (200, document),
+            "/keys" => (200, json!({"keys": [key]})),
+            "/token" if request.contains("YXBwOnJpZ2h0") => {
+                (400, json!({"error": "invalid_grant"}))
+            }
+            "/token" | "/" => (status, json!({field: code})),
+            _ => (404, json!({})),
+        };
+        format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}")
+    })
+}
+
+fn filtered(filter: &str) -> String {
+    host(
+        "shop.test",
+        &format!("filters: [{{{filter}}}], respond: {{status: 200}}"),
+    )
+}
+
+#[tokio::test]
+async fn a_changed_client_secret_is_tried() {
+    let login = |at: SocketAddr| {
+        filtered(&format!(
+            "oidc: {{issuer: 'http://{at}', client_id: app, \
+             client_secret: {{secret: s, key: a}}, cookie_secret: {{secret: s, key: b}}}}"
+        ))
+    };
+    let [right, wrong, revoked] = ["right", "wrong", "revoked"].map(|it| {
+        format!(
+            "{{kind: Secret, name: s, values: {{a: {it}, b: {}}}}}",
+            "x".repeat(32)
+        )
+    });
+    let standard = login(provider(401, "error", "invalid_client"));
+    let keycloak = login(provider(400, "error", "unauthorized_client"));
+    let okta = login(provider(400, "errorCode", "invalid_client"));
+    let code_first = login(provider(400, "error", "invalid_grant"));
+    let busy = login(provider(429, "error", "slow_down"));
+    let (_down, down) = reserved();
+    let down = login(down);
+    let [standard, keycloak, okta, code_first, busy, down] =
+        [&standard, &keycloak, &okta, &code_first, &busy, &down]
+            .map(|it| [V0_4, WEB, it.as_str(), &right]);
+    let expired = [V0_4, WEB, standard[2], &revoked];
+    assert_cases(&[
+        (&standard, &[&wrong], Err("invalid_client")),
+        (&keycloak, &[&wrong], Err("unauthorized_client")),
+        (&okta, &[&wrong], Err("invalid_client")),
+        (&expired, &[&wrong], Err("invalid_client")),
+        (&expired, &[&right], Ok("1 provider responds")),
+        (&code_first, &[&wrong], Ok("does not show whether")),
+        (&busy, &[&wrong], Ok("not verified")),
+        (&down, &[&wrong], Ok("before the change too")),
+        (&standard, &[down[2]], Err("discovery")),
+        (&standard[1..], &[&wrong], Ok("invalid_client")),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn changed_key_servers_authorization_services_and_collectors_are_tried() {
+    let (up, (_down, down)) = (provider(401, "error", "denied"), reserved());
+    let [keys, typo] = ["keys", "typo"].map(|it| {
+        filtered(&format!(
+            "jwt: {{issuer: a, jwks: {{url: 'http://{up}/{it}'}}}}"
+        ))
+    });
+    let [live, dead] = [up, down].map(|it| {
+        filtered(&format!(
+            "ext_authz: {{url: 'http://{it}', fail_open: true}}"
+        ))
+    });
+    let collector = responding(|_, _| "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".into());
+    let [traced, lost] = [collector, down]
+        .map(|it| format!("{{kind: Defaults, edition: v0.4, tracing: {{otlp: 'http://{it}'}}}}"));
+    assert_cases(&[
+        (&[V0_4, WEB, &keys], &[&typo], Err("404")),
+        (&[V0_4, WEB, &typo], &[&keys], Ok("1 provider responds")),
+        (&[V0_4, WEB, &live], &[&dead], Err("the provider of")),
+        (&[V0_4, WEB, &dead], &[&live], Ok("1 provider responds")),
+        (&[&traced], &[&lost], Err("the trace collector")),
+        (&[V0_4], &[&lost], Ok("not verified")),
+    ])
+    .await;
+}

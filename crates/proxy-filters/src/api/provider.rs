@@ -1,0 +1,23 @@
+//! What a filter finds out about the outside party that it depends on.
+
+/// Why a provider was not shown to work. No text holds a credential.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProviderError {
+    /// It cannot be used, because of the config or of an outage.
+    Failed(String),
+    /// It is up, and refuses the configured credentials.
+    Rejected(String),
+    /// Its response shows neither that the config works nor that it does not.
+    Unclear(String),
+}
+
+/// The logins that have returned from the provider since a filter got its settings.
+#[derive(Debug, Clone, Default)]
+pub struct Logins {
+    /// Those that created a session.
+    pub succeeded: u64,
+    /// Those that were refused, other than for the user's own reasons.
+    pub failed: u64,
+    /// Why the last of those was refused.
+    pub last_error: String,
+}
