@@ -88,6 +88,8 @@ pub struct ReportRequest {
     /// Selects [`Report::checks`], on these nodes, each with its first revision that has the
     /// staged change.
     pub checks: BTreeMap<NodeName, ConfigRevision>,
+    /// No node runs the change of `checks` yet.
+    pub precedes_stages: bool,
     /// Selects [`Report::xds`].
     pub xds: bool,
     /// Selects [`Report::impact`], with the change to assess.

@@ -57,12 +57,19 @@ struct Run {
 
 impl ReportPart for ChecksPart {
     fn fill(&self, request: &ReportRequest, report: &mut Report) {
-        self.prepare(request);
         let Some(&revision) = request.checks.get(&self.checker.node.node) else {
             return;
         };
         let active = self.active.borrow().clone();
         let mut state = self.state.lock();
+        // Later, a repaired probe has already made the instances of other nodes healthy.
+        if request.precedes_stages {
+            let checker = ChangeChecker {
+                earlier_health: self.checker.proxy.health(),
+                ..self.checker.clone()
+            };
+            state.prepared = Some((revision, checker));
+        }
         if active.revision() < revision {
             state.waited_with = Some(Arc::clone(&active.compiled.config));
         } else if state.run.as_ref().is_none_or(|it| it.revision < revision) {
@@ -105,23 +112,6 @@ impl ChecksPart {
             data_dir: options.data_dir.clone(),
             active,
             state: Mutex::default(),
-        }
-    }
-
-    /// Notes the health when a roll-out asks its first node for checks. In later stages, a repaired
-    /// probe has already made instances healthy.
-    fn prepare(&self, request: &ReportRequest) {
-        let mut revisions = request.checks.values();
-        let Some(&revision) = revisions.next() else {
-            return;
-        };
-        let mut state = self.state.lock();
-        if state.prepared.as_ref().is_none_or(|it| it.0 != revision) {
-            let mut checker = self.checker.clone();
-            if revisions.next().is_none() {
-                checker.earlier_health = checker.proxy.health();
-            }
-            state.prepared = Some((revision, checker));
         }
     }
 

@@ -112,6 +112,8 @@ impl Observer {
             vitals: true,
             xds: true,
             checks: requested.iter().map(staged).collect(),
+            precedes_stages: (rollout.stages.iter())
+                .all(|it| it.state == rollout::StageState::Pending),
             ..ReportRequest::default()
         };
         let first_request = ReportRequest {
