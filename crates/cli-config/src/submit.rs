@@ -255,6 +255,10 @@ pub(crate) async fn wait_and_show(
         .await?;
         report.set_applied(applied);
     }
+    if report.is_committed() && !report.staged {
+        let roots = wait::root_warnings(session, report.config_revision, &report.changes).await;
+        report.warnings.extend(roots);
+    }
     output.show(&report)
 }
 

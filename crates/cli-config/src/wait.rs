@@ -12,12 +12,15 @@ use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::Output;
 use cli_observe::status::state_label;
 use control_api::v1;
+use mesh_report::FILES_ROOT_PREFIX;
 use serde::Serialize;
 
 use crate::changes::Change;
 use crate::instances::InstanceWait;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a change to a host with `files` waits for the nodes to examine their roots.
+const ROOTS_WAIT: Duration = Duration::from_secs(1);
 
 /// What a node names as the refused resource when it is pinned or has quarantined a version.
 const WHOLE_CONFIG: &str = "config";
@@ -136,6 +139,49 @@ pub(crate) async fn wait(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The `files` roots that nodes cannot serve at `config_revision`, if `changes` has any.
+pub(crate) async fn root_warnings(
+    session: &Session,
+    config_revision: u64,
+    changes: &[Change],
+) -> Vec<DiagnosticLine> {
+    let mut lines = Vec::new();
+    if !changes.iter().any(has_files) {
+        return lines;
+    }
+    let polling = async {
+        while let Ok(status) = queue::status_for(session, config_revision).await {
+            lines = unusable_roots(&status, config_revision);
+            if !matches!(progress(&status, config_revision), Progress::Waiting { .. }) {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(ROOTS_WAIT, Box::pin(polling)).await;
+    lines
+}
+
+fn has_files(change: &Change) -> bool {
+    let routes = change.versions().filter_map(|it| it["routes"].as_array());
+    routes.flatten().any(|it| it.get("files").is_some())
+}
+
+fn unusable_roots(status: &v1::StatusResponse, config_revision: u64) -> Vec<DiagnosticLine> {
+    let mut lines = Vec::new();
+    for node in &status.nodes {
+        let refused = node.refused.iter().map(|it| (&it.resource, &it.fault));
+        let warnings = node.warnings.iter().map(|it| (&it.about, &it.fault));
+        for (resource, error) in refused.chain(warnings) {
+            if node.config_revision >= config_revision && error.starts_with(FILES_ROOT_PREFIX) {
+                let text = format!("{}: {resource}: {error}", node.name);
+                lines.push(DiagnosticLine::from_text(text));
+            }
+        }
+    }
+    lines
 }
 
 fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {

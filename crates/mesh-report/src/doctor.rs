@@ -98,6 +98,8 @@ pub struct NodeFacts {
     pub is_stale: bool,
     /// What it could not apply, with the errors.
     pub refusals: Vec<String>,
+    /// The `files` roots that it cannot serve yet, with the errors.
+    pub root_warnings: Vec<String>,
     /// What keeps services from working on it, each with its cause.
     pub service_problems: Vec<String>,
     /// The error of its control plane.
@@ -324,11 +326,13 @@ fn config(facts: &Facts) -> Vec<Finding> {
         }
         // A pin is deliberate.
         let is_pinned = node.probe.is_some_and(|it| it.vitals.pinned.is_some());
-        for refusal in &node.refusals {
+        let refusals = node.refusals.iter().map(|it| (it, failure_if(!is_pinned)));
+        let roots = node.root_warnings.iter().map(|it| (it, Outcome::Warning));
+        for (refusal, outcome) in refusals.chain(roots) {
             // Config errors have the form `problem; remedy`.
             let (problem, remedy) = (refusal.split_once("; "))
                 .unwrap_or((refusal.as_str(), "fix the resource, or roll it back"));
-            check.add(failure_if(!is_pinned), Some(node), problem.into(), remedy);
+            check.add(outcome, Some(node), problem.into(), remedy);
         }
     }
     check.finish("every live node runs the config that it should")

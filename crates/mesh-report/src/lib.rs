@@ -11,3 +11,6 @@ pub mod merge;
 pub mod report;
 mod search;
 pub mod view;
+
+/// Starts the text of a node's warning about a `files` root that it cannot serve.
+pub const FILES_ROOT_PREFIX: &str = "files.root ";

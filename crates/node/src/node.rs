@@ -239,6 +239,7 @@ impl Node {
             challenge_revision: data_plane.certificates.challenge_revision(),
             cluster_errors: data_plane.proxy.cluster_errors(),
             filter_errors: data_plane.proxy.filter_errors(),
+            file_roots: data_plane.proxy.file_roots(),
             services: data_plane.services.problems.clone(),
             membership: outputs.membership.subscribe(),
             load: outputs.load.subscribe(),

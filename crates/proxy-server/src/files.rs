@@ -9,6 +9,7 @@
 //! - [`open_file`], [`digest`]: reading one version of a file; its entity tag.
 //! - [`node`]: runs the above for a request.
 //! - [`cache`]: a worker's most recent small files.
+//! - [`status`]: the roots that the node cannot serve.
 
 pub(crate) mod cache;
 mod digest;
@@ -18,3 +19,4 @@ pub(crate) mod node;
 pub(crate) mod open_file;
 mod pool;
 pub(crate) mod roots;
+pub(crate) mod status;

@@ -51,6 +51,7 @@ pub use cluster::{
     UsedServices,
 };
 pub use downstream::tcp::forwarded::{ForwardError, ForwardedConnection};
+pub use files::status::{FileRoots, RootError};
 pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Mesh, SecureMesh, Upstream, until, until_some};
+use crate::harness::{Mesh, SecureMesh, Upstream, get, until, until_some};
 
 fn database(mesh: &Mesh, port: u16) -> String {
     let ip = mesh.subnet.ip(101);
@@ -97,4 +97,48 @@ fn a_dead_endpoint_is_found_across_a_restart_and_a_leader_change() {
     assert!(mesh.nodes[leader].stop().success());
     mesh.nodes[leader].start();
     assert_stopped_at(&mesh, &name, ":8001 of Cluster/db");
+}
+
+#[test]
+fn a_root_that_the_node_cannot_serve_is_reported() {
+    let www = tempfile::tempdir().unwrap();
+    let allowed = www.path().join("allowed");
+    let mut mesh = Mesh::prepare(1).with(&["--files-root", allowed.to_str().unwrap()]);
+    mesh.nodes[0].start();
+    mesh.wait_formed();
+    let site = |name: &str| {
+        format!(
+            "{{kind: Listener, name: web, bind: ':8080', protocol: http}}\n---\n\
+             {{kind: VirtualHost, name: site, domains: ['*'], routes: [\
+             {{match: {{path: /up}}, respond: {{status: 200}}}}, {{files: {{root: {:?}}}}}]}}",
+            www.path().join(name)
+        )
+    };
+    let reports = |text: &str| {
+        [&["status"][..], &["doctor"], &["explain", "/"]]
+            .map(|it| mesh.skein(it).stdout.contains(text))
+    };
+    let (forbidden, missing) = (
+        "root directory is not allowed",
+        "root directory does not exist",
+    );
+
+    let refused = mesh.try_apply(&site("other"), &["--wait"]);
+    assert!(refused.code != 0 && refused.stderr.contains(forbidden));
+    assert!(
+        mesh.try_apply(&site("third"), &[])
+            .ok()
+            .stdout
+            .contains(forbidden)
+    );
+    until("all report the root", || reports(forbidden) == [true; 3]);
+    assert_eq!(
+        get(mesh.nodes[0].address(8080), "a", "/up").unwrap().status,
+        200
+    );
+
+    assert!(mesh.apply(&site("allowed")).stdout.contains(missing));
+    until("all warn", || reports(missing) == [true; 3]);
+    std::fs::create_dir(allowed).unwrap();
+    until("the warning ends", || reports(missing) == [false; 3]);
 }

@@ -14,7 +14,7 @@ use node_observe::status::board::{addresses, unix_seconds};
 use node_observe::status::handle::StatusHandle;
 use node_proxy::discovery::registrations::Registrations;
 use node_proxy::discovery::{dns, health};
-use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels};
+use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels, Route};
 use proxy_config::{
     EndpointHealth, ExplainRequest, ExplainedEjection, Explanation, HashInput, HashedEndpoint,
     LiveState, Time, explain_live,
@@ -153,6 +153,10 @@ impl LiveState for NodeLiveState<'_> {
             Ok(endpoint) => HashedEndpoint::Endpoint(endpoint),
             Err(reason) => HashedEndpoint::WhyNot(reason.to_owned()),
         })
+    }
+
+    fn root_failure(&self, route: &Route) -> Option<String> {
+        self.service.proxy.file_roots().failure(route)
     }
 
     fn unused(&self, cluster: &Cluster) -> Vec<String> {

@@ -17,7 +17,7 @@ use node_proxy::discovery::registrations::Registrations;
 use node_services::problems::Problems;
 use node_trust::identity::local::LocalIdentity;
 use proxy_dns::DnsDiscovery;
-use proxy_server::{ClusterError, FilterError};
+use proxy_server::{ClusterError, FileRoots, FilterError, RootError};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role, Store};
 use tokio::sync::watch;
@@ -45,6 +45,7 @@ pub struct StatusSources {
     pub challenge_revision: watch::Receiver<i64>,
     pub cluster_errors: watch::Receiver<Vec<ClusterError>>,
     pub filter_errors: watch::Receiver<Vec<FilterError>>,
+    pub file_roots: Arc<FileRoots>,
     pub membership: watch::Receiver<MembershipStatus>,
     pub load: watch::Receiver<Load>,
     pub task_failures: watch::Receiver<Vec<TaskFailure>>,
@@ -92,7 +93,7 @@ impl StatusHandle {
             },
             refused_count: refused.len(),
             refused,
-            warnings: self.warnings(),
+            warnings: self.warnings(&active),
             listeners: active.listeners.iter().map(metadata::listener).collect(),
             listener_count: active.listeners.len(),
             store_fault: self.store_error(),
@@ -195,7 +196,7 @@ impl StatusHandle {
     }
 
     /// A pin or a quarantine, the resources that failed to compile, the clusters whose TLS files
-    /// are unusable, and the filters that failed to start.
+    /// are unusable, the filters that failed to start, and the forbidden `files` roots.
     pub(super) fn refused(&self, active: &ActiveConfig) -> Vec<RefusedResource> {
         let errors = self.sources.cluster_errors.borrow();
         let clusters = errors.iter().map(|it| RefusedResource {
@@ -210,11 +211,28 @@ impl StatusHandle {
         });
         let hold = active.hold.map(|it| it.refusal(active.revision()));
         let refused = hold.into_iter().chain(rejected);
-        refused.chain(clusters).chain(filters).collect()
+        let roots = self
+            .root_errors(active)
+            .into_iter()
+            .filter(|it| it.is_refusal);
+        let roots = roots.map(|it| RefusedResource {
+            resource: it.resource,
+            fault: it.message,
+        });
+        refused
+            .chain(clusters)
+            .chain(filters)
+            .chain(roots)
+            .collect()
     }
 
-    /// Invalid registrations and containers, and names that fail to resolve.
-    fn warnings(&self) -> Vec<Warning> {
+    fn root_errors(&self, active: &ActiveConfig) -> Vec<RootError> {
+        let edition = active.compiled.config.edition();
+        self.sources.file_roots.errors(edition)
+    }
+
+    /// Invalid registrations and containers, names that fail to resolve, and unusable roots.
+    fn warnings(&self, active: &ActiveConfig) -> Vec<Warning> {
         let invalid = self.sources.registrations.errors(REGISTRATION_WARNINGS_MAX);
         let invalid = invalid.iter().map(metadata::warning);
         let containers = self.sources.services.of_containers().into_iter();
@@ -224,9 +242,18 @@ impl StatusHandle {
                 about: "containers".to_owned(),
                 fault,
             });
+        let roots = self
+            .root_errors(active)
+            .into_iter()
+            .filter(|it| !it.is_refusal);
+        let roots = roots.map(|it| Warning {
+            about: it.resource,
+            fault: it.message,
+        });
         invalid
             .chain(containers)
             .chain(dns::warnings(&self.sources.dns))
+            .chain(roots)
             .collect()
     }
 }

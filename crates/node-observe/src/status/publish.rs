@@ -28,6 +28,17 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Gossips this node's metadata whenever it may have changed; never returns.
 pub async fn gossip_metadata(status: StatusHandle) {
+    tokio::join!(publish(&status), refresh_file_roots(&status));
+}
+
+async fn refresh_file_roots(status: &StatusHandle) {
+    loop {
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        status.sources.file_roots.refresh().await;
+    }
+}
+
+async fn publish(status: &StatusHandle) {
     let mut immediate = Immediate::new(&status.sources);
     let mut batched = Batched::new(&status.sources);
     let mut foreign_nodes = BTreeSet::new();

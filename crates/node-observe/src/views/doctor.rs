@@ -259,6 +259,10 @@ fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
                 .or(absence)
                 .map(str::to_owned),
             refusals: refused.chain(listeners).collect(),
+            root_warnings: (node.warnings.iter())
+                .filter(|it| it.fault.starts_with(mesh_report::FILES_ROOT_PREFIX))
+                .map(|it| format!("{}: {}", it.about, it.fault))
+                .collect(),
             error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
             ..NodeFacts::default()
         }

@@ -139,6 +139,11 @@ impl Explanation {
             query,
         };
         let mut text = describe_action(http, route, request, &url);
+        if matches!(request.method.as_str(), "GET" | "HEAD")
+            && let Some(failure) = live.root_failure(route)
+        {
+            text += &format!("; {failure}");
+        }
         if let Some(rejection) = upgrade_rejection(route, request) {
             text = format!("respond {rejection}");
         }

@@ -133,6 +133,10 @@ impl NodeFiles {
         self.with_root(&settings, CHECK_TIMEOUT, read).await
     }
 
+    pub(super) async fn check_root(self: &Arc<Self>, files: &Files) -> Result<(), FileError> {
+        self.with_root(files, CHECK_TIMEOUT, |_| Ok(())).await
+    }
+
     /// Checks that the root and the fallback can be served.
     pub(crate) async fn check(self: &Arc<Self>, files: &Files) -> Result<(), FileError> {
         let fallback = files.fallback.clone();

@@ -19,6 +19,7 @@ use mesh_health::HealthView;
 use proxy_config::compiled::{CompiledConfig, DiscoveryTarget, Endpoint};
 use proxy_filters::NodeContext;
 use proxy_trace::Exporter;
+use proxy_wasm::Host;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -30,6 +31,7 @@ use crate::cluster::{
 };
 use crate::context::{ActiveListener, NodeHandles, Snapshot};
 use crate::files::node::NodeFiles;
+use crate::files::status::FileRoots;
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::{BindAddress, Owner, retain_stored, wait_for_release};
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
@@ -58,6 +60,7 @@ pub struct ProxyServer {
     managed_certificates: ManagedCertificates,
     pub(super) filters: Arc<NodeFilters>,
     pub(super) files: Arc<NodeFiles>,
+    file_roots: Arc<FileRoots>,
     span_exporter: Exporter,
     filter_errors: watch::Sender<Vec<FilterError>>,
     metrics: ProxyMetrics,
@@ -125,8 +128,7 @@ impl ProxyServer {
             dial_policy: Some(Arc::new(local_dialer.clone())),
             ..options.node
         };
-        let plugins = proxy_wasm::Host::new(options.modules);
-        let filters = Arc::new(NodeFilters::new(node, plugins));
+        let filters = Arc::new(NodeFilters::new(node, Host::new(options.modules)));
         Ok(Self {
             workers,
             liveness,
@@ -144,6 +146,7 @@ impl ProxyServer {
             certificates,
             managed_certificates,
             filters,
+            file_roots: FileRoots::new(files.clone()),
             files,
             span_exporter,
             filter_errors: watch::Sender::default(),
@@ -201,6 +204,7 @@ impl ProxyServer {
                 break;
             }
         }
+        self.file_roots.apply(&config).await;
         let outcomes = plan.outcomes();
         self.outcomes.send_replace(outcomes.clone());
         outcomes

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::json_alias;
 use crate::kind::cluster::Cluster;
 use crate::kind::cluster::endpoint::Endpoint;
+use crate::kind::virtual_host::route::Route;
 use crate::policy::hash::HashPolicy;
 use crate::value::labels::Labels;
 use crate::value::units::Time;
@@ -63,6 +64,11 @@ pub trait LiveState {
         _subset: Option<&Labels>,
         _request: Option<&HashInput<'_>>,
     ) -> Option<HashedEndpoint> {
+        None
+    }
+
+    /// The status and the cause, if the node cannot serve the root of the route's `files`.
+    fn root_failure(&self, _route: &Route) -> Option<String> {
         None
     }
 

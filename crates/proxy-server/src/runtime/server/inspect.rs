@@ -13,6 +13,7 @@ use tls::Expiry;
 
 use super::ProxyServer;
 use crate::cluster::ClusterShared;
+use crate::files::status::FileRoots;
 use crate::http::explain_hash_key;
 use crate::stats::access_log::output::FailingLog;
 
@@ -123,6 +124,11 @@ impl ProxyServer {
             }
         }
         expiries
+    }
+
+    /// The state of the `files` roots, which the caller refreshes.
+    pub fn file_roots(&self) -> Arc<FileRoots> {
+        self.file_roots.clone()
     }
 
     /// The access log files whose latest open or write failed.
