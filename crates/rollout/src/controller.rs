@@ -187,7 +187,8 @@ impl Controller {
                 now_ms,
             ),
         };
-        match self.judge.insert(judge).judge(next, nodes, now_ms) {
+        let judge = self.judge.insert(judge);
+        match judge.judge(next, nodes, now_ms) {
             Verdict::Failed(reason) => {
                 next.close_stage(StageState::Failed);
                 next.enter(State::Reverted, reason);
@@ -195,6 +196,7 @@ impl Controller {
             _ if next.state == State::Paused => {}
             Verdict::Passed(evidence) => {
                 next.stages[next.stage].evidence = evidence;
+                judge.conclude(next, nodes);
                 next.advance(StageState::Passed);
             }
             Verdict::Pending(reason) => next.reason = reason,

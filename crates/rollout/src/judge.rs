@@ -184,6 +184,29 @@ impl Judge {
         }
     }
 
+    /// Records what the stage has exercised, once it has passed.
+    pub(crate) fn conclude(&self, rollout: &mut Rollout, nodes: &[Node]) {
+        let window = &self.whole.window;
+        let Some(table) = self.references(rollout).tables(window).next() else {
+            return;
+        };
+        let proof = Proof {
+            rollout,
+            table: &table,
+            nodes,
+            instances: "",
+        };
+        let exercised = proof.exercised();
+        let busier_node = proof.busier_node(window, &exercised);
+        drop(table);
+        let stage = &mut rollout.stages[self.stage];
+        if let Some(node) = &busier_node {
+            stage.evidence += &format!("; {node} has the traffic that this stage lacked");
+        }
+        stage.busier_node = busier_node;
+        rollout.progress.exercised = exercised;
+    }
+
     /// The time in which instances take their Settings does not count.
     fn is_overdue(&self, rollout: &Rollout, grace_ms: u64, now_ms: u64) -> bool {
         let quiet_ms = self.instances.quiet_ms(now_ms).unwrap_or(u64::MAX);

@@ -31,9 +31,11 @@ pub(crate) fn plan(
     let ranked = Vec::from_iter(candidates.iter().map(|it| it.node));
     let previous = rollout.stages.iter().take(rollout.stage).next_back();
     let mut next_rule = previous.map_or(0, |stage| stage.rule + 1);
+    let busier = previous.and_then(|stage| stage.busier_node.as_ref());
+    let busier = busier.filter(|name| ranked.iter().any(|it| it.name == **name));
     let mut stages = Vec::new();
     loop {
-        let untried = next_trial(&candidates, &staged);
+        let untried = next_trial(&candidates, &staged, busier);
         let is_inserted = next_rule > 0 && rollout.stage + stages.len() < TRIALS_MAX;
         let (mut name, mut added) = match (untried, policy.stages.get(next_rule)) {
             (Some(node), _) if is_inserted => ("one more node".to_owned(), BTreeSet::from([node])),
@@ -77,14 +79,15 @@ pub(crate) fn plan(
             staged.extend(added);
         }
     }
-    stages.push(last_stage(policy, &candidates, &staged));
+    stages.push(last_stage(policy, &candidates, &staged, busier));
     stages
 }
 
-fn last_stage(
+fn last_stage<'a>(
     policy: &Policy,
-    candidates: &[Candidate<'_>],
+    candidates: &[Candidate<'a>],
     staged: &BTreeSet<&NodeName>,
+    busier: Option<&'a NodeName>,
 ) -> Stage {
     let rest = candidates.iter().map(|it| &it.node.name);
     let rest: BTreeSet<_> = rest.filter(|name| !staged.contains(name)).collect();
@@ -93,7 +96,7 @@ fn last_stage(
         name: "all nodes".to_owned(),
         nodes: rest.into_iter().cloned().collect(),
         is_all: true,
-        is_trial: next_trial(candidates, staged).is_some(),
+        is_trial: next_trial(candidates, staged, busier).is_some(),
         tries: instances.into_iter().map(str::to_owned).collect(),
         bake_ms: policy.bake_ms,
         rule: policy.stages.len(),
@@ -118,13 +121,18 @@ fn untried_instances<'a>(
         .collect()
 }
 
-/// The node with the most parts of the change that no staged node has.
-fn next_trial<'a>(ranked: &[Candidate<'a>], staged: &BTreeSet<&NodeName>) -> Option<&'a NodeName> {
+/// The node with the most parts of the change that no staged node has, or else `busier`.
+fn next_trial<'a>(
+    ranked: &[Candidate<'a>],
+    staged: &BTreeSet<&NodeName>,
+    busier: Option<&'a NodeName>,
+) -> Option<&'a NodeName> {
     let done = ranked.iter().filter(|it| staged.contains(&it.node.name));
     let tried = BTreeSet::from_iter(done.flat_map(|it| it.parts.iter().copied()));
     let untried = |it: &Candidate<'a>| it.regular.difference(&tried).count();
     let best = ranked.iter().min_by_key(|it| Reverse(untried(it)))?;
-    (untried(best) > 0).then_some(&best.node.name)
+    let busier = busier.filter(|it| !staged.contains(it));
+    (untried(best) > 0).then_some(&best.node.name).or(busier)
 }
 
 /// Orders nodes by how much they would reveal: affected ones with successful traffic first. A

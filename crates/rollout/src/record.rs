@@ -73,6 +73,9 @@ pub(crate) struct Progress {
     pub(crate) is_everywhere: bool,
     /// Whether the current stage was promoted before it started.
     pub(crate) is_promoted: bool,
+    /// The positions, among the changed series, of those whose traffic a passed stage has seen.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) exercised: BTreeSet<usize>,
     pub(crate) baseline: Baseline,
 }
 

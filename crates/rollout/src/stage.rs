@@ -44,6 +44,9 @@ pub struct Stage {
     /// The services whose new Settings meet their first instance here.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) tries: BTreeSet<String>,
+    /// An unchanged node that had traffic to a part of the change that was idle here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) busier_node: Option<NodeName>,
     /// The position of its rule in the policy.
     pub(crate) rule: usize,
     /// When its nodes had applied the change, in the roll-out's own time.

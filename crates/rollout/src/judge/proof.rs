@@ -1,8 +1,13 @@
 //! Decides whether a stage has seen enough of the change at work, and records what it has seen.
 
+use std::collections::BTreeSet;
+
+use model::NodeName;
+
 use super::finding::{Finding, Severity};
 use super::outcome::subject;
 use super::table::{Row, Table};
+use crate::evidence::Window;
 use crate::observation::{Checks, Node};
 use crate::record::Rollout;
 use crate::series::Series;
@@ -65,6 +70,59 @@ impl Proof<'_> {
             };
         }
         text
+    }
+
+    /// The positions of the changed series whose traffic this or an earlier stage has served, has
+    /// handed to another series, or has stopped as intended.
+    pub(super) fn exercised(&self) -> BTreeSet<usize> {
+        let mut all = self.rollout.progress.exercised.clone();
+        let risen = self
+            .table
+            .sum(|_, row| row.is_watched && row.staged.has_gained());
+        let gained = risen.staged.now.requests as f64 - risen.staged.expected_requests();
+        for (index, changed) in self.rollout.change.scope().changed().enumerate() {
+            let mut sum = Row::default();
+            for (flow, row) in &self.table.flows {
+                if changed.series.covers(flow) {
+                    sum.add(row);
+                }
+            }
+            let expected = sum.staged.expected(Counts::served);
+            let has_moved = expected >= 1.0 && gained >= expected / 2.0;
+            if sum.staged.now.served() > 0 || has_moved || sum.is_given_up {
+                all.insert(index);
+            }
+        }
+        all
+    }
+
+    /// The unchanged node that has served most of the traffic that is not `exercised`. A baseline
+    /// only predicts where a rare request will arrive.
+    pub(super) fn busier_node(
+        &self,
+        window: &Window,
+        exercised: &BTreeSet<usize>,
+    ) -> Option<NodeName> {
+        if self.rollout.policy.min_requests == 0 {
+            return None;
+        }
+        let changed = self.rollout.change.scope().changed().enumerate();
+        let idle = Vec::from_iter(
+            changed
+                .filter(|it| !exercised.contains(&it.0))
+                .map(|it| it.1),
+        );
+        let served = |node: &Node| {
+            let flows = window.unchanged.get(&node.name)?.flows.iter();
+            let wanted = flows.filter(|(flow, _)| {
+                idle.iter()
+                    .any(|it| it.is_on(node) && it.series.covers(flow))
+            });
+            let count = Counts::sum(wanted.map(|it| it.1)).served();
+            (count > 0).then(|| (count, node.name.clone()))
+        };
+        let waiting = self.nodes.iter().filter(|it| !self.rollout.runs(&it.name));
+        waiting.filter_map(served).max().map(|it| it.1)
     }
 
     /// The checks that a staged node has passed, unless no node makes any.

@@ -127,3 +127,18 @@ fn each_affected_resource_meets_one_node_first() {
     mesh.expect(State::Reverted, "route `b`");
     assert_eq!(mesh.audience(), ["n2", "n3"]);
 }
+
+#[test]
+fn a_stage_that_stays_idle_is_followed_by_a_node_that_has_the_traffic() {
+    for seed in crate::seeds() {
+        let upload = Route::breaking("upload", 0.1, Behavior::rejecting(1.0)).every(10);
+        let mut mesh = Mesh::new("aaaa", beside_main(upload), seed)
+            .start_with(changing([cluster("upload")]), Policy::default());
+        mesh.run_to_stage(0);
+        assert_eq!(mesh.audience(), ["n2"]);
+        // The uploads that the baseline predicts for n2 go elsewhere.
+        mesh.routes[1].nodes = vec![2];
+        mesh.expect(State::Reverted, "route `upload`");
+        assert_eq!(mesh.audience(), ["n2", "n3"], "seed {seed}");
+    }
+}
