@@ -10,5 +10,6 @@ mod policy;
 pub mod record;
 mod scope;
 pub mod series;
+mod suspects;
 pub mod testing;
 pub mod waiting;

@@ -9,11 +9,11 @@ use crate::baseline::{Baseline, NodeBaseline};
 use crate::clock::{Anchor, Checkpoint, Now};
 use crate::coverage::Candidate;
 use crate::history::{History, Usual};
-use crate::judge::{Judge, Verdict};
+use crate::judge::{Judge, LateJudge, Verdict};
 use crate::observation::{Node, median_endpoints};
 use crate::plan::plan;
 use crate::policy::LowTraffic;
-use crate::record::{Rollout, State};
+use crate::record::{LateHarm, Rollout, State};
 use crate::series::Flow;
 use crate::stage::StageState;
 use crate::text::duration;
@@ -33,6 +33,7 @@ pub struct Controller {
     /// The unabridged baseline of the stage that this leader last proposed to start.
     proposed: Option<Baseline>,
     judge: Option<Judge>,
+    late_judge: Option<LateJudge>,
 }
 
 impl Controller {
@@ -64,6 +65,45 @@ impl Controller {
             unix_ms: now.unix_ms,
         };
         Some(next)
+    }
+
+    /// Like [`Self::step`], for a completed roll-out that is watched. Call this every few seconds.
+    /// `is_last` is whether no later change has been made.
+    pub fn watch(
+        &mut self,
+        stored: &Rollout,
+        nodes: &[Node],
+        now: Now,
+        is_last: bool,
+    ) -> Option<Rollout> {
+        if !stored.is_watched() {
+            return None;
+        }
+        let mut next = stored.clone();
+        if stored.watched_until_ms(now.unix_ms).is_none() {
+            next.end_watch("the watch has ended");
+            return Some(next);
+        }
+        if stored.late_revert_reason().is_none() {
+            let now_ms = self.elapsed_ms(stored, now);
+            let judge = self.late_judge.take();
+            let judge = judge.unwrap_or_else(|| LateJudge::new(self.baseline(stored).clone()));
+            let harm = self.late_judge.insert(judge).judge(stored, nodes, now_ms)?;
+            next.late_harm = Some(LateHarm {
+                at_ms: now.unix_ms,
+                reason: harm.reason,
+                kept_because: (!harm.is_blamed).then(|| "it may be unrelated or intended".into()),
+            });
+            if !harm.is_blamed {
+                return stored.late_harm.is_none().then_some(next);
+            }
+        }
+        if !is_last {
+            next.end_watch("a later change has been made");
+        } else if !stored.change.reverts_late {
+            next.end_watch("that needs edition v0.4");
+        }
+        (next != *stored).then_some(next)
     }
 
     /// The roll-out's own time.

@@ -6,6 +6,7 @@
 mod endpoints;
 mod finding;
 mod instances;
+mod late;
 mod nodes;
 mod outcome;
 mod proof;
@@ -29,8 +30,9 @@ use crate::policy::fraction;
 use crate::record::Rollout;
 use crate::series::Flow;
 use crate::stage::{Reference, Stage};
-use finding::{Finding, Severity};
+use finding::{Finding, Persistence, Severity};
 use instances::InstanceWatch;
+pub(crate) use late::LateJudge;
 use nodes::{APPLY_TIMEOUT_MS, NodeWatch};
 use proof::Proof;
 use requests::Comparison;
@@ -336,27 +338,4 @@ fn show_figures(stage: &mut Stage, total: &Row) {
     stage.figures = total.staged.now.into();
     stage.reference = reference.into();
     stage.compared_with = origin;
-}
-
-/// Holds a failure back as a doubt until it has lasted.
-#[derive(Debug, Default)]
-struct Persistence {
-    since_ms: Option<u64>,
-    doubted_since_ms: Option<u64>,
-}
-
-impl Persistence {
-    fn filter(&mut self, finding: Option<Finding>, needed_ms: u64, now_ms: u64) -> Option<Finding> {
-        let since_ms = self.since_ms.take().unwrap_or(now_ms);
-        let doubted_since_ms = self.doubted_since_ms.take().unwrap_or(now_ms);
-        let mut finding = finding?;
-        self.doubted_since_ms = (finding.severity >= Severity::Doubt).then_some(doubted_since_ms);
-        if finding.severity == Severity::Failure {
-            self.since_ms = Some(since_ms);
-            if now_ms.saturating_sub(since_ms) < needed_ms {
-                finding.severity = Severity::Doubt;
-            }
-        }
-        Some(finding)
-    }
 }

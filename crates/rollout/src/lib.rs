@@ -11,6 +11,8 @@
 //!             ▲ ▼               ▲ ▼      (with a deadline only)
 //!             └──── Paused ─────┘        any active state ─► Reverted, Aborted
 //! ```
+//!
+//! A completed roll-out is then watched with [`Controller::watch`], and may still be reverted.
 
 mod attribution;
 mod baseline;
@@ -33,6 +35,7 @@ mod series;
 mod stage;
 mod text;
 mod traffic;
+mod watch;
 
 pub use clock::Now;
 pub use command::{Command, CommandError};
@@ -40,8 +43,8 @@ pub use controller::Controller;
 pub use latency::Latency;
 pub use observation::{Checks, Ejection, Endpoints, Instance, InstanceState, Node, Report};
 pub use policy::{LowTraffic, Policy, Selector, StageRule, StageSize, Thresholds};
-pub use record::{Action, Audience, Change, Rollout, State};
-pub use scope::{Accepted, Affected, NodeSet};
+pub use record::{Action, Audience, Change, LateHarm, Rollout, State};
+pub use scope::{Accepted, Affected, NodeSet, Suspects};
 pub use series::{Flow, Series};
 pub use stage::{Figures, Reference, Stage, StageState};
 pub use traffic::{Counts, Interval};

@@ -26,6 +26,8 @@ pub struct Policy {
     pub traffic_timeout_ms: u64,
     /// What follows that timeout.
     pub on_low_traffic: LowTraffic,
+    /// How long the change is watched after it has completed.
+    pub watch_ms: u64,
     /// How much worse than its reference a stage may be.
     pub thresholds: Thresholds,
 }
@@ -44,6 +46,7 @@ impl Default for Policy {
             passes_idle: true,
             traffic_timeout_ms: 30_000,
             on_low_traffic: LowTraffic::Pause,
+            watch_ms: 600_000,
             thresholds: Thresholds::default(),
         }
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::baseline::Baseline;
 use crate::clock::Checkpoint;
 use crate::policy::{Policy, Selector};
-use crate::scope::{Accepted, Affected, NodeSet, Scope};
+use crate::scope::{Accepted, Affected, NodeSet, Scope, Suspects};
 use crate::series::Series;
 use crate::stage::{Stage, StageState};
 use crate::text::{Plain, duration, names};
@@ -57,8 +57,23 @@ pub struct Rollout {
     /// The newest version that overtook the change, by the number of stages that had started.
     #[serde(default)]
     pub overtaken_by: BTreeMap<usize, u64>,
+    /// What got worse after it had completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_harm: Option<LateHarm>,
     #[serde(default)]
     pub(crate) progress: Progress,
+}
+
+/// Harm that arrived after the last stage.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LateHarm {
+    /// When it was found, in Unix time.
+    pub at_ms: u64,
+    /// What got worse.
+    pub reason: String,
+    /// Why the change stays; `None` if it is reverted.
+    pub kept_because: Option<String>,
 }
 
 /// The part of the record that only the state machine reads.
@@ -73,6 +88,8 @@ pub(crate) struct Progress {
     pub(crate) is_everywhere: bool,
     /// Whether the current stage was promoted before it started.
     pub(crate) is_promoted: bool,
+    /// Set from when the last stage passes until the watch for late harm ends.
+    pub(crate) is_watched: bool,
     /// The positions, among the changed series, of those whose traffic a passed stage has seen.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) exercised: BTreeSet<usize>,
@@ -103,6 +120,10 @@ pub struct Change {
     pub settings: BTreeMap<String, Vec<NodeSet>>,
     /// The damage that its author intends.
     pub accepted: Vec<Accepted>,
+    /// The late harm that it can cause.
+    pub suspects: Suspects,
+    /// Whether the mesh's edition reverts it for such harm.
+    pub reverts_late: bool,
 }
 
 impl Change {
@@ -212,6 +233,7 @@ impl Rollout {
             reverted_in: None,
             revert_error: None,
             overtaken_by: BTreeMap::new(),
+            late_harm: None,
             progress: Progress {
                 checkpoint: Checkpoint {
                     elapsed_ms: 0,
@@ -368,7 +390,10 @@ impl Rollout {
         self.state = state;
         self.reason = reason;
         self.progress.state_since_ms = None;
-        if !self.needs_reports() {
+        if self.is_undone() {
+            self.progress.is_watched = false;
+        }
+        if !self.needs_reports() && !self.progress.is_watched {
             self.progress.baseline = Baseline::default();
         }
     }
@@ -378,6 +403,7 @@ impl Rollout {
         self.close_stage(result);
         self.progress.is_promoted = false;
         if self.is_everywhere() {
+            self.progress.is_watched = result == StageState::Passed && self.policy.watch_ms > 0;
             self.finish_stages();
         } else {
             self.stage += 1;

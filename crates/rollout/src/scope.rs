@@ -89,6 +89,18 @@ impl Accepted {
     }
 }
 
+/// The parts of a change that can explain a loss of traffic after its last stage.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Suspects {
+    /// Whether it edits the rate of a limit that was already enforced.
+    pub edits_limit: bool,
+    /// Whether it gives a route or listener other targets.
+    pub edits_targets: bool,
+    /// The clusters that keep none of their endpoints.
+    pub replaced: Vec<Series>,
+}
+
 /// What a stage judges.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scope<'a> {

@@ -369,3 +369,36 @@ fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
         mesh.nodes[waiting].metric("skein_rollout_waiting") == 0.0
     });
 }
+
+#[test]
+fn the_next_leader_reverts_a_move_to_an_upstream_that_fails_late() {
+    let mut mesh = Mesh::start(3);
+    let blue = Upstream::start("blue", (mesh.subnet.ip(101), 8000));
+    let green = Upstream::start("green", (mesh.subnet.ip(102), 8000));
+    let cluster = |it: &Upstream| {
+        format!(
+            "{{kind: Cluster, name: app, endpoints: ['{}']}}",
+            it.address
+        )
+    };
+    let shop = host("domains: [shop.test], routes: [{to: app}]");
+    let policy = "{kind: RolloutPolicy, bake: 1s}";
+    mesh.apply(&documents(&[policy, LISTENER, &shop, &cluster(&blue)]));
+    wait_all_serve(&mesh, "blue");
+    let requests = Requests::start(&mesh);
+    let applied = mesh.try_apply(&cluster(&green), &["--rollout"]).ok();
+    assert!(
+        applied.stderr.contains("watched for late harm"),
+        "{}",
+        applied.stderr
+    );
+
+    let leader = mesh.leader();
+    mesh.nodes[leader].kill();
+    drop(green);
+    let reverted = in_state(&mesh, "reverted");
+    let reason = reverted["reason"].as_str().unwrap();
+    assert!(reason.starts_with("after the last stage"), "{reverted}");
+    wait_all_serve(&mesh, "blue");
+    requests.stop();
+}

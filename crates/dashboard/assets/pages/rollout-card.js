@@ -41,6 +41,8 @@ export function rolloutCard(rollout, nowMs) {
       {},
       rollout.message && h("p", {}, h("q", {}, rollout.message)),
       (reason || state !== "completed") && notice(toneOf(state), outcome),
+      rollout.late_harm && notice("warn", [message(format.capitalized(rollout.late_harm))]),
+      !!rollout.watched_until_ms && detail("The watch for late harm ends ", time(rollout.watched_until_ms, nowMs), "."),
       rollout.stages.length > 0 && h("ol.stages", {}, rollout.stages.map(stage)),
       rollout.actions.map(({ time_ms, author, command }) =>
         detail(h("code", {}, command), ` by ${format.author(author)}, `, time(time_ms, nowMs)),

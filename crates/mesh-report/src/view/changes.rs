@@ -170,6 +170,10 @@ pub struct RolloutView {
     pub confirm_by_ms: Option<u64>,
     /// The version that undid it.
     pub reverted_by: Option<u64>,
+    /// When the watch for late harm ends, while it runs.
+    pub watched_until_ms: Option<u64>,
+    /// What got worse after the last stage, if the change was kept.
+    pub late_harm: Option<String>,
     /// Its stages, in order.
     pub stages: Vec<StageView>,
     /// The commands of operators, oldest first.

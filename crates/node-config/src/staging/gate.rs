@@ -7,16 +7,18 @@ pub mod hold;
 use std::time::{Duration, SystemTime};
 
 use node_base::state::records::Change;
+use proxy_config::compiled::Edition;
 use proxy_config::resource::RolloutPolicySpec;
 use proxy_config::{ConfigSet, Kind, Resource, ResourceId, parse_value};
 use rollout::{Command, Policy, Rollout, State};
 use store_mvcc::Image;
 use store_server::AdmissionError;
 
+use crate::edition;
 use crate::history::Delivery;
 use crate::staging::policy::policy_of;
 use crate::staging::record::{self, Current};
-use crate::staging::scope;
+use crate::staging::{scope, suspects};
 
 /// A config change that is about to become a version.
 pub(crate) struct Proposed<'a> {
@@ -37,8 +39,9 @@ pub(crate) struct Proposed<'a> {
 pub(crate) fn admit(image: &Image, change: &Proposed<'_>) -> Result<Change, AdmissionError> {
     let version = image.config_revision().0 + 1;
     let Some(current) = record::current(image) else {
-        return Ok(match start(version, change) {
-            Some(rollout) => record::store(Change::new(), image, &rollout),
+        return Ok(match start(image, version, change) {
+            Some(rollout) => record::store(end_watch(image), image, &rollout),
+            None if change.delivery == Delivery::Revert => revert_late(image, version, change),
             None => Change::new(),
         });
     };
@@ -77,8 +80,23 @@ pub(crate) fn check_downgrade(image: &Image) -> Result<(), AdmissionError> {
     })
 }
 
+/// Ends the watch of the last roll-out, because the next one takes over.
+fn end_watch(image: &Image) -> Change {
+    record::watched(image).map_or_else(Change::new, |mut watched| {
+        watched.rollout.end_watch("a later change has been made");
+        record::amend(Change::new(), &watched.rollout)
+    })
+}
+
+/// Records that `version` undoes the watched roll-out.
+fn revert_late(image: &Image, version: u64, change: &Proposed<'_>) -> Change {
+    let now = record::unix_ms(change.now);
+    let reverted = record::watched(image).and_then(|it| it.rollout.reverted_late(version, now));
+    reverted.map_or_else(Change::new, |it| record::amend(Change::new(), &it))
+}
+
 /// The roll-out that the change starts, if any.
-fn start(version: u64, change: &Proposed<'_>) -> Option<Rollout> {
+fn start(image: &Image, version: u64, change: &Proposed<'_>) -> Option<Rollout> {
     let Delivery::Default { confirm_within, .. } = change.delivery else {
         return None;
     };
@@ -89,6 +107,8 @@ fn start(version: u64, change: &Proposed<'_>) -> Option<Rollout> {
         message: change.message.to_owned(),
         confirm_within_ms: confirm_within.map(millis),
         accepted: change.accepted.to_vec(),
+        suspects: suspects::find(change.before, change.after),
+        reverts_late: edition::of(image, change.before) >= Edition::V0_4,
         ..scope::describe(change.before, change.after)
     };
     let now = record::unix_ms(change.now);

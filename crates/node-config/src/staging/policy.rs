@@ -29,6 +29,7 @@ pub(crate) fn policy_of(resource: Option<&Resource>) -> Policy {
             Some(LowTrafficAction::Revert) => LowTraffic::Revert,
             None => default.on_low_traffic,
         },
+        watch_ms: spec.watch.map_or(default.watch_ms, millis),
         thresholds: spec
             .thresholds
             .as_ref()
@@ -91,7 +92,7 @@ mod tests {
             "{kind: RolloutPolicy, stage_by_default: false, stages: [{count: 1}, {zones: 1}], \
              bake: 10s, min_requests: 20, traffic_timeout: 30s, on_low_traffic: pause, \
              thresholds: {errors: 2, client_errors: 10, slow_requests: 20, latency_floor: 100ms, \
-             unhealthy_endpoints: 25}}",
+             unhealthy_endpoints: 25}, watch: 10m}",
         );
         assert!(!spelled_out.passes_idle);
         let spelled_out = Policy {
@@ -119,6 +120,7 @@ mod tests {
             passes_idle: false,
             traffic_timeout_ms: 300_000,
             on_low_traffic: LowTraffic::Revert,
+            watch_ms: 1_800_000,
             thresholds: Thresholds {
                 errors: 5000,
                 client_errors: 50_000,

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use model::{ConfigRevision, INTERNAL_PREFIX, NodeName};
 use node_base::state::records::{self, Change};
 use rollout::{Rollout, State};
-use store_mvcc::Image;
+use store_mvcc::{Image, KeyRange};
 
 const CURRENT: &str = "rollout/current";
 /// Followed by the version, padded so that keys sort by it.
@@ -21,6 +21,21 @@ pub struct Current {
     /// The store revision of the record's last change.
     revision: i64,
     pub rollout: Arc<Rollout>,
+}
+
+/// A completed roll-out that is watched for late harm.
+#[derive(Debug)]
+pub struct Watched {
+    /// The store revision of the record's last change.
+    revision: i64,
+    pub rollout: Rollout,
+}
+
+impl Watched {
+    /// A change that applies only while the record is still this one.
+    pub fn unchanged(&self) -> Change {
+        Change::new().expect(&finished_key(self.rollout.change.version), self.revision)
+    }
 }
 
 /// The active roll-out, if there is one.
@@ -54,6 +69,22 @@ pub fn find(image: &Image, version: u64) -> Option<Rollout> {
         None => (records::get(image, CURRENT)?.decode::<Rollout>())
             .filter(|rollout| rollout.change.version == version),
     }
+}
+
+/// The completed roll-out that is watched for late harm. Only the last one can be.
+pub fn watched(image: &Image) -> Option<Watched> {
+    let range = KeyRange::prefix(format!("{INTERNAL_PREFIX}{FINISHED}"));
+    let key = image.live(&range).map(|kv| &kv.key).max()?;
+    let record = records::get(image, str::from_utf8(&key[INTERNAL_PREFIX.len()..]).ok()?)?;
+    Some(Watched {
+        revision: record.revision,
+        rollout: record.decode::<Rollout>().filter(Rollout::is_watched)?,
+    })
+}
+
+/// Adds the write that replaces the record of a finished roll-out.
+pub fn amend(change: Change, rollout: &Rollout) -> Change {
+    change.put(&finished_key(rollout.change.version), rollout, None)
 }
 
 /// The newest config revision that every node should run.

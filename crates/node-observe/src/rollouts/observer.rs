@@ -104,21 +104,27 @@ impl Observer {
             .filter(|it| settings && it.is_live())
             .map(|it| &it.node.name);
         let others = Vec::from_iter(live.filter(|it| !requested.contains(*it)).cloned());
+        // The watch after the last stage needs only counters and instances.
+        let is_staging = rollout.is_active();
         let request = ReportRequest {
             settings,
             instances: settings,
             counters: true,
-            availability: true,
-            vitals: true,
-            xds: true,
-            checks: requested.iter().map(staged).collect(),
             precedes_stages: (rollout.stages.iter())
                 .all(|it| it.state == rollout::StageState::Pending),
+            availability: is_staging,
+            vitals: is_staging,
+            xds: is_staging,
+            checks: requested
+                .iter()
+                .filter(|_| is_staging)
+                .map(staged)
+                .collect(),
             ..ReportRequest::default()
         };
         let first_request = ReportRequest {
-            history: true,
-            recent_secs: Some(WINDOW_MAX.as_secs()),
+            history: is_staging,
+            recent_secs: is_staging.then_some(WINDOW_MAX.as_secs()),
             ..request.clone()
         };
         let has_reported = |name: &NodeName| self.nodes.get(name).is_some_and(|it| it.has_reported);

@@ -126,12 +126,23 @@ impl RolloutService {
                 0
             },
             stages: rollout.stages.iter().map(stage).collect(),
-            reason: (rollout.revert_problem()).unwrap_or_else(|| rollout.reason.clone()),
+            reason: reason(rollout, now),
             waiting_nodes,
             confirm_remaining_ms: u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX),
             undone_by: rollout.reverted_in.unwrap_or(0),
         }
     }
+}
+
+/// The released message takes no new field, so the reason carries all remarks.
+fn reason(rollout: &Rollout, now_ms: u64) -> String {
+    let own = (rollout.revert_problem()).unwrap_or_else(|| rollout.reason.clone());
+    let watch = rollout.watched_until_ms(now_ms).map(|until_ms| {
+        let minutes = until_ms.saturating_sub(now_ms).div_ceil(60_000);
+        format!("it is watched for late harm for up to {minutes}m")
+    });
+    let parts = [Some(own), rollout.late_warning(), watch];
+    Vec::from_iter(parts.into_iter().flatten().filter(|it| !it.is_empty())).join("; ")
 }
 
 fn command(action: SteerAction) -> Result<Command, Status> {
@@ -167,7 +178,10 @@ fn view(access: &Access<'_>, mut rollout: Rollout) -> Option<Rollout> {
     }
     let stages = rollout.stages.iter_mut();
     let texts = stages.flat_map(|stage| [&mut stage.note, &mut stage.evidence]);
+    let harm = rollout.late_harm.iter_mut();
+    let harm = harm.flat_map(|it| it.kept_because.iter_mut().chain([&mut it.reason]));
     for text in texts
+        .chain(harm)
         .chain([&mut rollout.reason])
         .chain(&mut rollout.revert_error)
     {

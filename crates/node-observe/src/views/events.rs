@@ -65,6 +65,10 @@ fn stored_events(context: &Context) -> Vec<Event> {
     let all = rollouts::build(context);
     events.extend(all.current.iter().chain(&all.finished).flat_map(decisions));
     for rollout in context.image.iter().flat_map(record::all) {
+        if let (Some(harm), Some(message)) = (&rollout.late_harm, rollout.late_warning()) {
+            let event = rollout_event(rollout.change.version, message);
+            events.push(event.with_severity(Severity::Warning).at(harm.at_ms));
+        }
         let stages = rollout.stages.iter();
         for stage in stages.filter(|it| it.state != StageState::Pending) {
             let message = format!("entered the stage `{}`", stage.name);

@@ -34,6 +34,7 @@ fn all(context: &Context) -> impl Iterator<Item = RolloutView> {
 fn describe(rollout: Rollout, now_ms: u64) -> RolloutView {
     let is_active = rollout.is_active();
     let remaining = rollout.confirm_remaining(now_ms);
+    let (watched_until_ms, late_harm) = (rollout.watched_until_ms(now_ms), rollout.late_warning());
     let stages = rollout.stages.into_iter();
     let actions = rollout.actions.into_iter().map(|action| RolloutAction {
         time_ms: action.at_ms,
@@ -56,6 +57,8 @@ fn describe(rollout: Rollout, now_ms: u64) -> RolloutView {
         ended_ms: (!is_active).then_some(rollout.updated_at_ms),
         confirm_by_ms: remaining.map(|it| now_ms.saturating_add(it.as_millis() as u64)),
         reverted_by: rollout.reverted_in,
+        watched_until_ms,
+        late_harm,
         stages: stages.map(|it| stage(it, is_active)).collect(),
         actions: actions.collect(),
     }

@@ -71,6 +71,14 @@ pub struct RolloutPolicySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub hold_timeout: Option<Time>,
+    /// How long a completed roll-out is watched for harm that arrives late. That is reported, and
+    /// with edition v0.4 reverted if the change is its likely cause and is still the last one.
+    /// `0s` disables the watch.
+    ///
+    /// Default: `10m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub watch: Option<Time>,
     /// How much worse than its baseline an affected resource may be.
     ///
     /// Default: the default of each threshold.
@@ -178,6 +186,7 @@ impl ResourceKind for RolloutPolicySpec {
             traffic_timeout,
             on_low_traffic: _,
             hold_timeout,
+            watch,
             thresholds,
         } = self;
         at.field("name").reject_if(
@@ -194,6 +203,8 @@ impl ResourceKind for RolloutPolicySpec {
         validate_wait(*bake, at.field("bake"));
         validate_wait(*traffic_timeout, at.field("traffic_timeout"));
         validate_wait(*hold_timeout, at.field("hold_timeout"));
+        at.field("watch")
+            .in_range(*watch, Time::default()..=WAIT_MAX);
         let floor = thresholds.as_ref().and_then(|it| it.latency_floor);
         at.field("thresholds")
             .field("latency_floor")

@@ -29,3 +29,31 @@ impl Finding {
         findings.min_by_key(|finding| std::cmp::Reverse(finding.severity))
     }
 }
+
+/// Holds a failure back as a doubt until it has lasted.
+#[derive(Debug, Default)]
+pub(super) struct Persistence {
+    since_ms: Option<u64>,
+    pub(super) doubted_since_ms: Option<u64>,
+}
+
+impl Persistence {
+    pub(super) fn filter(
+        &mut self,
+        finding: Option<Finding>,
+        needed_ms: u64,
+        now_ms: u64,
+    ) -> Option<Finding> {
+        let since_ms = self.since_ms.take().unwrap_or(now_ms);
+        let doubted_since_ms = self.doubted_since_ms.take().unwrap_or(now_ms);
+        let mut finding = finding?;
+        self.doubted_since_ms = (finding.severity >= Severity::Doubt).then_some(doubted_since_ms);
+        if finding.severity == Severity::Failure {
+            self.since_ms = Some(since_ms);
+            if now_ms.saturating_sub(since_ms) < needed_ms {
+                finding.severity = Severity::Doubt;
+            }
+        }
+        Some(finding)
+    }
+}

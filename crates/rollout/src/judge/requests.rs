@@ -61,6 +61,17 @@ impl Comparison<'_> {
         findings
     }
 
+    /// The series in which `outcome` has clearly risen.
+    pub(super) fn failures(&self, outcome: Outcome) -> Vec<(&Series, Finding)> {
+        let pool = self.pool(outcome);
+        let series = self.table.series.iter();
+        let found =
+            series.filter_map(|(series, row)| Some((*series, self.judge(series, row, &pool)?)));
+        found
+            .filter(|it| it.1.severity == Severity::Failure)
+            .collect()
+    }
+
     fn pool(&self, outcome: Outcome) -> Pool {
         let Row {
             staged, intended, ..

@@ -7,6 +7,7 @@ mod attribution;
 mod commands;
 mod detection;
 mod false_reverts;
+mod late;
 mod mesh;
 mod planning;
 mod properties;

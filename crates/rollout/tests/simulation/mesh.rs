@@ -60,6 +60,8 @@ pub(crate) struct Mesh {
     pub(crate) writes: u64,
     /// Whether the store refuses the leader's writes.
     pub(crate) is_read_only: bool,
+    /// If set, the leader watches a completed change, and this is whether that is the last one.
+    pub(crate) is_last: Option<bool>,
     controller: Controller,
     skew_ms: i64,
     boot_s: u64,
@@ -107,6 +109,7 @@ impl Mesh {
             seconds: 0,
             writes: 0,
             is_read_only: false,
+            is_last: None,
             controller: Controller::default(),
             skew_ms: 0,
             boot_s: 0,
@@ -210,9 +213,22 @@ impl Mesh {
             unix_ms: self.unix_ms(),
             monotonic: Duration::from_secs(self.boot_s + self.seconds),
         };
-        let next = self.controller.step(rollout, &nodes, now);
+        let next = match self.is_last {
+            Some(is_last) => self.controller.watch(rollout, &nodes, now, is_last),
+            None => self.controller.step(rollout, &nodes, now),
+        };
         if let Some(next) = next.filter(|_| !self.is_read_only) {
             self.store(&next);
+        }
+    }
+
+    /// Watches the completed change, with a step every five seconds.
+    pub(crate) fn watch_for(&mut self, seconds: u64) {
+        self.is_last.get_or_insert(true);
+        for _ in 0..seconds / 5 {
+            self.seconds += 5;
+            self.serve(5);
+            self.step();
         }
     }
 

@@ -183,3 +183,26 @@ fn a_forced_kill_and_the_reason_for_a_hold_are_reported() {
     let note = &mesh.rollout().stages[0].note;
     assert!(note.contains("instance 0 of service `api` on n1 was killed"));
 }
+
+#[test]
+fn a_late_crash_is_reverted_but_a_stopped_or_unhealthy_instance_is_not() {
+    let mut mesh = staged(&[3], vec![]);
+    mesh.record.as_mut().unwrap().change.reverts_late = true;
+    for index in 0..3 {
+        instance(&mut mesh, index).state = InstanceState::Current;
+    }
+    mesh.expect(State::Completed, "");
+    mesh.watch_for(10);
+    mesh.machines[0].report.instances.pop();
+    instance(&mut mesh, 1).is_healthy = false;
+    mesh.watch_for(60);
+    assert!(mesh.rollout().late_warning().unwrap().contains("unhealthy"));
+    instance(&mut mesh, 0).state = InstanceState::Failed("it exited with 3".into());
+    mesh.watch_for(5);
+    assert!(
+        mesh.rollout()
+            .late_revert_reason()
+            .unwrap()
+            .contains("exited with 3")
+    );
+}

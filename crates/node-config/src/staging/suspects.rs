@@ -1,0 +1,148 @@
+//! Finds the parts of a change that late failures of requests may be blamed on.
+//!
+//! A revert undoes the whole version, and clients can make requests fail. So a version has suspects
+//! only if it edits nothing but rates and upstreams: any other edit may be a new protection.
+
+use std::collections::BTreeSet;
+
+use proxy_config::ConfigSet;
+use proxy_config::filter::FilterSpec;
+use proxy_config::resource::{EndpointSpec, Spec};
+use rollout::{Series, Suspects};
+
+/// The record is written every second. Further clusters are not suspected.
+const REPLACED_MAX: usize = 64;
+
+pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
+    let mut found = Suspects::default();
+    let (mut removed, mut added) = (Vec::new(), Vec::new());
+    for id in after.changed_since(before) {
+        let (old, new) = (before.resource(&id), after.resource(&id));
+        if old
+            .zip(new)
+            .is_some_and(|(old, new)| old.metadata.nodes != new.metadata.nodes)
+        {
+            return Suspects::default();
+        }
+        match (old.map(|it| &it.spec), new.map(|it| &it.spec)) {
+            (Some(Spec::Cluster(old)), Some(Spec::Cluster(new))) => {
+                if old.endpoints != new.endpoints && !overlap(&old.endpoints, &new.endpoints) {
+                    let key = format!("{}/{}", id.name.namespace, id.name.name);
+                    found.replaced.push(Series::Cluster(key));
+                }
+            }
+            (Some(Spec::Cluster(old)), None) => removed.extend_from_slice(&old.endpoints),
+            (None, Some(Spec::Cluster(new))) => added.extend_from_slice(&new.endpoints),
+            (None, Some(Spec::Service(_))) | (_, Some(Spec::RolloutPolicy(_))) => {}
+            (Some(old), Some(new)) if without_suspects(old, new, &mut found) == *old => {}
+            _ => return Suspects::default(),
+        }
+    }
+    // A renamed cluster is the same upstream.
+    found.edits_targets &= !overlap(&removed, &added);
+    found.replaced.truncate(REPLACED_MAX);
+    found
+}
+
+fn overlap(old: &[EndpointSpec], new: &[EndpointSpec]) -> bool {
+    let addresses = BTreeSet::from_iter(old.iter().map(|it| it.address().to_string()));
+    new.iter()
+        .any(|it| addresses.contains(&it.address().to_string()))
+}
+
+/// `new` with the targets and rates of `old`. Their differences are added to `found`.
+fn without_suspects(old: &Spec, new: &Spec, found: &mut Suspects) -> Spec {
+    let mut rest = new.clone();
+    match (old, &mut rest) {
+        (Spec::Listener(old), Spec::Listener(new)) => {
+            found.edits_limit |= restore_rates(&old.filters, &mut new.filters);
+            found.edits_targets |= restore(&old.to, &mut new.to);
+        }
+        (Spec::VirtualHost(old), Spec::VirtualHost(new)) => {
+            found.edits_limit |= restore_rates(&old.filters, &mut new.filters);
+            for (old, new) in old.routes.iter().zip(new.routes.iter_mut()) {
+                found.edits_limit |= restore_rates(&old.filters, &mut new.filters);
+                found.edits_targets |= restore(&old.to, &mut new.to);
+            }
+        }
+        _ => {}
+    }
+    rest
+}
+
+/// Returns whether any differed. A first rate and a further plan are new protections, and stay.
+fn restore_rates(old: &[FilterSpec], new: &mut [FilterSpec]) -> bool {
+    let mut has_differed = false;
+    for (old, new) in old.iter().zip(new) {
+        if let (Some(old), Some(new)) = (&old.rate_limit, &mut new.rate_limit)
+            && !old.dry_run
+            && old.requests.is_some() == new.requests.is_some()
+            && new.plans.len() <= old.plans.len()
+        {
+            has_differed |= restore(&old.requests, &mut new.requests);
+            has_differed |= restore(&old.per, &mut new.per);
+            has_differed |= restore(&old.burst, &mut new.burst);
+            has_differed |= restore(&old.by, &mut new.by);
+            has_differed |= restore(&old.scope, &mut new.scope);
+            has_differed |= restore(&old.plans, &mut new.plans);
+        }
+    }
+    has_differed
+}
+
+/// Returns whether the values differed.
+fn restore<T: Clone + PartialEq>(old: &T, new: &mut T) -> bool {
+    std::mem::replace(new, old.clone()) != *old
+}
+
+#[cfg(test)]
+mod tests {
+    use proxy_config::parse_documents;
+
+    use super::*;
+
+    const CONFIG: &str = "{kind: Cluster, name: app, endpoints: ['10.0.0.1:80']}
+---
+{kind: VirtualHost, name: api, domains: [api.test], routes: [{to: app}], filters: [{rate_limit:
+  {requests: 120, per: 1m, by: user, plans: [{name: partner, users: [acme], requests: 600}]}}]}";
+
+    fn after(edits: &[(&str, &str)]) -> Suspects {
+        let parse = |text: &str| ConfigSet::from_iter(parse_documents("test", text).unwrap());
+        let edited = edits
+            .iter()
+            .fold(CONFIG.to_owned(), |text, it| text.replace(it.0, it.1));
+        find(&parse(CONFIG), &parse(&edited))
+    }
+
+    #[test]
+    fn only_edited_rates_and_other_upstreams_are_suspects() {
+        assert!(after(&[("1m", "1h")]).edits_limit && after(&[("acme", "acne")]).edits_limit);
+        assert!(after(&[("to: app", "to: other")]).edits_targets);
+        assert_eq!(after(&[(":80", ":81")]).replaced.len(), 1);
+        assert_eq!(after(&[("app", "renamed")]), Suspects::default());
+        assert_eq!(
+            after(&[(":80'", ":80', '10.0.0.2:80'")]),
+            Suspects::default()
+        );
+    }
+
+    #[test]
+    fn a_version_with_a_new_protection_has_no_suspects() {
+        for protection in [
+            (
+                "to: app",
+                "to: app, filters: [{rate_limit: {requests: 1, per: 1s}}]",
+            ),
+            (
+                "plans: [",
+                "plans: [{name: slow, users: [bot], requests: 1}, ",
+            ),
+            (
+                "routes: [",
+                "routes: [{match: {path: /a}, respond: {status: 403}}, ",
+            ),
+        ] {
+            assert_eq!(after(&[("1m", "1h"), protection]), Suspects::default());
+        }
+    }
+}
