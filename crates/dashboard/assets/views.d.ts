@@ -127,7 +127,7 @@ export interface Rollouts extends View { current: Rollout | null; finished: Roll
 export interface Rollout {
   version: number; previous_version: number; author: string; message: string; state: string; reason: string;
   started_ms: number; ended_ms: number | null; confirm_by_ms: number | null; reverted_by: number | null;
-  watched_until_ms: number | null; late_harm: string | null;
+  watched_until_ms: number | null; late_harm: string | null; not_judged: string[];
   stages: Stage[]; actions: { time_ms: number; author: string; command: string }[];
 }
 export interface Stage {

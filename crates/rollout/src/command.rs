@@ -93,6 +93,9 @@ impl Rollout {
             Command::Resume if !is_paused => return Ok(next),
             Command::Pause => next.enter(State::Paused, by("paused")),
             Command::Resume => next.resume(),
+            Command::Promote | Command::Confirm if self.is_held() => {
+                next.advance(StageState::Passed)
+            }
             Command::Promote => next.promote(),
             Command::PromoteAll => next.promote_all(by("promoted with --all-now")),
             Command::Confirm => next.enter(State::Completed, by("confirmed")),
@@ -119,7 +122,7 @@ impl Rollout {
             _ if self.revert_error.is_some() => Err(CommandError::RevertFails(self.summary())),
             _ if !self.is_active() => Err(CommandError::Ended(self.summary())),
             Command::Abort | Command::Rollback | Command::Supersede => Ok(()),
-            Command::Confirm if is_awaiting => Ok(()),
+            Command::Confirm if is_awaiting || self.is_held() => Ok(()),
             Command::Confirm => Err(CommandError::StillStaging(version)),
             _ if is_awaiting => Err(CommandError::AwaitsConfirmation(version)),
             Command::Promote if self.progress.is_promoted && self.state != State::Paused => {
@@ -137,6 +140,9 @@ impl Rollout {
     }
 
     fn resume(&mut self) {
+        if self.is_held() {
+            self.stages[self.stage].evidence.clear();
+        }
         let state = match self.stage_state() {
             StageState::Running => State::Baking,
             _ => State::Preparing,

@@ -237,7 +237,14 @@ impl Controller {
             Verdict::Passed(evidence) => {
                 next.stages[next.stage].evidence = evidence;
                 judge.conclude(next, nodes);
-                next.advance(StageState::Passed);
+                if next.stage == 0 && next.policy.confirm_not_judged && !next.unexercised.is_empty()
+                {
+                    let reason = "the policy requires `skein config confirm` for fields that \
+                                  nothing has exercised";
+                    next.enter(State::Paused, reason.to_owned());
+                } else {
+                    next.advance(StageState::Passed);
+                }
             }
             Verdict::Pending(reason) => next.reason = reason,
             Verdict::TimedOut(reason) => {

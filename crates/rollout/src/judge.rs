@@ -200,7 +200,9 @@ impl Judge {
         };
         let exercised = proof.exercised();
         let busier_node = proof.busier_node(window, &exercised);
+        let unexercised = proof.unexercised();
         drop(table);
+        rollout.unexercised = unexercised;
         let stage = &mut rollout.stages[self.stage];
         if let Some(node) = &busier_node {
             stage.evidence += &format!("; {node} has the traffic that this stage lacked");

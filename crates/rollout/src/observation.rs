@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use model::NodeName;
 use serde::{Deserialize, Serialize};
 
+use crate::field::Exercise;
 use crate::traffic::Interval;
 
 /// A node of the mesh, whether or not it responds.
@@ -57,6 +58,8 @@ pub struct Report {
     pub listeners: Option<BTreeMap<String, SocketAddr>>,
     /// Its own checks of the staged version.
     pub checks: Checks,
+    /// The kinds of those that have passed, unless anything remains unverified.
+    pub verified: Vec<Exercise>,
     /// The endpoints of each cluster.
     pub clusters: BTreeMap<String, Endpoints>,
     /// The instances, on any node, that its outlier detection has ejected.

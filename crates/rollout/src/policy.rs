@@ -26,6 +26,8 @@ pub struct Policy {
     pub traffic_timeout_ms: u64,
     /// What follows that timeout.
     pub on_low_traffic: LowTraffic,
+    /// Whether the first stage waits for an operator if a changed field is not judged.
+    pub confirm_not_judged: bool,
     /// How long the change is watched after it has completed.
     pub watch_ms: u64,
     /// How much worse than its reference a stage may be.
@@ -46,6 +48,7 @@ impl Default for Policy {
             passes_idle: true,
             traffic_timeout_ms: 30_000,
             on_low_traffic: LowTraffic::Pause,
+            confirm_not_judged: false,
             watch_ms: 600_000,
             thresholds: Thresholds::default(),
         }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::baseline::Baseline;
 use crate::clock::Checkpoint;
+use crate::field::Field;
 use crate::policy::{Policy, Selector};
 use crate::scope::{Accepted, Affected, NodeSet, Scope, Suspects};
 use crate::series::Series;
@@ -57,6 +58,9 @@ pub struct Rollout {
     /// The newest version that overtook the change, by the number of stages that had started.
     #[serde(default)]
     pub overtaken_by: BTreeMap<usize, u64>,
+    /// The changed fields that no stage has exercised yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unexercised: Vec<Field>,
     /// What got worse after it had completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub late_harm: Option<LateHarm>,
@@ -233,6 +237,7 @@ impl Rollout {
             reverted_in: None,
             revert_error: None,
             overtaken_by: BTreeMap::new(),
+            unexercised: Vec::new(),
             late_harm: None,
             progress: Progress {
                 checkpoint: Checkpoint {
@@ -348,6 +353,19 @@ impl Rollout {
              nodes with `skein rollout promote --all-now`",
             self.reason
         ))
+    }
+
+    /// The names of the unexercised fields, once the stages are over or wait for an operator.
+    pub fn not_judged(&self) -> Vec<String> {
+        let is_result = self.is_held() || !(self.needs_reports() || self.is_undone());
+        let fields = self.unexercised.iter().filter(|_| is_result);
+        fields.map(|it| Plain(&it.name).to_string()).collect()
+    }
+
+    /// Whether the running stage would have passed, but waits for confirmation.
+    pub(crate) fn is_held(&self) -> bool {
+        let stage = self.stages.get(self.stage);
+        self.state == State::Paused && stage.is_some_and(|it| !it.evidence.is_empty())
     }
 
     fn is_judged_bad(&self) -> bool {

@@ -402,3 +402,28 @@ fn the_next_leader_reverts_a_move_to_an_upstream_that_fails_late() {
     wait_all_serve(&mesh, "blue");
     requests.stop();
 }
+
+#[test]
+fn a_policy_holds_a_field_that_is_not_judged_until_it_is_confirmed() {
+    let mesh = Mesh::start(1);
+    let policy = "{kind: RolloutPolicy, bake: 1s, confirm_not_judged: true}";
+    mesh.apply(&documents(&[policy, LISTENER, &responding("blue")]));
+    let held = mesh
+        .try_apply(&responding("green"), &["--rollout"])
+        .exits(1);
+    let field = "VirtualHost/shop routes[0].respond";
+    assert!(
+        held.stderr.contains(&format!("not judged: {field}")),
+        "{}",
+        held.stderr
+    );
+    mesh.skein(&["config", "confirm"]).ok();
+    let completed = in_state(&mesh, "completed");
+    assert_eq!(completed["stages"][0]["state"], "passed");
+    assert!(
+        completed["not_judged"][0]
+            .as_str()
+            .unwrap()
+            .starts_with(field)
+    );
+}

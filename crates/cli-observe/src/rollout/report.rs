@@ -23,6 +23,7 @@ pub struct Rollout {
     finished_unix_seconds: Option<u64>,
     pub(super) stages: Vec<Stage>,
     pub(super) reason: String,
+    not_judged: Vec<String>,
     pub(crate) waiting_nodes: Vec<String>,
     confirm_remaining_seconds: Option<u64>,
     pub(crate) undone_by: Option<u64>,
@@ -46,6 +47,11 @@ impl From<change::Rollout> for Rollout {
             nodes: stage.nodes,
             detail: stage.detail,
         };
+        // The released message has no field for this list, so servers append it to the reason.
+        let (reason, fields) = rollout
+            .reason
+            .rsplit_once("not judged: ")
+            .unwrap_or((rollout.reason.as_str(), ""));
         Self {
             version: rollout.version,
             state,
@@ -54,7 +60,8 @@ impl From<change::Rollout> for Rollout {
             started_unix_seconds: rollout.started_ms / 1000,
             finished_unix_seconds: (rollout.finished_ms != 0).then_some(rollout.finished_ms / 1000),
             stages: rollout.stages.into_iter().map(stage).collect(),
-            reason: rollout.reason,
+            reason: reason.trim_end_matches("; ").to_owned(),
+            not_judged: fields.split_terminator(", ").map(str::to_owned).collect(),
             waiting_nodes: rollout.waiting_nodes,
             confirm_remaining_seconds: (state == RolloutState::AwaitingConfirmation)
                 .then_some(rollout.confirm_remaining_ms / 1000),
@@ -105,7 +112,7 @@ impl Rollout {
             "" => String::new(),
             reason => format!(": {reason}"),
         };
-        match self.state {
+        let state = match self.state {
             RolloutState::Running | RolloutState::Unspecified => {
                 format!("version {version} is rolling out{stage}{reason}")
             }
@@ -121,6 +128,10 @@ impl Rollout {
             RolloutState::Aborted => {
                 format!("the roll-out of version {version} was aborted{undone}{reason}")
             }
+        };
+        match self.not_judged.is_empty() {
+            true => state,
+            false => format!("{state}; not judged: {}", names(&self.not_judged)),
         }
     }
 
@@ -157,6 +168,12 @@ impl Report for Rollout {
                 ]);
             }
             table.write(out)?;
+        }
+        if self.not_judged.len() > NAMES_SHOWN_MAX {
+            writeln!(out, "not judged:")?;
+            for field in &self.not_judged {
+                writeln!(out, "  {field}")?;
+            }
         }
         if !self.waiting_nodes.is_empty() {
             let waiting = names(&self.waiting_nodes);

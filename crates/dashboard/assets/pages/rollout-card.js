@@ -42,6 +42,7 @@ export function rolloutCard(rollout, nowMs) {
       rollout.message && h("p", {}, h("q", {}, rollout.message)),
       (reason || state !== "completed") && notice(toneOf(state), outcome),
       rollout.late_harm && notice("warn", [message(format.capitalized(rollout.late_harm))]),
+      rollout.not_judged?.length > 0 && notice("warn", h("strong", {}, "Not judged"), detail(rollout.not_judged.join(", "))),
       !!rollout.watched_until_ms && detail("The watch for late harm ends ", time(rollout.watched_until_ms, nowMs), "."),
       rollout.stages.length > 0 && h("ol.stages", {}, rollout.stages.map(stage)),
       rollout.actions.map(({ time_ms, author, command }) =>

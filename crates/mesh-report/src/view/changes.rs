@@ -174,6 +174,8 @@ pub struct RolloutView {
     pub watched_until_ms: Option<u64>,
     /// What got worse after the last stage, if the change was kept.
     pub late_harm: Option<String>,
+    /// The changed fields that neither traffic nor a check has exercised.
+    pub not_judged: Vec<String>,
     /// Its stages, in order.
     pub stages: Vec<StageView>,
     /// The commands of operators, oldest first.

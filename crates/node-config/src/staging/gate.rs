@@ -113,7 +113,9 @@ fn start(image: &Image, version: u64, change: &Proposed<'_>) -> Option<Rollout> 
     };
     let now = record::unix_ms(change.now);
     if is_staged(change) {
-        return Some(Rollout::staged(describe(), policy(change), now));
+        let mut rollout = Rollout::staged(describe(), policy(change), now);
+        rollout.unexercised = scope::changed_fields(change.before, change.after);
+        return Some(rollout);
     }
     confirm_within.map(|_| Rollout::unstaged(describe(), now))
 }

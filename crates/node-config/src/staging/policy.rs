@@ -29,6 +29,9 @@ pub(crate) fn policy_of(resource: Option<&Resource>) -> Policy {
             Some(LowTrafficAction::Revert) => LowTraffic::Revert,
             None => default.on_low_traffic,
         },
+        confirm_not_judged: spec
+            .confirm_not_judged
+            .unwrap_or(default.confirm_not_judged),
         watch_ms: spec.watch.map_or(default.watch_ms, millis),
         thresholds: spec
             .thresholds
@@ -92,7 +95,7 @@ mod tests {
             "{kind: RolloutPolicy, stage_by_default: false, stages: [{count: 1}, {zones: 1}], \
              bake: 10s, min_requests: 20, traffic_timeout: 30s, on_low_traffic: pause, \
              thresholds: {errors: 2, client_errors: 10, slow_requests: 20, latency_floor: 100ms, \
-             unhealthy_endpoints: 25}, watch: 10m}",
+             unhealthy_endpoints: 25}, watch: 10m, confirm_not_judged: false}",
         );
         assert!(!spelled_out.passes_idle);
         let spelled_out = Policy {
@@ -120,6 +123,7 @@ mod tests {
             passes_idle: false,
             traffic_timeout_ms: 300_000,
             on_low_traffic: LowTraffic::Revert,
+            confirm_not_judged: true,
             watch_ms: 1_800_000,
             thresholds: Thresholds {
                 errors: 5000,

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proxy_config::fields::{self, Check, Class, Traffic};
 use proxy_config::{ConfigSet, Reach, Scope, TrafficPart};
-use rollout::{Affected, Change, NodeSet, Selector, Series};
+use rollout::{Affected, Change, Exercise, Field, NodeSet, Selector, Series};
 
 use crate::staging::policy::selector;
 use crate::staging::series;
@@ -11,6 +12,10 @@ use crate::staging::series;
 /// The record is written every second. A larger scope is widened until it fits.
 const SERIES_MAX: usize = 256;
 const BYTES_MAX: usize = 48 << 10;
+/// Further fields are only counted, and stay not judged.
+const FIELDS_MAX: usize = 100;
+/// A field is not exercised by its further series.
+const FIELD_SERIES_MAX: usize = 8;
 
 /// From the least loss of precision to the most.
 const WIDENINGS: [fn(TrafficPart, &Reach) -> TrafficPart; 4] = [
@@ -42,6 +47,47 @@ pub(super) fn describe(before: &ConfigSet, after: &ConfigSet) -> Change {
     }
 }
 
+/// The changed fields that can affect traffic.
+pub(super) fn changed_fields(before: &ConfigSet, after: &ConfigSet) -> Vec<Field> {
+    let mut changed = fields::changed(before, after);
+    changed.retain(|it| it.class != Class::NoEffect);
+    let mut all = Vec::new();
+    for it in changed.iter().take(FIELDS_MAX) {
+        let parts = it.parts.iter().take(FIELD_SERIES_MAX);
+        let series = BTreeSet::from_iter(parts.map(|part| series_of(part, before, after)));
+        all.push(Field {
+            name: format!("{} {}", it.resource, it.path).trim_end().to_owned(),
+            series: Vec::from_iter(series),
+            needs: needs(it.class),
+        });
+    }
+    if changed.len() > FIELDS_MAX {
+        all.push(Field {
+            name: format!("{} further fields", changed.len() - FIELDS_MAX),
+            ..Field::default()
+        });
+    }
+    all
+}
+
+fn needs(class: Class) -> Vec<Exercise> {
+    match class {
+        Class::Replayed | Class::Traffic(Traffic::Requests | Traffic::Handshakes) => {
+            vec![Exercise::Traffic]
+        }
+        Class::Checked(Check::Listeners) => vec![Exercise::Listeners, Exercise::Traffic],
+        Class::Checked(Check::Files) => vec![Exercise::Files, Exercise::Traffic],
+        Class::Checked(Check::Endpoints) => vec![Exercise::Endpoints, Exercise::Traffic],
+        // Requests succeed on old connections, verdicts and sessions.
+        Class::Checked(Check::Certificates) => vec![Exercise::Certificates],
+        Class::Checked(Check::Probes) => vec![Exercise::Endpoints],
+        Class::Checked(Check::Providers) => vec![Exercise::Providers],
+        Class::Checked(Check::Instances) => vec![Exercise::Instances],
+        // That includes error responses: their count shows neither their status nor their body.
+        Class::Traffic(_) | Class::NoEffect => Vec::new(),
+    }
+}
+
 fn node_set(set: &proxy_config::NodeSet) -> NodeSet {
     NodeSet {
         all: set.all.iter().map(selector).collect(),
@@ -70,27 +116,29 @@ fn describe_traffic(mut scope: Scope, before: &ConfigSet, after: &ConfigSet) -> 
     Change::default()
 }
 
+fn series_of(part: &TrafficPart, before: &ConfigSet, after: &ConfigSet) -> Series {
+    match part {
+        TrafficPart::All => Series::All,
+        TrafficPart::Listener(name) => Series::Listener(name.to_string()),
+        TrafficPart::Handshakes(name) => Series::Handshakes(name.to_string()),
+        TrafficPart::Host(name) => Series::Host(name.to_string()),
+        TrafficPart::Route {
+            host,
+            is_old,
+            index,
+        } => {
+            let (config, host) = (if *is_old { before } else { after }, host.to_string());
+            series::route(config, &host, &index.to_string()).unwrap_or(Series::Host(host))
+        }
+        TrafficPart::Cluster(name) => Series::Cluster(format!("{}/{}", name.namespace, name.name)),
+        TrafficPart::Service(name) => Series::Service(name.to_string()),
+    }
+}
+
 fn affected(scope: &Scope, before: &ConfigSet, after: &ConfigSet) -> Vec<Affected> {
     let mut all = BTreeMap::<Series, Affected>::new();
     for (part, reach) in &scope.parts {
-        let series = match part {
-            TrafficPart::All => Series::All,
-            TrafficPart::Listener(name) => Series::Listener(name.to_string()),
-            TrafficPart::Handshakes(name) => Series::Handshakes(name.to_string()),
-            TrafficPart::Host(name) => Series::Host(name.to_string()),
-            TrafficPart::Route {
-                host,
-                is_old,
-                index,
-            } => {
-                let (config, host) = (if *is_old { before } else { after }, host.to_string());
-                series::route(config, &host, &index.to_string()).unwrap_or(Series::Host(host))
-            }
-            TrafficPart::Cluster(name) => {
-                Series::Cluster(format!("{}/{}", name.namespace, name.name))
-            }
-            TrafficPart::Service(name) => Series::Service(name.to_string()),
-        };
+        let series = series_of(part, before, after);
         // A route's old and new version are usually one series.
         let known = all.entry(series.clone()).or_insert_with(|| Affected {
             series,

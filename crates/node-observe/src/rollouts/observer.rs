@@ -18,7 +18,7 @@ use node_base::state::info::NodeInfo;
 use node_config::cache::{CachedConfig, ConfigCache};
 use node_mesh::reports::Reporters;
 use proxy_config::ConfigSet;
-use rollout::{Change, Checks, Endpoints, Interval, Node, Rollout};
+use rollout::{Change, Checks, Endpoints, Exercise, Interval, Node, Rollout};
 use tokio::sync::watch;
 
 use crate::rollouts::instances;
@@ -317,6 +317,7 @@ impl Track {
             history: history.unwrap_or_default(),
             listeners: listeners(&node.status, report.config_revision),
             checks: checks(report.checks.as_ref(), versions.change),
+            verified: report.checks.as_ref().map(verified).unwrap_or_default(),
             ..summary
         };
         (self.last, self.has_reported) = (Some(report), true);
@@ -421,6 +422,20 @@ fn checks(checks: Option<&ChangeChecks>, change: &Change) -> Checks {
         None if checks.is_finished => Checks::Passed(checks.phrases()),
         None => Checks::Running,
     }
+}
+
+fn verified(checks: &ChangeChecks) -> Vec<Exercise> {
+    let kinds = [
+        (Exercise::Listeners, checks.listeners > 0),
+        (Exercise::Certificates, checks.names > 0),
+        (Exercise::Endpoints, checks.endpoints > 0),
+        (Exercise::Providers, checks.providers > 0),
+        // Only their failures are reported.
+        (Exercise::Files, true),
+    ];
+    let is_complete = checks.is_finished && checks.unverified_count == 0;
+    let passed = kinds.into_iter().filter(|it| is_complete && it.1);
+    passed.map(|it| it.0).collect()
 }
 
 /// What a node's xDS clients reject or cannot be served. A NACK is identified by its error and not

@@ -141,7 +141,10 @@ fn reason(rollout: &Rollout, now_ms: u64) -> String {
         let minutes = until_ms.saturating_sub(now_ms).div_ceil(60_000);
         format!("it is watched for late harm for up to {minutes}m")
     });
-    let parts = [Some(own), rollout.late_warning(), watch];
+    let fields = Some(rollout.not_judged()).filter(|it| !it.is_empty());
+    // Last, because the CLI splits it off.
+    let fields = fields.map(|it| format!("not judged: {}", it.join(", ")));
+    let parts = [Some(own), rollout.late_warning(), watch, fields];
     Vec::from_iter(parts.into_iter().flatten().filter(|it| !it.is_empty())).join("; ")
 }
 
@@ -182,6 +185,7 @@ fn view(access: &Access<'_>, mut rollout: Rollout) -> Option<Rollout> {
     let harm = harm.flat_map(|it| it.kept_because.iter_mut().chain([&mut it.reason]));
     for text in texts
         .chain(harm)
+        .chain(rollout.unexercised.iter_mut().map(|it| &mut it.name))
         .chain([&mut rollout.reason])
         .chain(&mut rollout.revert_error)
     {

@@ -35,6 +35,7 @@ fn describe(rollout: Rollout, now_ms: u64) -> RolloutView {
     let is_active = rollout.is_active();
     let remaining = rollout.confirm_remaining(now_ms);
     let (watched_until_ms, late_harm) = (rollout.watched_until_ms(now_ms), rollout.late_warning());
+    let not_judged = rollout.not_judged();
     let stages = rollout.stages.into_iter();
     let actions = rollout.actions.into_iter().map(|action| RolloutAction {
         time_ms: action.at_ms,
@@ -59,6 +60,7 @@ fn describe(rollout: Rollout, now_ms: u64) -> RolloutView {
         reverted_by: rollout.reverted_in,
         watched_until_ms,
         late_harm,
+        not_judged,
         stages: stages.map(|it| stage(it, is_active)).collect(),
         actions: actions.collect(),
     }

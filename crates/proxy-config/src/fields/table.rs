@@ -40,7 +40,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Expectation: get method host headers client_ip to status redirect
         Settings: schemas unchecked
         RolloutPolicy: kind stage_by_default stages bake min_requests traffic_timeout
-            on_low_traffic hold_timeout thresholds
+            on_low_traffic hold_timeout confirm_not_judged watch thresholds
         StageSpec: count percent zones nodes bake
         ThresholdsSpec: errors client_errors slow_requests latency_floor unhealthy_endpoints",
     ),

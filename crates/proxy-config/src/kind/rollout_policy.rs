@@ -71,6 +71,13 @@ pub struct RolloutPolicySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub hold_timeout: Option<Time>,
+    /// Pauses a roll-out at the end of its first stage, until `skein config confirm`, if neither
+    /// traffic nor a check has exercised one of the changed fields.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub confirm_not_judged: Option<bool>,
     /// How long a completed roll-out is watched for harm that arrives late. That is reported, and
     /// with edition v0.4 reverted if the change is its likely cause and is still the last one.
     /// `0s` disables the watch.
@@ -186,6 +193,7 @@ impl ResourceKind for RolloutPolicySpec {
             traffic_timeout,
             on_low_traffic: _,
             hold_timeout,
+            confirm_not_judged: _,
             watch,
             thresholds,
         } = self;

@@ -8,6 +8,7 @@ use super::finding::{Finding, Severity};
 use super::outcome::subject;
 use super::table::{Row, Table};
 use crate::evidence::Window;
+use crate::field::{Exercise, Field};
 use crate::observation::{Checks, Node};
 use crate::record::Rollout;
 use crate::series::Series;
@@ -72,28 +73,64 @@ impl Proof<'_> {
         text
     }
 
-    /// The positions of the changed series whose traffic this or an earlier stage has served, has
-    /// handed to another series, or has stopped as intended.
+    /// The positions of the changed series that this or an earlier stage has exercised.
     pub(super) fn exercised(&self) -> BTreeSet<usize> {
         let mut all = self.rollout.progress.exercised.clone();
-        let risen = self
-            .table
-            .sum(|_, row| row.is_watched && row.staged.has_gained());
-        let gained = risen.staged.now.requests as f64 - risen.staged.expected_requests();
-        for (index, changed) in self.rollout.change.scope().changed().enumerate() {
-            let mut sum = Row::default();
-            for (flow, row) in &self.table.flows {
-                if changed.series.covers(flow) {
-                    sum.add(row);
-                }
-            }
-            let expected = sum.staged.expected(Counts::served);
-            let has_moved = expected >= 1.0 && gained >= expected / 2.0;
-            if sum.staged.now.served() > 0 || has_moved || sum.is_given_up {
-                all.insert(index);
+        let changed = self.rollout.change.scope().changed().enumerate();
+        all.extend(
+            changed
+                .filter(|it| self.has_traffic(&it.1.series))
+                .map(|it| it.0),
+        );
+        all
+    }
+
+    /// The fields that neither this nor an earlier stage has exercised.
+    pub(super) fn unexercised(&self) -> Vec<Field> {
+        let tried = &self.rollout.stages[self.rollout.stage].tries;
+        let is_met = |need: Exercise, series: &Series| match need {
+            Exercise::Traffic => self.has_traffic(series),
+            Exercise::Instances => matches!(series, Series::Service(it) if tried.contains(it)),
+            check => self.has_checked(check, series),
+        };
+        let mut fields = self.rollout.unexercised.clone();
+        fields.retain(|field| {
+            let mut needs = field.needs.iter();
+            !needs.any(|need| field.series.iter().any(|it| is_met(*need, it)))
+        });
+        fields
+    }
+
+    /// Whether the stage has served the series' traffic, has handed it to another series, or has
+    /// stopped it as intended.
+    fn has_traffic(&self, series: &Series) -> bool {
+        let (mut own, mut gained) = (Row::default(), 0.0);
+        for (flow, row) in &self.table.flows {
+            if series.covers(flow) {
+                own.add(row);
+            } else if row.is_watched && row.staged.has_gained() {
+                gained += row.staged.now.served() as f64 - row.staged.expected(Counts::served);
             }
         }
-        all
+        let expected = own.staged.expected(Counts::served);
+        let has_moved = expected >= 1.0 && gained >= expected / 2.0;
+        own.staged.now.served() > 0 || has_moved || own.is_given_up
+    }
+
+    /// Whether a staged node that has the series has passed this kind of check.
+    fn has_checked(&self, check: Exercise, series: &Series) -> bool {
+        let changed = self
+            .rollout
+            .change
+            .scope()
+            .changed()
+            .find(|it| it.series == *series);
+        let nodes = self
+            .nodes
+            .iter()
+            .filter(|node| changed.is_none_or(|it| it.is_on(node)));
+        let mut reports = nodes.filter_map(Node::usable_report);
+        reports.any(|it| it.has_applied && it.verified.contains(&check))
     }
 
     /// The unchanged node that has served most of the traffic that is not `exercised`. A baseline

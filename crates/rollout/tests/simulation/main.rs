@@ -9,6 +9,7 @@ mod detection;
 mod false_reverts;
 mod late;
 mod mesh;
+mod not_judged;
 mod planning;
 mod properties;
 mod settings;
