@@ -100,10 +100,6 @@ impl Run {
         let mut variables = self.variables(&open, &accepted, &mut progress);
         let signals = Signals::intercept(is_instance).map_err(failed_to_start)?;
         let directory = self.settings_directory()?;
-        if let Some(isolation) = &isolation {
-            // The directory may have just been created in /etc.
-            isolation.etc.refresh().map_err(failed_to_start)?;
-        }
         variables.extend(
             directory
                 .as_ref()

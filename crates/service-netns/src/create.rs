@@ -4,8 +4,6 @@
 //! namespace's thread starts the command, which inherits that thread's network, mounts and
 //! capabilities.
 
-mod descriptor;
-mod etc;
 mod helper;
 mod mounts;
 mod name_files;
@@ -19,7 +17,6 @@ use std::{fs, io};
 
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
-pub use self::etc::Etc;
 pub use self::peer_users::PeerUsers;
 pub use self::reaper::Reaper;
 use crate::namespace::Namespace;
@@ -60,19 +57,18 @@ pub fn namespace() -> io::Result<Created> {
 /// Prepares an attached namespace for its command, and drops the set-up's capabilities in the
 /// namespace's thread and in this one. The process must have no other thread.
 ///
-/// Bare names are looked up in `domain` first. `uid` is the command's user.
-pub fn confine(namespace: &Namespace, domain: String, uid: u32) -> io::Result<Etc> {
-    let etc = namespace.run(move || -> io::Result<Etc> {
+/// Bare names are looked up in `domain` first.
+pub fn confine(namespace: &Namespace, domain: String, is_command_root: bool) -> io::Result<()> {
+    namespace.run(move || {
         // Low ports protect nothing in a private network. /proc/sys may be read-only.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
-        let etc = mounts::set_up(&domain, uid).map_err(failed_to("set up the command's mounts"))?;
-        privileges::give_up().map_err(failed_to("drop the command's capabilities"))?;
-        Ok(etc)
+        mounts::set_up(&domain, is_command_root)
+            .map_err(failed_to("set up the command's mounts"))?;
+        privileges::give_up().map_err(failed_to("drop the command's capabilities"))
     })??;
     privileges::give_up().map_err(failed_to("drop capabilities"))?;
     // Otherwise the command could use the machine's network by tracing this process.
-    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    Ok(etc)
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 /// Runs one of the holder's helper processes. Returns `None` for any other command line.

@@ -136,7 +136,9 @@ def check_root_server(box: Sandbox, neighbour: Machine) -> None:
     passed("a root command cannot change or leave its network")
 
 
-def ways_to_start(box: Sandbox, script: str) -> dict[str, tuple[str, ...]]:
+def check_privileges(box: Sandbox) -> None:
+    """Also kills each `skein run`, whose command has a grandchild in another session that ignores SIGTERM."""
+    script = f"{CURL} site outside.test:8080; id -u; trap '' TERM; (setsid sleep 600 &); echo started; sleep 600"
     modes = {
         "root": isolated("web", script),
         "--user": isolated("api", f'test "$HOME $(id -Gn)" = "/home/api api staff"; {script}', "--user=api"),
@@ -146,14 +148,8 @@ def ways_to_start(box: Sandbox, script: str) -> dict[str, tuple[str, ...]]:
         modes["a plain user"] = (*PLAIN_USER, "env", f"PATH={box.home}/bin:/usr/bin:/bin", *isolated("api", script))
     else:
         skip_part("a plain user: this machine does not allow user namespaces")
-    return modes
-
-
-def check_privileges(box: Sandbox) -> None:
-    """Also kills each `skein run`, whose command has a grandchild in another session that ignores SIGTERM."""
-    script = f"{CURL} site outside.test:8080; id -u; trap '' TERM; (setsid sleep 600 &); echo started; sleep 600"
     before, holders = processes(), []
-    for mode, command in ways_to_start(box, script).items():
+    for mode, command in modes.items():
         earlier = processes()
         holders.append(holder := box.start(f"holder{len(holders)}", *command))
         holder.wait_for("started")
@@ -171,38 +167,6 @@ def check_privileges(box: Sandbox) -> None:
 
     refused = box.attempt("setpriv", "--bounding-set=-sys_admin", *isolated("web", "true"))
     confirm(refused.returncode == 1 and "CAP_SYS_ADMIN" in refused.stderr, "a missing capability is named")
-
-
-def check_replaced_files(box: Sandbox, etc: Path) -> None:
-    def replace(name: str, text: str) -> None:
-        box.write("replacement", text).replace(etc / name)
-        (etc / name).chmod(0o644)
-
-    (etc / "app").mkdir()
-    (etc / "resolv.conf").rename(etc / "app/resolv.conf")
-    (etc / "resolv.conf").symlink_to("app/resolv.conf")
-    (etc / "shell").symlink_to("../bin/sh")
-    replace("app.conf", "old")
-    script = f"""cat /etc/app.conf; /etc/shell -c 'echo started'; read; cat /etc/app.conf; {CURL} site outside.test:8080
-        until test -e /etc/added -a -e /etc/app/added; do sleep 0.1; done; test ! -w /etc; {CURL} site"""
-    holders = {}
-    for mode, command in ways_to_start(box, script).items():
-        holders[mode] = box.start(f"reader{len(holders)}", *command, stdin=subprocess.PIPE)
-        holders[mode].wait_for("started")
-    for name in "app/resolv.conf", "resolv.conf":
-        replace(name, ETC["resolv.conf"])
-    replace("hosts", f"{IP} site\n")
-    replace("nsswitch.conf", "hosts: files\n")
-    (etc / "app").rename(etc / "app.old")
-    (etc / "app").mkdir()
-    for name in "app.conf", "added", "app/added":
-        replace(name, "new")
-    for mode, holder in holders.items():
-        print(file=holder.stdin, flush=True)
-        check_equal(mode, (holder.wait(TIMEOUT_SECONDS), holder.output()), (0, "oldstarted\nnewsiteoutsidesite"))
-    passed("names keep their meaning when the resolver's files are replaced, and the rest of /etc stays live")
-    for name in "hosts", "nsswitch.conf":
-        replace(name, ETC[name])
 
 
 def check_resolvers(box: Sandbox, etc: Path) -> None:
@@ -353,7 +317,6 @@ def main() -> None:
         check_start_script(box)
         check_revocation(box, node)
         check_short_commands(box, node, neighbour)
-        check_replaced_files(box, etc)
         check_resolvers(box, etc)
         confirm(machine_state(box) == before, "the machine's interfaces, routes, rules and mounts are unchanged")
 

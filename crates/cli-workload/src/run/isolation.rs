@@ -9,7 +9,7 @@ use cli_base::error::CommandError;
 use cli_base::output::Format;
 use nix::unistd::geteuid;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use service_netns::create::{self, Etc, Reaper};
+use service_netns::create::{self, Reaper};
 use service_netns::{Attachment, Namespace, Network};
 use telemetry::LogFormat;
 
@@ -24,7 +24,6 @@ const MAX_NOTIFICATION_BYTES: usize = 4096;
 pub(super) struct Isolation {
     pub(super) namespace: Namespace,
     pub(super) reaper: Reaper,
-    pub(super) etc: Arc<Etc>,
 }
 
 /// Creates and attaches a namespace. Afterwards this process has only the command's privileges.
@@ -44,9 +43,8 @@ pub(super) async fn set_up(
     let attachment = attachment.map_err(failed)?;
 
     let uid = run.user.as_ref().map_or_else(geteuid, |user| user.uid);
-    let etc = Arc::new(create::confine(&namespace, domain, uid.as_raw()).map_err(failed)?);
+    create::confine(&namespace, domain, uid.is_root()).map_err(failed)?;
     run.switch_user()?;
-    tokio::spawn(Arc::clone(&etc).follow());
     let reaper = Reaper::start(&namespace).map_err(failed)?;
     relay_notifications(&namespace).map_err(failed)?;
     if run.output != Format::Json {
@@ -54,12 +52,7 @@ pub(super) async fn set_up(
         signals::blocked(|| telemetry::init_logging(LogFormat::Text))
             .map_err(|error| CommandError::failed(error.to_string()))?;
     }
-    let isolation = Isolation {
-        namespace,
-        reaper,
-        etc,
-    };
-    Ok((isolation, attachment))
+    Ok((Isolation { namespace, reaper }, attachment))
 }
 
 /// The relay needs two descriptors for each outside connection. Returns the previous limit.
