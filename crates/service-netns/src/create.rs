@@ -5,11 +5,13 @@
 //! capabilities.
 
 mod helper;
+mod mounter;
 mod mounts;
 mod name_files;
 mod peer_users;
 mod privileges;
 mod reaper;
+mod watcher;
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -17,6 +19,7 @@ use std::{fs, io};
 
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
+pub use self::mounter::Mounter;
 pub use self::peer_users::PeerUsers;
 pub use self::reaper::Reaper;
 use crate::namespace::Namespace;
@@ -58,23 +61,30 @@ pub fn namespace() -> io::Result<Created> {
 /// namespace's thread and in this one. The process must have no other thread.
 ///
 /// Bare names are looked up in `domain` first.
-pub fn confine(namespace: &Namespace, domain: String, is_command_root: bool) -> io::Result<()> {
-    namespace.run(move || {
+pub fn confine(
+    namespace: &Namespace,
+    domain: String,
+    is_command_root: bool,
+) -> io::Result<Mounter> {
+    let mounter = namespace.run(move || -> io::Result<Mounter> {
         // Low ports protect nothing in a private network. /proc/sys may be read-only.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
-        mounts::set_up(&domain, is_command_root)
-            .map_err(failed_to("set up the command's mounts"))?;
-        privileges::give_up().map_err(failed_to("drop the command's capabilities"))
+        mounts::set_up(is_command_root).map_err(failed_to("set up the command's mounts"))?;
+        let mounter = Mounter::start(domain).map_err(failed_to("cover the resolver's files"))?;
+        privileges::give_up().map_err(failed_to("drop the command's capabilities"))?;
+        Ok(mounter)
     })??;
     privileges::give_up().map_err(failed_to("drop capabilities"))?;
     // Otherwise the command could use the machine's network by tracing this process.
-    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    Ok(mounter)
 }
 
 /// Runs one of the holder's helper processes. Returns `None` for any other command line.
 pub fn run_helper(arguments: &[OsString]) -> Option<io::Result<()>> {
     match arguments {
         [name] if name == peer_users::PROGRAM_NAME => Some(peer_users::run()),
+        [name, domain] if name == mounter::PROGRAM_NAME => Some(mounter::run(domain.to_str()?)),
         [name, network] if name == reaper::PROGRAM_NAME => {
             Some(reaper::run(network.to_str()?.parse().ok()?))
         }

@@ -31,6 +31,7 @@ CURL = "curl --disable --silent --show-error --fail --max-time 60"
 PLAIN_USER = ("setpriv", "--reuid=api", "--regid=api", "--clear-groups")
 # CAP_NET_ADMIN, CAP_NET_RAW, CAP_SYS_PTRACE and CAP_SYS_ADMIN.
 DROPPED = 1 << 12 | 1 << 13 | 1 << 19 | 1 << 21
+SYS_ADMIN = 1 << 21
 
 CONFIG = """
 { kind: Service, name: web }
@@ -114,6 +115,12 @@ def processes() -> set[str]:
     return found
 
 
+def mounter_of(holder: int) -> str:
+    children = " ".join(path.read_text() for path in Path(f"/proc/{holder}").glob("task/*/children"))
+    (pid,) = (pid for pid in children.split() if Path("/proc", pid, "comm").read_text() == "skein-mounter\n")
+    return pid
+
+
 def check_root_server(box: Sandbox, neighbour: Machine) -> None:
     nginx = f"nginx -e stderr -p {box.home} -c {box.write('nginx.conf', NGINX)}"
     flags = ("--port=80", "--port=admin=9001", "--name=first")
@@ -136,9 +143,7 @@ def check_root_server(box: Sandbox, neighbour: Machine) -> None:
     passed("a root command cannot change or leave its network")
 
 
-def check_privileges(box: Sandbox) -> None:
-    """Also kills each `skein run`, whose command has a grandchild in another session that ignores SIGTERM."""
-    script = f"{CURL} site outside.test:8080; id -u; trap '' TERM; (setsid sleep 600 &); echo started; sleep 600"
+def ways_to_start(box: Sandbox, script: str) -> dict[str, tuple[str, ...]]:
     modes = {
         "root": isolated("web", script),
         "--user": isolated("api", f'test "$HOME $(id -Gn)" = "/home/api api staff"; {script}', "--user=api"),
@@ -148,25 +153,93 @@ def check_privileges(box: Sandbox) -> None:
         modes["a plain user"] = (*PLAIN_USER, "env", f"PATH={box.home}/bin:/usr/bin:/bin", *isolated("api", script))
     else:
         skip_part("a plain user: this machine does not allow user namespaces")
+    return modes
+
+
+def check_privileges(box: Sandbox) -> None:
+    """Also kills each `skein run`, whose command has a grandchild in another session that ignores SIGTERM."""
+    script = f"{CURL} site outside.test:8080; id -u; trap '' TERM; (setsid sleep 600 &); echo started; sleep 600"
     before, holders = processes(), []
-    for mode, command in modes.items():
+    for mode, command in ways_to_start(box, script).items():
         earlier = processes()
         holders.append(holder := box.start(f"holder{len(holders)}", *command))
         holder.wait_for("started")
         uid, forbidden = (0, DROPPED) if mode == "root" else (UID, ~0)
         check_equal(f"the output as {mode}", holder.output(), f"siteoutside{uid}\nstarted\n")
-        for pid in processes() - earlier:
+        mounter = mounter_of(holder.pid)
+        kept = Path("/proc", mounter, "status").read_text()
+        for line in f"CapPrm:\t{SYS_ADMIN:016x}", f"CapInh:\t{0:016x}", "NoNewPrivs:\t1":
+            check(line in kept, f"{mode}: the mounter lacks {line!r}: {kept}")
+        # Root owns the files of a process that is not dumpable.
+        check_equal("the owner of the mounter's memory", Path("/proc", mounter, "mem").stat().st_uid, 0)
+        for pid in processes() - earlier - {mounter}:
             for thread in Path("/proc", pid).glob("task/*/status"):
                 status = dict(line.split(":", 1) for line in thread.read_text().splitlines())
                 is_dropped = not (int(status["CapPrm"], 16) | int(status["CapInh"], 16)) & forbidden
                 check(is_dropped and status["Uid"].split() == [str(uid)] * 4, f"{mode}: privileged: {status}")
-        passed(f"{mode}: calls work, and no thread keeps a privilege")
+        passed(f"{mode}: calls work, and only the mounter keeps a privilege")
     for holder in holders:
         holder.stop(signal.SIGKILL)
     eventually("no process is left after SIGKILL", lambda: processes() <= before)
 
     refused = box.attempt("setpriv", "--bounding-set=-sys_admin", *isolated("web", "true"))
     confirm(refused.returncode == 1 and "CAP_SYS_ADMIN" in refused.stderr, "a missing capability is named")
+
+
+def check_replaced_files(box: Sandbox, etc: Path) -> None:
+    def replace(name: str, text: str) -> None:
+        box.write("replacement", text).replace(etc / name)
+        (etc / name).chmod(0o644)
+
+    def expect(name: str, ending: str) -> None:
+        for mode, holder in holders.items():
+            path = f"/proc/{holder.output().split()[0]}/root/etc/{name}"
+            until(f"{mode}: {name} ends with {ending!r}", lambda path=path: Path(path).read_text().endswith(ending))
+
+    def search(domain: str, write=replace, name: str = "resolv.conf") -> None:
+        write(name, f"nameserver 127.0.0.53\nsearch {domain}\n")
+        expect("resolv.conf", f"\nsearch default.skein {domain}\n")
+
+    def overwrite(name: str, text: str) -> None:
+        (etc / name).write_text(text)
+
+    script = f"echo $$ started; read; cat /etc/added; test ! -w /etc/resolv.conf; {CURL} site outside.test:8080"
+    holders = {}
+    for mode, command in ways_to_start(box, script).items():
+        holders[mode] = box.start(f"reader{len(holders)}", *command, stdin=subprocess.PIPE)
+        holders[mode].wait_for("started")
+    resolv_conf = etc / "resolv.conf"
+    search("replaced.test")
+    search("short.test", overwrite)
+    resolv_conf.rename(etc / "backup")
+    search("vpn.test")
+    (etc / "backup").replace(resolv_conf)
+    search("restored.test", overwrite)
+    resolv_conf.unlink()
+    # Once this shows, the mounters have seen that resolv.conf is missing.
+    replace("nsswitch.conf", "hosts: resolve myhostname\n")
+    expect("nsswitch.conf", "hosts: files dns myhostname\n")
+    search("created.test", overwrite)
+    (etc / "link").symlink_to("manager/resolv.conf")
+    (etc / "link").replace(resolv_conf)
+    replace("hosts", f"{IP} added\n")
+    expect("hosts", f"240.0.0.2 {socket.gethostname()}\n{IP} added\n")
+    (etc / "manager").mkdir()
+    for domain in "linked.test", "target.test":
+        search(domain, name="manager/resolv.conf")
+    search("example.test")
+    replace("added", "new")
+    os.kill(int(mounter_of(holders["root"].pid)), signal.SIGKILL)
+    holders["root"].wait_for("skein-mounter has ended")
+    for mode, holder in holders.items():
+        print(file=holder.stdin, flush=True)
+        check_equal(mode, (holder.wait(TIMEOUT_SECONDS), holder.output().split()[-1]), (0, "newsiteoutside"))
+        check(mode == "root" or "skein-mounter" not in holder.log(), f"{mode}: {holder.log()}")
+    passed("names keep their meaning when the resolver's files change, and a killed mounter is reported")
+    for name in "hosts", "nsswitch.conf":
+        replace(name, ETC[name])
+    box.run(*isolated("web", "test ! -L /etc/passwd; touch /etc/created; mv /etc/created /etc/renamed"))
+    confirm((etc / "renamed").exists(), "a root command creates and renames entries in the machine's /etc")
 
 
 def check_resolvers(box: Sandbox, etc: Path) -> None:
@@ -317,6 +390,7 @@ def main() -> None:
         check_start_script(box)
         check_revocation(box, node)
         check_short_commands(box, node, neighbour)
+        check_replaced_files(box, etc)
         check_resolvers(box, etc)
         confirm(machine_state(box) == before, "the machine's interfaces, routes, rules and mounts are unchanged")
 

@@ -43,7 +43,7 @@ pub(super) async fn set_up(
     let attachment = attachment.map_err(failed)?;
 
     let uid = run.user.as_ref().map_or_else(geteuid, |user| user.uid);
-    create::confine(&namespace, domain, uid.is_root()).map_err(failed)?;
+    let mounter = create::confine(&namespace, domain, uid.is_root()).map_err(failed)?;
     run.switch_user()?;
     let reaper = Reaper::start(&namespace).map_err(failed)?;
     relay_notifications(&namespace).map_err(failed)?;
@@ -52,6 +52,7 @@ pub(super) async fn set_up(
         signals::blocked(|| telemetry::init_logging(LogFormat::Text))
             .map_err(|error| CommandError::failed(error.to_string()))?;
     }
+    tokio::spawn(mounter.supervise());
     Ok((Isolation { namespace, reaper }, attachment))
 }
 

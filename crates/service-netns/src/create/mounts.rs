@@ -4,23 +4,23 @@
 //! machine's network. These mounts make it send DNS queries itself, which the namespace redirects.
 
 use std::ffi::CStr;
-use std::fs::{self, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::fs::File;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::{io, thread};
 
 use nix::sched::{CloneFlags, unshare};
+use rustix::fs::{CWD, Mode, OFlags};
 use rustix::mount::{
-    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change,
-    mount_remount, unmount,
+    MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount,
+    mount_bind, mount_change, mount_remount, move_mount, open_tree, unmount,
 };
-
-use super::name_files;
 
 const NSCD_DIRECTORY: &str = "/var/run/nscd";
 const NETWORK_SETTINGS: &str = "/proc/sys/net";
-/// Any directory that exists on every machine. It is covered only briefly, and for this thread.
+/// Any directory that exists on every machine. The command never sees it covered.
 const SCRATCH_DIRECTORY: &str = "/dev";
+const SCRATCH_FILE: &str = "/dev/copy";
 const TMPFS_OPTIONS: &CStr = c"mode=755";
 const READ_ONLY: MountFlags = MountFlags::RDONLY
     .union(MountFlags::NOSUID)
@@ -28,22 +28,11 @@ const READ_ONLY: MountFlags = MountFlags::RDONLY
     .union(MountFlags::NOEXEC);
 
 /// Gives this thread a mount namespace, which still receives the machine's later mounts.
-pub(super) fn set_up(domain: &str, is_command_root: bool) -> io::Result<()> {
-    unshare(CloneFlags::CLONE_NEWNS)?;
-    mount_change(
-        "/",
-        MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
-    )?;
+pub(super) fn set_up(is_command_root: bool) -> io::Result<()> {
+    enter_new_namespace()?;
     if Path::new(NSCD_DIRECTORY).is_dir() {
         mount("tmpfs", NSCD_DIRECTORY, "tmpfs", READ_ONLY, TMPFS_OPTIONS)?;
     }
-    cover("/etc/nsswitch.conf", name_files::nsswitch)?;
-    let system = rustix::system::uname();
-    let host_name = system.nodename().to_string_lossy();
-    cover("/etc/hosts", |text| name_files::hosts(text, &host_name))?;
-    cover("/etc/resolv.conf", |text| {
-        name_files::resolv_conf(text, domain, &host_name)
-    })?;
     if is_command_root {
         // Root owns these files, so it needs no capability to write them.
         mount_bind(NETWORK_SETTINGS, NETWORK_SETTINGS)?;
@@ -52,18 +41,59 @@ pub(super) fn set_up(domain: &str, is_command_root: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Covers a file with a read-only, edited copy in memory, if it exists and needs an edit.
-fn cover(path: &str, edit: impl FnOnce(&str) -> Option<String>) -> io::Result<()> {
-    let original = fs::read(path).ok();
-    let Some(text) = original.and_then(|bytes| edit(&String::from_utf8_lossy(&bytes))) else {
-        return Ok(());
-    };
+/// Covers `original` with a read-only file in memory, and returns its only writable descriptor.
+/// This needs Linux 5.2, which can move a mount between namespaces.
+pub(super) fn cover(
+    original: &File,
+    fill: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<File> {
+    let creator = thread::Builder::new().spawn(|| -> io::Result<(File, OwnedFd)> {
+        enter_new_namespace()?;
+        let copy = create_scratch_file()?;
+        Ok((
+            copy,
+            open_tree(CWD, SCRATCH_FILE, OpenTreeFlags::OPEN_TREE_CLONE)?,
+        ))
+    })?;
+    let (copy, detached) = creator
+        .join()
+        .expect("the thread only makes system calls")?;
+    fill(&copy)?;
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    move_mount(detached, "", original, "", flags)?;
+    Ok(copy)
+}
+
+/// Like [`cover`], on any kernel. A running command would lose the scratch directory meanwhile.
+pub(super) fn cover_at_start(
+    original: &File,
+    fill: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<File> {
+    let copy = create_scratch_file()?;
+    fill(&copy)?;
+    let mounted = mount_bind(SCRATCH_FILE, path_of(original));
+    unmount(SCRATCH_DIRECTORY, UnmountFlags::DETACH)?;
+    mounted?;
+    Ok(copy)
+}
+
+/// A path that leads to this very file, even if it has been replaced or covered.
+pub(super) fn path_of(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn enter_new_namespace() -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    let flags = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
+    Ok(mount_change("/", flags)?)
+}
+
+fn create_scratch_file() -> io::Result<File> {
     let writable = MountFlags::empty();
     mount("tmpfs", SCRATCH_DIRECTORY, "tmpfs", writable, TMPFS_OPTIONS)?;
-    let copy = Path::new(SCRATCH_DIRECTORY).join("copy");
-    fs::write(&copy, text)?;
-    fs::set_permissions(&copy, Permissions::from_mode(0o644))?;
-    mount_remount(SCRATCH_DIRECTORY, READ_ONLY, "")?;
-    mount_bind(&copy, path)?;
-    Ok(unmount(SCRATCH_DIRECTORY, UnmountFlags::DETACH)?)
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL;
+    let file = rustix::fs::open(SCRATCH_FILE, flags, Mode::RUSR)?;
+    mount_bind(SCRATCH_FILE, SCRATCH_FILE)?;
+    mount_remount(SCRATCH_FILE, MountFlags::BIND | READ_ONLY, "")?;
+    Ok(file.into())
 }

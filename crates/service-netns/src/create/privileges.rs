@@ -48,6 +48,17 @@ pub(super) fn enter_user_namespace() -> io::Result<()> {
     Ok(())
 }
 
+/// Drops every capability except the one that mounts.
+pub(super) fn keep_only_mounting() -> io::Result<()> {
+    set_no_new_privs(true)?;
+    let sets = CapabilitySets {
+        effective: CapabilitySet::SYS_ADMIN,
+        permitted: CapabilitySet::SYS_ADMIN,
+        inheritable: CapabilitySet::empty(),
+    };
+    Ok(set_capabilities(None, sets)?)
+}
+
 /// Drops the capabilities for good: no program that this thread starts regains them.
 pub(super) fn give_up() -> io::Result<()> {
     let mut sets = capabilities(None)?;
