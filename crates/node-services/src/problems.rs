@@ -113,6 +113,7 @@ impl ReportPart for Problems {
                 self.sockets(),
                 self.unregistered(),
                 self.settings.problems(),
+                self.settings.failed_releases(),
                 self.of_containers(),
                 self.warnings(),
             ]

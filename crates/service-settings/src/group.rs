@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
-use service_local::protocol::{History, Settings, SettingsState};
+use service_local::protocol::{Evidence, History, Settings, SettingsState};
 
 use crate::member::{Member, RestartRequest};
 use crate::offer::Rules;
@@ -149,11 +149,19 @@ impl Group {
                 .map(|(name, value)| name.len() + value.0.len())
                 .sum()
         });
+        // While another command works with the version, new ones try it too.
+        let works = |it: &Member| {
+            it.phase() == Phase::Current
+                && it.condition.is_healthy
+                && it.state.iter().flat_map(|it| &it.proof).any(|it| {
+                    it.evidence >= Evidence::Started && it.version.as_ref() == Some(&self.version)
+                })
+        };
+        let mut shared = self.history.clone();
+        shared.failure.take_if(|_| self.members.values().any(works));
         for member in self.members.values().filter(|it| it.ended.is_none()) {
-            if member.offer.borrow().history != self.history {
-                member
-                    .offer
-                    .send_modify(|it| it.history = self.history.clone());
+            if member.offer.borrow().history != shared {
+                member.offer.send_modify(|it| it.history = shared.clone());
             }
         }
     }

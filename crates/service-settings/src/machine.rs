@@ -1,12 +1,14 @@
 //! Decides how a command takes each version of its Settings.
 
 mod fallback;
+mod stage;
 
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use service_local::protocol::{History, Proof, RestartOrder, SettingsPhase, SettingsState};
 
+use self::stage::{Health, Next, Probation, Remedy, Stage, Trial};
 use crate::offer::{Loaded, Offer, Subject, Taken};
 
 /// An exit within this time counts against the change that the command took.
@@ -32,80 +34,6 @@ pub enum Release {
     Current,
     /// The one in which the command last worked before the change.
     Previous,
-}
-
-#[derive(Debug, Clone)]
-enum Stage {
-    Steady,
-    Stopping(Next),
-    Trial(Trial),
-}
-
-/// The next start.
-#[derive(Debug, Clone)]
-struct Next {
-    offer: Offer,
-    release: Release,
-    /// Set after a failure.
-    not_before: Option<Instant>,
-}
-
-/// The time until the command has been healthy for `min_healthy_time`.
-#[derive(Debug, Clone, Copy)]
-struct Trial {
-    since: Instant,
-    remedy: Remedy,
-}
-
-/// What follows if the command stays unhealthy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Remedy {
-    Restart,
-    Reload,
-    /// A first start may be a long recovery, and a fall-back has nothing better.
-    Report,
-    /// The trial only gathers evidence, and does not show in the state.
-    None,
-}
-
-/// The time after a change or a first start, in which an exit is a failure.
-#[derive(Debug, Clone, Copy)]
-struct Probation {
-    until: Instant,
-    /// Skein has changed a running command, so it must not leave it dead.
-    is_induced: bool,
-    /// The change is `skein restart`.
-    is_ordered: bool,
-    /// The command was running with the same version before.
-    keeps_version: bool,
-    has_tried_offer: bool,
-    /// The failures in a row of the loaded version.
-    attempts: u32,
-    /// The retries so far, which determine the back-off.
-    retries: u32,
-}
-
-impl Probation {
-    fn induced(now: Instant) -> Self {
-        Self {
-            until: now + BLAME_PERIOD,
-            is_induced: true,
-            is_ordered: false,
-            keeps_version: false,
-            has_tried_offer: true,
-            attempts: 0,
-            retries: 0,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Health {
-    /// There is no session, so nothing counts for or against a version.
-    Unknown,
-    Unhealthy,
-    /// Since this time.
-    Healthy(Instant),
 }
 
 /// The settings of one command. Call [`Self::poll`] after each input, and at the deadline.
@@ -144,6 +72,10 @@ impl Machine {
         now: Instant,
     ) -> Self {
         history.want(offer.version());
+        // Its unit may have lost the variables that the first Settings replace.
+        if offer.version.is_some() && history.failure.is_none() && !history.is_stopped {
+            history = history.filter_map(|it| it.version.is_some().then(|| it.clone()));
+        }
         let (evidence, earlier) = (
             history.evidence(offer.version()),
             history.before(offer.version()).cloned(),
@@ -206,6 +138,14 @@ impl Machine {
     /// Whether the offer is refused, and no earlier version can take its place.
     pub fn is_refused(&self) -> bool {
         self.offer.refusal.is_some() && self.history.before(self.offer.version()).is_none()
+    }
+
+    /// Only `skein restart` tries a release again that has failed.
+    pub fn next_release(&self) -> Release {
+        match self.restart_failure {
+            Some(_) if self.order.is_none() => Release::Previous,
+            _ => Release::Current,
+        }
     }
 
     pub fn is_on_probation(&self) -> bool {
@@ -409,10 +349,11 @@ impl Machine {
             ..Probation::induced(now)
         });
         self.restarts += u32::from(order.is_some());
-        (self.is_permitted, self.restart_failure) = (false, None);
+        self.is_permitted = false;
+        self.restart_failure.take_if(|_| order.is_some());
         self.stage = Stage::Stopping(Next {
             offer,
-            release: Release::Current,
+            release: self.next_release(),
             not_before: None,
         });
     }

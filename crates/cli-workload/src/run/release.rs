@@ -38,17 +38,20 @@ impl Releases {
         self.previous.clone_from(&self.running);
     }
 
-    /// A previous release that has been deleted gives way to the current one.
     pub(super) fn select(&mut self, release: Release) -> io::Result<()> {
+        self.find(release).map(|it| self.running = it)
+    }
+
+    /// A previous release that has been deleted gives way to the current one.
+    pub(super) fn find(&self, release: Release) -> io::Result<Option<PathBuf>> {
         let exists = self
             .previous
             .as_ref()
             .map_or_else(|| std::env::current_dir().is_ok(), |it| it.is_dir());
-        self.running = match release {
-            Release::Previous if exists => self.previous.clone(),
-            _ => resolve(self.path.as_deref())?,
-        };
-        Ok(())
+        match release {
+            Release::Previous if exists => Ok(self.previous.clone()),
+            _ => resolve(self.path.as_deref()),
+        }
     }
 }
 

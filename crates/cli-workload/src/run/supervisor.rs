@@ -9,7 +9,6 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use service_settings::machine::Release;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -206,9 +205,14 @@ impl<'a> Supervisor<'a> {
         let release = self.settings.prepare_start()?;
         let failed = |error| format!("the command failed to start: {error}");
         self.releases.select(release).map_err(failed)?;
-        if release == Release::Previous {
+        if self.launcher.directory != self.releases.running() {
+            let path = self
+                .releases
+                .running()
+                .or_else(|| std::env::current_dir().ok())
+                .unwrap_or_default();
             self.progress
-                .note("falling back to what worked before".to_owned());
+                .note(format!("starting in {}", path.display()));
         }
         self.launcher.directory = self.releases.running();
         self.launcher.settings = self.settings.variables();
@@ -258,12 +262,17 @@ impl<'a> Supervisor<'a> {
         if offer.map(|it| &it.version) != self.check.as_ref().map(|it| &it.version) {
             self.check = offer
                 .zip(self.run.check_command.as_deref())
-                .map(|(offer, script)| Check {
-                    version: offer.version.clone(),
-                    result: Box::pin(
-                        self.script(script)
-                            .check(offer.clone(), self.run.settings_group),
-                    ),
+                .map(|(offer, script)| {
+                    let mut script = self.script(script);
+                    if offer.rules.restarts
+                        && let Ok(next) = self.releases.find(self.settings.machine.next_release())
+                    {
+                        script.launcher.directory = next;
+                    }
+                    Check {
+                        version: offer.version.clone(),
+                        result: Box::pin(script.check(offer.clone(), self.run.settings_group)),
+                    }
                 });
         }
     }

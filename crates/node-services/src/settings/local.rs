@@ -1,6 +1,8 @@
 //! The Settings of the commands and containers on this node. They follow the active config, and so
 //! need no store.
 
+mod subscription;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,14 +19,15 @@ use node_trust::secrets::data_keys::DataKeys;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use proxy_config::compiled::ResourceName;
-use service_local::protocol::{History, SettingsPhase, SettingsState};
+use service_local::protocol::{History, Settings, SettingsState};
 use service_settings::group::{Audience, Group};
-use service_settings::member::{Condition, Member, Offer, RestartRequest};
+use service_settings::member::{Member, RestartRequest};
 use service_settings::permit::HELD;
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
+pub(crate) use self::subscription::Subscription;
 use super::saved::{Record, Saved};
 use super::values::open;
 use crate::instances::RESUME_TIME;
@@ -37,14 +40,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct LocalSettings(Arc<Shared>);
 
-/// A session's place among the members.
-pub struct Subscription {
-    settings: LocalSettings,
-    service: ResourceName,
-    key: u64,
-    pub offers: watch::Receiver<Offer>,
-}
-
 struct Shared {
     node: Candidate,
     saved: Mutex<Saved>,
@@ -56,6 +51,8 @@ struct Shared {
     failures: Counter,
     started: Instant,
     groups: Mutex<BTreeMap<ResourceName, Group>>,
+    /// The versions of all Services, so that a new group recognizes a rollback.
+    seen: Mutex<BTreeMap<ResourceName, History<Arc<Settings>>>>,
     next_key: AtomicU64,
     changed: Notify,
 }
@@ -86,6 +83,7 @@ impl LocalSettings {
             failures: Counter::default(),
             started: Instant::now(),
             groups: Mutex::new(groups),
+            seen: Mutex::default(),
             next_key: AtomicU64::new(0),
             changed: Notify::new(),
         }))
@@ -133,6 +131,16 @@ impl LocalSettings {
         self.groups().iter().filter_map(problem).collect()
     }
 
+    /// One line for each instance for which `skein restart` has not worked.
+    pub fn failed_releases(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        self.visit(|service, _, member| {
+  let reason = member.state.as_ref().and_then(|it| it.restart_failure.as_ref());
+  lines.extend(reason.map(|it| format!("an instance of {service} ({}) does not run its current release: {it}; fix the release, and run `skein restart`", member.id)));
+ });
+        lines
+    }
+
     pub fn register(&self, registry: &mut Registry) {
         let help = "Failures of instances on this node to take a version of their Settings";
         registry.register(
@@ -162,7 +170,12 @@ impl LocalSettings {
         };
 
         let mut groups = self.groups();
-        let group = groups.entry(service.clone()).or_default();
+        let group = groups.entry(service.clone()).or_insert_with(|| {
+            let mut group = Group::default();
+            group.user = user_of(&self.0.active.borrow(), service);
+            group.history = self.0.seen.lock().get(service).cloned().unwrap_or_default();
+            group
+        });
         group
             .members
             .retain(|_, it| it.id != member.id || it.ended.is_none());
@@ -178,6 +191,7 @@ impl LocalSettings {
     /// Follows the config. Never returns.
     pub async fn run(self) {
         let mut active = self.0.active.clone();
+        active.mark_changed();
         loop {
             self.groups().retain(|service, group| {
                 self.refresh(service, group);
@@ -186,9 +200,20 @@ impl LocalSettings {
             });
             self.0.changed.notify_one();
             tokio::select! {
-                Ok(()) = active.changed() => {}
+                Ok(()) = active.changed() => self.note_versions(),
                 () = sleep(REFRESH_INTERVAL) => {}
             }
+        }
+    }
+
+    fn note_versions(&self) {
+        let config = Arc::clone(&self.0.active.borrow().compiled.config);
+        let mut seen = self.0.seen.lock();
+        seen.retain(|service, _| config.settings.get(service).is_some());
+        for settings in config.settings.values() {
+            seen.entry(settings.service.clone())
+                .or_default()
+                .want(Some(&settings.version));
         }
     }
 
@@ -268,11 +293,7 @@ impl LocalSettings {
     fn refresh(&self, service: &ResourceName, group: &mut Group) {
         let active = Arc::clone(&self.0.active.borrow());
         let config = &active.compiled.config;
-        let user = config
-            .services
-            .get(service)
-            .and_then(|it| it.user.as_ref())
-            .map(ToString::to_string);
+        let user = user_of(&active, service);
         let may_run = permission::check(config, service, &self.0.node, &LocalUser::root()).is_ok();
         // Earlier Secrets do not pass to another user, or stay on a node that has lost the Service.
         if !may_run || group.user != user {
@@ -328,91 +349,9 @@ impl LocalSettings {
     }
 }
 
-impl Subscription {
-    /// Why the session has no offer.
-    pub fn error(&self) -> Option<String> {
-        self.settings.groups().get(&self.service)?.error().cloned()
-    }
-
-    pub fn report(&self, state: Option<SettingsState>, is_draining: bool) {
-        self.update(|member| {
-            member.is_draining = is_draining;
-            state
-        });
-    }
-
-    pub(crate) fn set_condition(&self, condition: Condition) {
-        self.update(|member| {
-            member.set_condition(condition, Instant::now());
-            None
-        });
-    }
-
-    /// Records that the holder has gone without ending its session.
-    pub(crate) fn lose(&self) {
-        self.update(|member| {
-            let state = member.state.clone().filter(|_| member.is_trying())?;
-            let reason = "its connection to the node ended unexpectedly".to_owned();
-            Some(SettingsState {
-                phase: SettingsPhase::Failed { reason },
-                ..state
-            })
-        });
-    }
-
-    fn set_state(&self, group: &mut Group, state: SettingsState) {
-        let member = &group.members[&self.key];
-        if state.was_killed && member.state.as_ref().is_some_and(|it| !it.was_killed) {
-            let (node, id) = (&self.settings.0.node.name, &member.id);
-            self.settings.record(
-                &self.service,
-                format!("an instance on {node} ({id}) did not stop in time, and was killed"),
-            );
-        }
-        self.settings.0.learned.notify_one();
-        if group.report(self.key, state, Instant::now()) {
-            let member = &group.members[&self.key];
-            let (service, shared, instance) = (&self.service, &self.settings.0, &member.id);
-            let version = member.state.as_ref().and_then(|it| it.offered.as_deref());
-            let (version, fault) = (
-                version.unwrap_or_default(),
-                member.failure().unwrap_or_default(),
-            );
-            shared.failures.inc();
-            tracing::error!(%service, %instance, %version, %fault, "an instance failed on its settings");
-            let (node, title) = (&shared.node.name, title(version));
-            let message = format!("an instance on {node} ({instance}) failed on {title}: {fault}");
-            self.settings.record(service, message);
-        }
-    }
-
-    /// `change` returns the new state, if there is one.
-    fn update(&self, change: impl FnOnce(&mut Member) -> Option<SettingsState>) {
-        if let Some(group) = self.settings.groups().get_mut(&self.service)
-            && let Some(member) = group.members.get_mut(&self.key)
-        {
-            if let Some(state) = change(member) {
-                self.set_state(group, state);
-            }
-            self.settings.0.changed.notify_one();
-        }
-    }
-}
-
-impl Drop for Subscription {
-    fn drop(&mut self) {
-        self.update(|member| {
-            member.end(Instant::now());
-            None
-        });
-        // Its holder may have opened the next session already.
-        if let Some(group) = self.settings.groups().get_mut(&self.service)
-            && let Some(member) = group.members.remove(&self.key)
-            && group.members.values().all(|it| it.id != member.id)
-        {
-            group.members.insert(self.key, member);
-        }
-    }
+fn user_of(active: &ActiveConfig, service: &ResourceName) -> Option<String> {
+    let service = active.compiled.config.services.get(service)?;
+    service.user.as_ref().map(ToString::to_string)
 }
 
 fn title(version: &str) -> String {

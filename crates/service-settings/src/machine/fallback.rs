@@ -13,7 +13,7 @@ use super::{
 };
 use crate::offer::{Loaded, Offer};
 
-/// How many starts a version gets that has started well before, since one can fail by chance.
+/// How many starts a version gets that has worked before, since one can fail by chance.
 const ATTEMPTS_MAX: u32 = 3;
 const BACK_OFF_MIN: Duration = Duration::from_millis(500);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
@@ -26,6 +26,16 @@ impl Machine {
         };
         // A container without a port may be a job.
         if self.subject.is_container && !self.subject.is_instance && !probation.is_induced {
+            return false;
+        }
+        probation.is_orderly &=
+            is_success && !self.subject.is_container && matches!(self.stage, Stage::Steady);
+        if self.recycles(probation) {
+            (self.failure, self.history.failure, self.restart_failure) = (None, None, None);
+            self.proof = Some(Proof {
+                version: self.offer.version.clone(),
+                evidence: Evidence::Settled,
+            });
             return false;
         }
         let next = self.after_exit(&mut probation, &reason, now);
@@ -72,7 +82,9 @@ impl Machine {
         if let Some(probation) = &mut self.probation {
             probation.until = now + BLAME_PERIOD;
             probation.has_tried_offer |= has_offer;
-            if probation.is_induced && self.release == Release::Current {
+            if probation.is_induced
+                && (self.release == Release::Current || has_offer && !probation.is_ordered)
+            {
                 remedy = Remedy::Restart;
             }
         }
@@ -84,6 +96,22 @@ impl Machine {
             self.health = first_health(self.subject, now);
         }
         self.release
+    }
+
+    /// Whether the command ends by itself with every version, as a worker does after so many jobs.
+    fn recycles(&self, probation: Probation) -> bool {
+        let has_left_offer =
+            self.history.failure.is_some() && probation.has_tried_offer && !probation.keeps_version;
+        let has_left_release =
+            self.restart_failure.is_some() && probation.is_ordered && self.has_offer();
+        probation.is_orderly
+            && (has_left_offer || has_left_release)
+            && self.has_offer_worked()
+            && self.history.before(self.loaded.source.version()).is_none()
+    }
+
+    fn has_offer_worked(&self) -> bool {
+        self.history.evidence(self.offer.version()).is_some()
     }
 
     /// A command that keeps failing is down anyway, so it takes a new version without a permit.
@@ -111,7 +139,8 @@ impl Machine {
             || !probation.has_tried_offer
             || self.history.is_withdrawn(source.version());
         probation.attempts += 1;
-        let is_chance = self.history.evidence(source.version()) >= Some(Evidence::Started)
+        // The retries go to the offer if it has worked, so that it wins once an outage ends.
+        let is_chance = self.has_offer() == self.has_offer_worked()
             && probation.attempts < ATTEMPTS_MAX
             && !self.subject.is_container
             && !self.is_deployment(probation)
@@ -183,7 +212,7 @@ impl Machine {
     pub(super) fn judge(&mut self, now: Instant) -> Option<Action> {
         if self.trial_end().is_some_and(|end| end <= now) {
             if !self.is_healthy() {
-                return self.time_out();
+                return self.time_out(now);
             }
             self.stage = Stage::Steady;
             if self.has_offer() && self.may_use_offer() {
@@ -218,7 +247,7 @@ impl Machine {
         self.proof = Some(proof);
     }
 
-    fn time_out(&mut self) -> Option<Action> {
+    fn time_out(&mut self, now: Instant) -> Option<Action> {
         let Stage::Trial(trial) = &mut self.stage else {
             return None;
         };
@@ -232,10 +261,27 @@ impl Machine {
         if self.has_offer() && !probation.keeps_version {
             self.fail(reason.clone());
         }
-        if remedy == Remedy::Report {
-            return None;
-        }
-        let next = self.fall_back(&mut probation, &reason)?;
+        probation.is_orderly = false;
+        let next = match remedy {
+            // The fall-back may have a password that has been revoked since.
+            Remedy::Report
+                if self.history.failure.is_some()
+                    && self.has_offer_worked()
+                    && self.may_use_offer()
+                    && !probation.has_returned =>
+            {
+                probation.has_returned = true;
+                Next {
+                    offer: self.offer.clone(),
+                    release: self.next_release(),
+                    not_before: Some(now + BACK_OFF_MIN),
+                }
+            }
+            Remedy::Report => return None,
+            // Neither is healthy, so the cause lies elsewhere.
+            _ if probation.has_returned && self.has_offer() => return None,
+            _ => self.fall_back(&mut probation, &reason)?,
+        };
         self.probation = Some(probation);
         if remedy == Remedy::Reload && next.offer.env == self.loaded.env {
             self.loaded = Loaded {

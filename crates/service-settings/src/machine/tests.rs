@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use proptest::prelude::*;
-use service_local::protocol::SettingBytes;
+use service_local::protocol::{Evidence, SettingBytes};
 
 use self::Input::{Crash, Permit, Stopped, Wait};
 use super::*;
@@ -239,4 +239,69 @@ fn a_signal_waits_for_the_handler_of_a_starting_command() {
         machine.poll(now, |_| true),
         Some(Action::Reload(Some(Signal::SIGHUP)))
     );
+}
+
+fn changed_to_one(is_instance: bool) -> Model {
+    let mut model = Model::new(is_instance, false);
+    model.run(&[HEALTHY, Input::Offer(1), Permit, Stopped, HEALTHY, Wait(5)]);
+    model
+}
+
+#[test]
+fn a_version_that_has_worked_returns_if_its_fall_back_does_not() {
+    for failure in [Crash, Wait(60)] {
+        let mut model = changed_to_one(true);
+        model.run(&[Crash, Stopped]);
+        assert!(model.env == offer(0).env);
+        assert_eq!(
+            model.run(&[failure, Stopped, HEALTHY, Wait(5)]),
+            SettingsPhase::Current
+        );
+    }
+}
+
+#[test]
+fn a_worker_that_ends_with_every_version_settles_the_wanted_one() {
+    let mut model = changed_to_one(false);
+    assert!(model.machine.exited(true, String::new(), model.now));
+    model.stop();
+    model.run(&[Stopped, Wait(5)]);
+    assert!(!model.machine.exited(true, String::new(), model.now));
+    let state = model.machine.state();
+    assert!(!state.is_blamed);
+    assert_eq!(
+        state.proof,
+        Some(Proof {
+            version: state.offered,
+            evidence: Evidence::Settled
+        })
+    );
+}
+
+#[test]
+fn a_new_command_does_not_fall_back_to_no_settings() {
+    let (subject, now) = (Subject::default(), Instant::now());
+    let mut earlier = Machine::new(subject, Offer::default(), History::default(), None, now);
+    earlier.prove();
+    let mut machine = Machine::new(subject, offer(1), earlier.history, None, now);
+    assert!(!machine.exited(false, String::new(), now));
+}
+
+#[test]
+fn new_settings_do_not_bring_a_failed_release_back() {
+    let Model {
+        mut machine, now, ..
+    } = changed_to_one(false);
+    machine.order(RestartOrder {
+        restarts: 0,
+        takes_offer: true,
+    });
+    assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
+    assert_eq!(machine.start(now), Release::Current);
+    assert!(machine.exited(false, String::new(), now));
+    assert_eq!(machine.start(now), Release::Previous);
+    machine.offer(offer(2));
+    machine.permit(Some("2"));
+    assert_eq!(machine.poll(now, |_| true), Some(Action::Restart));
+    assert_eq!(machine.start(now), Release::Previous);
 }

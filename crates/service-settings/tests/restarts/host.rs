@@ -239,6 +239,9 @@ impl Host {
             world.require(restarts || !is_blamed, rule);
             if is_blamed && process.version == world.wanted() {
                 holder.crashed = Some(world.revision);
+            } else {
+                // The fall-back has failed too, which clears the wanted version.
+                (self.left, holder.crashed) = (None, None);
             }
             holder.stops_at = Some(world.time + 1);
             return restarts;
