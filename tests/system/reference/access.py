@@ -1,6 +1,7 @@
-"""What the monitor login may see, and what the audit log records."""
+"""What the logins may reach, and what the audit log records."""
 
 import json
+import re
 import ssl
 import uuid
 
@@ -40,6 +41,18 @@ def check_monitor(deployment: Deployment) -> None:
         return True
 
     eventually("the monitor reads every node's metrics", scrapes)
+
+
+def check_forward(deployment: Deployment) -> None:
+    """Redis is isolated, runs on the agent, and has no policy that names either login."""
+    laptop, command = deployment.laptop, ("skein", "forward", "cache", "0:6379")
+    forward = laptop.start("forward", *command)
+    forward.wait_for("127.0.0.1:")
+    port = re.search(r"127\.0\.0\.1:(\d+)", forward.output())[1]
+    confirm(laptop.run("redis-cli", "-p", port, "ping") == "PONG\n", "the admin reaches Redis with `skein forward`")
+    forward.stop()
+    refused = deployment.monitor.attempt(*command)
+    confirm(refused.returncode and "may not forward" in refused.stderr, "the monitor may not forward")
 
 
 def check_audit_log(deployment: Deployment) -> None:

@@ -78,6 +78,8 @@ class Deployment:
         laptop.write("ca.pem", self.operate("ca", "export"))
         laptop.write("token", f"{self.token}\n")
         self.operate("secret", "create", "api", "--from-file=token")
+        laptop.write("api.env", "export SCHEME='Bearer'  # of the token\n")
+        self.operate("secret", "create", "api-env", "--from-env-file=api.env")
         for name, file in self.portal.secret_files.items():
             self.operate("secret", "create", name, f"--from-file=key={file}")
         values = {"SITE": SITE, "HOME": laptop.home, "LAPTOP": self.bridge.gateway}

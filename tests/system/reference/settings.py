@@ -39,6 +39,13 @@ def roll_out_crash(deployment: Deployment) -> None:
     confirm(len(harmed) == 1, f"only one instance was restarted: {harmed}")
 
 
+def restart_instances(deployment: Deployment) -> None:
+    expected = {place: [*lines, lines[-1]] for place, lines in starts(deployment).items()}
+    deployment.operate("restart", "api")
+    check_equal("the starts of api", starts(deployment), expected)
+    passed("`skein restart` has restarted each instance once, with the same settings")
+
+
 def check_secret(deployment: Deployment) -> None:
     """The search includes data directories, logs, audit logs and snapshots."""
     laptop = deployment.laptop

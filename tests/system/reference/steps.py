@@ -154,6 +154,7 @@ def roll_out(deployment: Deployment, _judge: Judge) -> None:
 def change_settings(deployment: Deployment, _judge: Judge) -> None:
     settings.roll_out_good_change(deployment)
     settings.roll_out_crash(deployment)
+    settings.restart_instances(deployment)
     settings.check_secret(deployment)
 
 
@@ -232,6 +233,7 @@ def _check_access(deployment: Deployment, judge: Judge) -> None:
     for error in patroni(deployment):
         judge.report("patroni", error)
     access.check_monitor(deployment)
+    access.check_forward(deployment)
     access.check_audit_log(deployment)
 
 

@@ -4,7 +4,7 @@ const { appendFileSync, readFileSync } = require("node:fs");
 const { buffer } = require("node:stream/consumers");
 
 const [protocol, port] = process.argv.slice(2);
-const { API_TOKEN, CURRENCY, SKEIN_SETTINGS_DIR } = process.env;
+const { API_TOKEN, AUTHORIZATION, CURRENCY, SCHEME, SKEIN_SETTINGS_DIR } = process.env;
 
 if (protocol === "http2") {
   const { generation } = JSON.parse(readFileSync(`${SKEIN_SETTINGS_DIR}/api.json`, "utf8"));
@@ -23,7 +23,8 @@ const server = require(`node:${protocol}`).createServer((request, response) => {
   }
   const caller = headers["x-skein-caller"]?.split("/").pop();
   response.setHeader("content-type", "application/json");
-  response.setHeader("x-has-token", String(headers.authorization === `Bearer ${API_TOKEN}`));
+  const hasToken = [AUTHORIZATION, `${SCHEME} ${API_TOKEN}`].every((it) => it === headers.authorization);
+  response.setHeader("x-has-token", String(hasToken));
   response.end(JSON.stringify({ caller, client: headers["x-client"], forged: headers["x-forwarded-prefix"] }));
 });
 server.listen(Number(port), "127.0.0.1");

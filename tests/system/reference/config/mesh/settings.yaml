@@ -1,8 +1,10 @@
 kind: Settings
 name: api
+env_from: [{ secret: api-env }]
 env:
   CURRENCY: EUR
   API_TOKEN: { secret: api, key: token }
+  AUTHORIZATION: { template: "Bearer $${api.token}" }
 files:
   api.json: |
     { "generation": 1 }
