@@ -20,4 +20,6 @@ pub struct Logins {
     pub failed: u64,
     /// Why the last of those was refused.
     pub last_error: String,
+    /// Those that returned with `invalid_scope`. That is in a URL, so any client can claim it.
+    pub invalid_scopes: u64,
 }

@@ -97,12 +97,13 @@ impl Flow<'_> {
             return Err(refused("missing login cookie"));
         }
         if let Some(error) = parameter("error") {
-            let failure = refused(&format!("the provider reported {}", quoted(&error)));
-            // The other errors of RFC 6749, 4.1.2.1, are about the user or an outage.
-            if error.starts_with("invalid_") || error == "unauthorized_client" {
-                sessions.count_login(Some(&failure));
+            if error == "invalid_scope" {
+                sessions.logins.lock().invalid_scopes += 1;
             }
-            return Err(failure);
+            return Err(refused(&format!(
+                "the provider reported {}",
+                quoted(&error)
+            )));
         }
         // RFC 9207.
         let metadata = sessions.provider.metadata().await?;
@@ -177,7 +178,7 @@ impl Flow<'_> {
 pub(super) fn failure_reply(failure: &Failure) -> Box<Reply> {
     let mut reply = match failure {
         Failure::Unavailable(_) => unavailable(""),
-        Failure::Refused(_) => {
+        Failure::Refused(_) | Failure::BadGrant(_) => {
             Reply::reject(StatusCode::FORBIDDEN, Flag::Denied, "", "the login failed")
         }
     };

@@ -44,6 +44,9 @@ pub(super) enum Failure {
     Unavailable(String),
     #[error("{0}")]
     Refused(String),
+    /// The code or token is refused. A client can cause this, so it is no evidence about the settings.
+    #[error("{0}")]
+    BadGrant(String),
 }
 
 /// The discovery document.
@@ -208,8 +211,8 @@ impl Provider {
             None => Self::token_request(&metadata, &random, None, &grant),
         };
         let control = self.exchange("token", request, body).await;
-        match control.map(|it| refuses_only_the_code(&it)) {
-            Ok(Err(ProviderError::Rejected(_) | ProviderError::Failed(_))) => Ok(()),
+        match control {
+            Ok(response) if refuses_the_client(&response) => Ok(()),
             _ => Err(ProviderError::Unclear(
                 "the token endpoint does not show whether it accepts the client".into(),
             )),
@@ -299,10 +302,20 @@ impl Provider {
             response.status
         );
         Err(match response.status.as_u16() {
+            400 | 401 | 403 if endpoint == "token" && !refuses_the_client(&response) => {
+                Failure::BadGrant(text)
+            }
             400 | 401 | 403 => Failure::Refused(text),
             _ => Failure::Unavailable(text),
         })
     }
+}
+
+fn refuses_the_client(response: &Response) -> bool {
+    matches!(
+        refuses_only_the_code(response),
+        Err(ProviderError::Rejected(_) | ProviderError::Failed(_))
+    )
 }
 
 /// Reads the token endpoint's response to an unknown code (RFC 6749, 5.2).

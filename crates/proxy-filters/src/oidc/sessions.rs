@@ -68,7 +68,7 @@ impl Sessions {
         let mut logins = self.logins.lock();
         match failure {
             None => logins.succeeded += 1,
-            Some(Failure::Unavailable(_)) => {}
+            Some(Failure::Unavailable(_) | Failure::BadGrant(_)) => {}
             Some(Failure::Refused(cause)) => {
                 logins.failed += 1;
                 logins.last_error.clone_from(cause);
@@ -101,7 +101,7 @@ impl Sessions {
             .verify(tokens.id_token.as_deref().unwrap_or_default())
             .await?;
         if claims.get("nonce").and_then(Value::as_str) != Some(&login.nonce()) {
-            return Err(Failure::Refused("invalid ID token: wrong nonce".into()));
+            return Err(Failure::BadGrant("invalid ID token: wrong nonce".into()));
         }
         let id = SessionId::new(now() + self.settings.session_lifetime.as_secs());
         let session = Session {
@@ -245,7 +245,7 @@ impl Sessions {
         let result = timeout(REFRESH_TIMEOUT, Box::pin(self.redeem(&mut stored))).await;
         match result.unwrap_or_else(|_| Err(Failure::Unavailable("timed out".into()))) {
             Ok(()) => {}
-            Err(Failure::Refused(reason)) => {
+            Err(Failure::Refused(reason) | Failure::BadGrant(reason)) => {
                 self.realm.end(id).await;
                 return Refreshed::Ended(reason);
             }

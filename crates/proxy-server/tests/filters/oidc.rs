@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use mesh_report::report::ChangeChecks;
 use parking_lot::Mutex;
+use proxy_config::compiled::CompiledConfig;
 use proxy_filters::session_store::{Operation, Outcome, SessionId, SessionStore, StoreCall};
-use proxy_server::ProxyOptions;
+use proxy_server::{ChangedLogins, ProxyOptions};
 use serde_json::{Value, json};
 
 use crate::harness::TIMEOUT;
@@ -61,6 +63,9 @@ impl Provider {
                 "/token" if form.contains("refresh_token=") => {
                     json!({ "access_token": "second", "expires_in": "3600" })
                 }
+                "/token" if form.contains("code=invalid_") => {
+                    json!({ "error": parameter(form, "code") })
+                }
                 "/token" => json!({
                     "access_token": "first", "expires_in": 1, "refresh_token": "r",
                     "id_token": parameter(form, "code"),
@@ -71,7 +76,13 @@ impl Provider {
                     "userinfo_endpoint": format!("{url}/me"),
                 }),
             };
-            std::future::ready(http::Response::new(body(response.to_string())))
+            let status: u16 = if response["error"].is_null() {
+                200
+            } else {
+                400
+            };
+            let head = http::Response::builder().status(status);
+            std::future::ready(head.body(body(response.to_string())).unwrap())
         });
         Self {
             issuer,
@@ -319,4 +330,29 @@ async fn shared_caches_may_not_keep_a_file_behind_the_login() {
         (reply.status, reply.header("cache-control")),
         (200, "private")
     );
+}
+
+#[tokio::test]
+async fn only_the_provider_can_fail_the_roll_out_of_a_new_login() {
+    let provider = Provider::start().await;
+    let node = provider.node("oidc").await;
+    let config = &node.proxy.previous.as_ref().unwrap().config;
+    let logins = ChangedLogins::between(&CompiledConfig::default(), config);
+    let redirect = navigate(&node).await;
+    let state = parameter(redirect.header("location"), "state");
+    // The provider responds to these codes with the error of the same name.
+    for (query, failures) in [
+        ("error=invalid_scope", 0),
+        ("error=unauthorized_client", 0),
+        ("code=invalid_grant", 0),
+        ("code=invalid_client", 1),
+    ] {
+        let target = format!("/oauth2/callback?{query}&state={state}");
+        for _ in 0..2 {
+            assert_eq!(get(&node, &target, &cookies(&redirect)).await.status, 403);
+        }
+        let mut results = ChangeChecks::default();
+        logins.report(&node.proxy.server, &mut results);
+        assert_eq!(results.failed.len(), failures, "{query}");
+    }
 }

@@ -36,7 +36,7 @@ pub(crate) struct TestProxy {
     pub(crate) server: Arc<ProxyServer>,
     pub(crate) log: Log,
     edge: SocketAddr,
-    previous: Option<Compiled>,
+    pub(crate) previous: Option<Compiled>,
     outcomes: Vec<ListenerOutcome>,
     revision: u64,
 }

@@ -22,9 +22,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The `oidc` filters whose logins a change may break. Their sessions would continue, so the
 /// traffic of their routes is no evidence.
 #[derive(Debug)]
-pub struct ChangedLogins(Vec<Arc<FilterId>>);
+pub struct ChangedLogins(Vec<Changed>);
 
 /// A provider that is new, or is called differently.
+#[derive(Debug)]
 struct Changed {
     filter: Arc<FilterId>,
     new: Provider,
@@ -32,27 +33,45 @@ struct Changed {
     old: Option<Provider>,
 }
 
+impl Changed {
+    /// Whether an existing login gets other scopes, and keeps its credentials. A client's claim
+    /// must not undo a new login or a rotation.
+    fn edits_scopes(&self) -> bool {
+        let (Some(Provider::Oidc(old)), Provider::Oidc(new)) = (&self.old, &self.new) else {
+            return false;
+        };
+        old.scope != new.scope && old.client_secret == new.client_secret
+    }
+}
+
 impl ChangedLogins {
     /// Compares two configs of a node.
     pub fn between(before: &CompiledConfig, after: &CompiledConfig) -> Self {
         let changed = changed(before, after).into_iter();
         let logins = changed.filter(|it| matches!(it.new, Provider::Oidc(_)));
-        Self(logins.map(|it| it.filter).collect())
+        Self(logins.collect())
     }
 
     /// Adds what their logins have shown so far: at most one failure, and one unverified finding.
     pub fn report(&self, proxy: &ProxyServer, results: &mut ChangeChecks) {
         let running = proxy.filters.running();
         let (mut failed, mut unverified) = (None, None);
-        for filter in self.0.iter().filter_map(|id| running.get(id)) {
-            let logins = filter.factory.logins();
+        for change in &self.0 {
+            let Some(filter) = running.get(&change.filter) else {
+                continue;
+            };
+            let mut logins = filter.factory.logins();
+            if change.edits_scopes() && logins.invalid_scopes > 0 {
+                logins.failed += logins.invalid_scopes;
+                "the provider reported invalid_scope".clone_into(&mut logins.last_error);
+            }
             let finding = |text: &str| {
                 Some(subject(format!(
                     "the logins of filter {}: {text}",
                     filter.id
                 )))
             };
-            // A single failure may be a code that expired.
+            // A single failure may be about one user.
             if logins.failed > 2 * logins.succeeded + 1 {
                 let cause = logins.last_error.replace("; ", ", ");
                 failed = finding(&format!(
