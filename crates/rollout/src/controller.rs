@@ -102,6 +102,8 @@ impl Controller {
             next.end_watch("a later change has been made");
         } else if !stored.change.reverts_late {
             next.end_watch("that needs edition v0.4");
+        } else if stored.change.suspects.may_protect {
+            next.end_watch("that could undo a protection or a rotation");
         }
         (next != *stored).then_some(next)
     }

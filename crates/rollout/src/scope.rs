@@ -99,6 +99,8 @@ pub struct Suspects {
     pub edits_targets: bool,
     /// The clusters that keep none of their endpoints.
     pub replaced: Vec<Series>,
+    /// Whether another part may be a protection or a rotation, which no late revert must undo.
+    pub may_protect: bool,
 }
 
 /// What a stage judges.

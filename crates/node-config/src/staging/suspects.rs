@@ -1,7 +1,8 @@
 //! Finds the parts of a change that late failures of requests may be blamed on.
 //!
-//! A revert undoes the whole version, and clients can make requests fail. So a version has suspects
-//! only if it edits nothing but rates and upstreams: any other edit may be a new protection.
+//! A revert undoes the whole version, and clients can make requests and instances fail. So a version
+//! is reverted only if it edits nothing but rates, upstreams and Settings: any other edit may be a
+//! new protection or a rotation.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,7 @@ const REPLACED_MAX: usize = 64;
 
 pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
     let mut found = Suspects::default();
+    let mut edits_settings = false;
     let (mut removed, mut added) = (Vec::new(), Vec::new());
     for id in after.changed_since(before) {
         let (old, new) = (before.resource(&id), after.resource(&id));
@@ -22,9 +24,13 @@ pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
             .zip(new)
             .is_some_and(|(old, new)| old.metadata.nodes != new.metadata.nodes)
         {
-            return Suspects::default();
+            return protected();
         }
         match (old.map(|it| &it.spec), new.map(|it| &it.spec)) {
+            (Some(Spec::Cluster(old)), Some(Spec::Cluster(new))) if old.tls != new.tls => {
+                return protected();
+            }
+            (None, Some(Spec::Cluster(new))) if new.tls.is_some() => return protected(),
             (Some(Spec::Cluster(old)), Some(Spec::Cluster(new))) => {
                 if old.endpoints != new.endpoints && !overlap(&old.endpoints, &new.endpoints) {
                     let key = format!("{}/{}", id.name.namespace, id.name.name);
@@ -33,15 +39,27 @@ pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
             }
             (Some(Spec::Cluster(old)), None) => removed.extend_from_slice(&old.endpoints),
             (None, Some(Spec::Cluster(new))) => added.extend_from_slice(&new.endpoints),
+            (Some(Spec::Settings(_)), _) | (_, Some(Spec::Settings(_))) => edits_settings = true,
             (None, Some(Spec::Service(_))) | (_, Some(Spec::RolloutPolicy(_))) => {}
             (Some(old), Some(new)) if without_suspects(old, new, &mut found) == *old => {}
-            _ => return Suspects::default(),
+            _ => return protected(),
         }
+    }
+    // Only a crash reverts Settings.
+    if edits_settings {
+        return Suspects::default();
     }
     // A renamed cluster is the same upstream.
     found.edits_targets &= !overlap(&removed, &added);
     found.replaced.truncate(REPLACED_MAX);
     found
+}
+
+fn protected() -> Suspects {
+    Suspects {
+        may_protect: true,
+        ..Suspects::default()
+    }
 }
 
 fn overlap(old: &[EndpointSpec], new: &[EndpointSpec]) -> bool {
@@ -119,6 +137,11 @@ mod tests {
         assert!(after(&[("1m", "1h")]).edits_limit && after(&[("acme", "acne")]).edits_limit);
         assert!(after(&[("to: app", "to: other")]).edits_targets);
         assert_eq!(after(&[(":80", ":81")]).replaced.len(), 1);
+        let settings = "---\n{kind: Settings, name: api, env: {A: b}}\n---";
+        assert_eq!(
+            after(&[("1m", "1h"), ("---", settings)]),
+            Suspects::default()
+        );
         assert_eq!(after(&[("app", "renamed")]), Suspects::default());
         assert_eq!(
             after(&[(":80'", ":80', '10.0.0.2:80'")]),
@@ -129,6 +152,11 @@ mod tests {
     #[test]
     fn a_version_with_a_new_protection_has_no_suspects() {
         for protection in [
+            (":80']", ":443'], tls: {sni: app.test}"),
+            (
+                "---",
+                "---\n{kind: Secret, name: db, values: {password: new}}\n---",
+            ),
             (
                 "to: app",
                 "to: app, filters: [{rate_limit: {requests: 1, per: 1s}}]",
@@ -142,7 +170,7 @@ mod tests {
                 "routes: [{match: {path: /a}, respond: {status: 403}}, ",
             ),
         ] {
-            assert_eq!(after(&[("1m", "1h"), protection]), Suspects::default());
+            assert_eq!(after(&[("1m", "1h"), protection]), protected());
         }
     }
 }

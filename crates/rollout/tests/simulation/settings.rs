@@ -206,3 +206,19 @@ fn a_late_crash_is_reverted_but_a_stopped_or_unhealthy_instance_is_not() {
             .contains("exited with 3")
     );
 }
+
+#[test]
+fn a_late_crash_does_not_undo_a_rotation() {
+    let mut mesh = staged(&[3], vec![]);
+    let change = &mut mesh.record.as_mut().unwrap().change;
+    (change.reverts_late, change.suspects.may_protect) = (true, true);
+    for index in 0..3 {
+        instance(&mut mesh, index).state = InstanceState::Current;
+    }
+    mesh.expect(State::Completed, "");
+    mesh.watch_for(10);
+    instance(&mut mesh, 0).state = InstanceState::Failed("it exited with 3".into());
+    mesh.watch_for(10);
+    assert!(mesh.rollout().late_warning().unwrap().contains("rotation"));
+    assert_eq!(mesh.rollout().late_revert_reason(), None);
+}
