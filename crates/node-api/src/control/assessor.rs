@@ -265,10 +265,6 @@ impl Candidate {
                 assessed.warnings.push(old_leader_warning());
             }
         }
-        if intent.is_staged {
-            let intended = series::accepted(before, after, replays.intended());
-            assessed.accepted.extend(intended);
-        }
         assessed
     }
 }
