@@ -348,14 +348,7 @@ impl Comparison<'_> {
             .iter()
             .chain(before)
             .find(|it| before.contains(it) != after.contains(it));
-        let filter = new.undecided_filters.iter().find(|filter| {
-            new.lacks_forwarded_headers != old.lacks_forwarded_headers
-                || old
-                    .undecided_filters
-                    .iter()
-                    .all(|it| it.kind != filter.kind)
-        });
-        let text = match (route, filter) {
+        let text = match (route, filters::undecided(old, new)) {
             (Some(route), _) => format!("the route depends on {}", route.input),
             (None, Some(filter)) => format!("depends on filter {}", filter.id),
             (None, None) if connections_max(new) < connections_max(old) => {

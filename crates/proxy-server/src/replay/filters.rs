@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mesh_report::report::Outcome;
 use proxy_config::compiled::{HeaderChange, Protocol};
+use proxy_config::filter::rate_limit::Quota;
 use proxy_config::filter::{FilterConfig, FilterKind};
 use proxy_filters::predict::{Input, Prediction, SampledRequest, Step};
 
@@ -64,6 +65,42 @@ fn kinds<'a>(trace: &Trace<'a>) -> Vec<&'a FilterKind> {
         .steps
         .iter()
         .map(|&(it, _)| &it.kind)
+        .collect()
+}
+
+/// The first filter whose decision is unknown, and may not be the one that it makes today.
+pub(super) fn undecided<'a>(old: &Trace<'_>, new: &Trace<'a>) -> Option<&'a FilterConfig> {
+    new.undecided_filters.iter().copied().find(|&filter| {
+        let decides_alike = |today: &FilterConfig| {
+            today.kind == filter.kind
+                // A session is bound to the filter's id.
+                && (today.id == filter.id || !matches!(filter.kind, FilterKind::Oidc(_)))
+                && quota(old, today) == quota(new, filter)
+                && editors(old, today) == editors(new, filter)
+        };
+        new.lacks_forwarded_headers != old.lacks_forwarded_headers
+            || !old.undecided_filters.iter().copied().any(decides_alike)
+    })
+}
+
+/// The limits of the plan that a `rate_limit` selects, if that is known.
+fn quota(trace: &Trace<'_>, filter: &FilterConfig) -> Option<Quota> {
+    let mut charges = trace.filters.charges.iter();
+    Some(charges.find(|it| it.filter.id == filter.id)?.quota)
+}
+
+/// The filters before `filter` that may set the user, the claims or the headers that it reads.
+fn editors<'a>(trace: &Trace<'a>, filter: &FilterConfig) -> Vec<&'a FilterKind> {
+    use FilterKind::{ApiKey, BasicAuth, ExtAuthz, Jwt, Oidc, Wasm};
+    let all = trace.undecided_filters.iter().copied();
+    all.take_while(|it| it.id != filter.id)
+        .map(|it| &it.kind)
+        .filter(|it| {
+            matches!(
+                it,
+                ApiKey(_) | BasicAuth(_) | ExtAuthz(_) | Jwt(_) | Oidc(_) | Wasm(_)
+            )
+        })
         .collect()
 }
 

@@ -335,6 +335,19 @@ fn a_skipped_filter_is_a_difference() {
 }
 
 #[test]
+fn an_unchanged_filter_is_not_judged_if_its_input_changes() {
+    let shape = Shape::http("a/", &[("authorization", "Bearer x")]);
+    let jwt = "jwt: {jwks: {url: 'https://k.test/'}}";
+    let authz = "ext_authz: {url: 'http://authz.test/'}";
+    let limit = "rate_limit: {concurrent: 1, plans: [{name: a, users: [ann], unlimited: true}]}";
+    for filter in [authz, limit] {
+        let old = BASE.replace("to: app", &format!("to: app, filters: [{jwt}, {filter}]"));
+        check(&shape, &old, jwt, "compress: {} => Unknown 100 depends on");
+        check(&shape, &old, "shop", "store =>");
+    }
+}
+
+#[test]
 fn an_upload_is_judged_by_its_size_its_wait_and_its_method() {
     let shape = edited(Shape::http("a/", &[]), |it| {
         it.method = http::Method::POST;
