@@ -8,6 +8,7 @@ use crate::kind::cluster::ClusterSpec;
 use crate::kind::defaults::Defaults;
 use crate::kind::listener::{ListenerProtocol, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
+use crate::kind::secret::SecretSpec;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::policy::edition::Edition;
@@ -32,6 +33,7 @@ pub(super) fn compare(
     if old_defaults != new_defaults {
         ids.extend(after.of_kind(Kind::Listener).map(|it| it.id()));
     }
+    let mut extended = BTreeSet::new();
     for (id, resource) in ids.iter().filter_map(|id| Some((id, after.resource(id)?))) {
         match (before.resource(id).map(|it| &it.spec), &resource.spec) {
             (Some(Spec::Cluster(old)), Spec::Cluster(new)) => {
@@ -51,7 +53,38 @@ pub(super) fn compare(
                     findings.add_all(id, gaps, &format!("{} {:?}", new.bind, resource.nodes()));
                 }
             }
+            (Some(Spec::Secret(old)), Spec::Secret(new)) if gains_ca(old, new) => {
+                extended.insert(id);
+            }
             _ => {}
+        }
+    }
+    if !extended.is_empty() {
+        add_ca_grants(after, &extended, findings);
+    }
+}
+
+fn gains_ca(old: &SecretSpec, new: &SecretSpec) -> bool {
+    let (Some(old), Some(new)) = (&old.trusted_ca, &new.trusted_ca) else {
+        return false;
+    };
+    let [old, new] = [old, new].map(|it| it.text().replace(char::is_whitespace, ""));
+    let known = BTreeSet::from_iter(old.split("-----"));
+    new.split("-----").any(|it| !known.contains(it))
+}
+
+/// Reports the Listeners and Clusters that verify their peers with one of `secrets`.
+fn add_ca_grants(after: &ConfigSet, secrets: &BTreeSet<&ResourceId>, findings: &mut Findings) {
+    for user in after.resources() {
+        for reference in user.spec.references(user.namespace()) {
+            let (topic, trust) = match reference.path.as_str() {
+                _ if !secrets.contains(&reference.target) => continue,
+                "tls.client_certificate.trusted_ca" => ("certificate", "accepts the clients"),
+                "tls.trusted_ca" => ("tls", "trusts the endpoints"),
+                _ => continue,
+            };
+            let text = format!("now {trust} of a new CA in {}", reference.target);
+            findings.add_all(&user.id(), vec![Gap::grant(topic, text)], "");
         }
     }
 }

@@ -171,6 +171,22 @@ to: admin | to: admin-v2
 }
 
 #[test]
+fn a_new_ca_in_a_secret_is_a_grant() {
+    let pem =
+        |body: &str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+    for (name, subject) in [("staff", "Listener/db"), ("bank", "Cluster/pay")] {
+        let [one, both] = [pem("AAAA"), pem("BBBB") + &pem("AAAA")].map(|bundle| {
+            let secret = format!("---\n{{kind: Secret, name: {name}, trusted_ca: {bundle:?}}}");
+            set(&CONFIG.replace("LOGIN", LOGIN).replace("END", &secret))
+        });
+        let rows = opened(&one, &both);
+        let rows = Vec::from_iter(rows.iter().map(|it| (it.subject.as_str(), it.is_grant)));
+        assert_eq!(rows, [(subject, true)]);
+        assert!(opened(&both, &one).is_empty());
+    }
+}
+
+#[test]
 fn an_id_names_one_opening() {
     let narrowed = |to: &str| change("path_prefix: /admin", to).remove(0);
     let one = narrowed("path_prefix: /admin/a");
