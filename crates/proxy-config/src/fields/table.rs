@@ -13,6 +13,7 @@ const INHERITED: &str = "
     Secret: certificate_chain private_key trusted_ca values
     Plugin: sha256 size
     SecretValueRef: secret key
+    EnvFromSpec: secret
     HeaderSecretSpec: secret key prefix
     CertificateFiles: certificate_chain private_key
     MatchSpec: path_prefix path path_template path_regex grpc methods headers query client_ips
@@ -90,7 +91,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
     ),
     (
         Class::Checked(Check::Instances),
-        "Settings: kind service env files overrides on_change start_timeout min_healthy_time
+        "Settings: kind service env env_from files overrides on_change start_timeout
+            min_healthy_time
         OverrideSpec: nodes env files
         OnChangeSignal: signal",
     ),
@@ -169,6 +171,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         DefaultAuthorizationSpec: default dry_run
         Segment: dry_run
         Authorization: dry_run
+        CallRuleSpec: logins
         RouteSpec: skip_filters
         FilterSpec: api_key authorize basic_auth ext_authz jwt
         ApiKeySpec: optional
