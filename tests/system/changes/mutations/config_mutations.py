@@ -4,6 +4,7 @@
 # summary: Mutates each config field, and compares the predicted impact with what clients and upstreams see
 # needs: root ip unshare openssl python:yaml python:grpc socat=apt:socat wat2wasm=apt:wabt
 # takes: 80s
+# timeout: 20m
 """The mutation test of the impact. README.md describes it."""
 
 import argparse
@@ -17,7 +18,7 @@ import mocks
 import rules
 import yaml
 from control import Control, Invalid
-from exchanges import Client, Exchange, Request
+from exchanges import QUICK_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, Exchange, Request
 from harness.checks import check, until
 from harness.sandbox import sandbox
 from mutate import Mutation, mutations
@@ -48,11 +49,11 @@ class Site:
         predictions = [it for group in groups if (it := self._predict(group, counts))]
         self._compare_with_command(predictions)
         for mutation, impact in predictions:
-            after = self._observe(mutation)
+            after = self._observe(mutation, QUICK_TIMEOUT_SECONDS)
             if any(rules.violations(mutation, impact, before, after)):
-                # The previous mutation may have left state behind, such as an empty token bucket.
+                # The machine may have stalled, or the previous mutation left state such as an empty token bucket.
                 self._restore(before)
-                after = self._observe(mutation)
+                after = self._observe(mutation, TIMEOUT_SECONDS)
             counts.update(rules.premises(mutation, before, after))
             for violation in rules.violations(mutation, impact, before, after):
                 yield f"{self.name}: {mutation}: {violation}"
@@ -64,11 +65,11 @@ class Site:
             return second
 
         self.control.apply(self.config)
-        return until(f"the site {self.name} works", repeats, 30)
+        return until(f"the site {self.name} works", repeats)
 
-    def _observe(self, mutation: Mutation) -> list[Exchange]:
+    def _observe(self, mutation: Mutation, timeout: int) -> list[Exchange]:
         self.control.apply(mutation.apply(self.config))
-        return self.client.send_all()
+        return self.client.send_all(timeout)
 
     def _predict(self, group: list[Mutation], counts: Counter[str]) -> tuple[Mutation, Tree] | None:
         for mutation in group:

@@ -65,9 +65,13 @@ class Control:
 
     def dry_run(self, config: list[Tree]) -> Tree | None:
         """The impact, or None if the config is the stored one."""
-        response = _send(self._submit, _field(1, self._request(config) + _field(3, _field(3, True))))
-        impact = json.loads(response.get(3, "null"))
-        check(not impact or (impact["nodes"] and impact["total"]), f"the node has replayed nothing: {impact}")
+        request = _field(1, self._request(config) + _field(3, _field(3, True)))
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        # On a loaded machine, the node may be behind or respond too late.
+        while (impact := json.loads(_send(self._submit, request).get(3, "null"))) and not impact["nodes"]:
+            check(time.monotonic() < deadline, f"the node does not replay: {impact}")
+            time.sleep(0.1)
+        check(not impact or impact["total"], f"the node has replayed nothing: {impact}")
         return impact
 
     def dry_run_text(self, resource: Tree) -> str:

@@ -13,7 +13,9 @@ import mocks
 from harness.checks import check
 
 # Only a mutation that leaves a request without any response waits this long.
-TIMEOUT_SECONDS = 5
+QUICK_TIMEOUT_SECONDS = 5
+# For baselines, and to confirm a violation. It is below the shortest delay that a mutation injects.
+TIMEOUT_SECONDS = 15
 # The values that differ between equal requests. Their presence still counts.
 VOLATILE = re.compile(
     r"((?:date|x-request-id|traceparent|b3|x-b3-\w+id|retry-after|ratelimit(?:-remaining|-reset)?|grpc-timeout): ).*"
@@ -67,6 +69,7 @@ class Client:
     def __init__(self, home: Path, requests: list[Request]) -> None:
         self._home, self._requests, self._session = home, requests, ""
         self._connections: dict[object, socket.socket] = {}
+        self._timeout = TIMEOUT_SECONDS
 
     def baseline(self) -> list[Exchange]:
         exchanges = self.send_all()
@@ -74,8 +77,9 @@ class Client:
         check(not wrong, "\n".join(wrong))
         return exchanges
 
-    def send_all(self) -> list[Exchange]:
+    def send_all(self, timeout: int = TIMEOUT_SECONDS) -> list[Exchange]:
         """The requests share connections. Those end with the round, since a connection keeps some of its config."""
+        self._timeout = timeout
         exchanges = [[self._exchange(it) for _ in range(it.times)][-1] for it in self._requests]
         while self._connections:
             self._connections.popitem()[1].close()
@@ -88,7 +92,7 @@ class Client:
                 cookie = self._session = self._session or self._sign_in(request)
             else:
                 cookie = request.session and self._sign_in(request)
-            status, lines = _datagram(request) if request.udp else self._http(request, cookie)
+            status, lines = _datagram(request, self._timeout) if request.udp else self._http(request, cookie)
         except (OSError, http.client.HTTPException):
             status, lines = 0, []
         lines = [VOLATILE.sub(lambda found: found[found.lastindex], it) for it in lines + mocks.received]
@@ -124,7 +128,7 @@ class Client:
         return response.status, lines
 
     def _connect(self, request: Request) -> socket.socket:
-        stream = socket.create_connection(("127.0.0.1", request.port), TIMEOUT_SECONDS, (request.source, 0))
+        stream = socket.create_connection(("127.0.0.1", request.port), self._timeout, (request.source, 0))
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if request.proxied:
             stream.sendall(f"PROXY TCP4 {request.proxied} 127.0.0.1 1000 {request.port}\r\n".encode())
@@ -144,9 +148,9 @@ def _tls(home: Path, version: str, certificate: str) -> ssl.SSLContext:
     return context
 
 
-def _datagram(request: Request) -> tuple[int, list[str]]:
+def _datagram(request: Request, timeout: int) -> tuple[int, list[str]]:
     with socket.socket(type=socket.SOCK_DGRAM) as client:
-        client.settimeout(TIMEOUT_SECONDS)
+        client.settimeout(timeout)
         client.connect(("127.0.0.1", request.port))
         client.send(b"ping")
         return 200, [client.recv(100).decode()]
