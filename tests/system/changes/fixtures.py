@@ -1,6 +1,7 @@
-"""The certificates, API keys and plugin modules of the cases."""
+"""The certificates, credentials and plugin modules of the cases."""
 
-from hashlib import sha256
+from base64 import b64encode
+from hashlib import sha1, sha256
 
 from harness.certificates import make_certificate
 from harness.hosts import Host
@@ -15,6 +16,15 @@ CERTIFICATES = {
     "leaf": (SHOP_NAMES, "intermediate"),
     "apex": ("DNS:shop.test", "root"),
     "other": ("DNS:other.test", "root"),
+    "provider": ("IP:127.0.0.1", "root"),
+    "partner": ("DNS:partner.test", "root"),
+    "guest": ("DNS:guest.test", "next_root"),
+}
+# The variable $KIND_USER exists for every user.
+CREDENTIALS = {
+    "hash": lambda user: "sha256:" + sha256(f"{user}-key".encode()).hexdigest(),
+    "password": lambda user: "{SHA}" + b64encode(sha1(f"{user}-password".encode()).digest()).decode(),
+    "basic": lambda user: "Basic " + b64encode(f"{user}:{user}-password".encode()).decode(),
 }
 # What each module does with a request. 0 lets it continue.
 MODULES = {"v1": "i32.const 0", "v2": "nop i32.const 0", "traps": "unreachable"}
@@ -27,7 +37,10 @@ MODULE = """(module
 
 def create(host: Host) -> dict[str, str]:
     """Writes the files, and returns their variables."""
-    variables = {f"hash_{it}": "sha256:" + sha256(f"{it}-key".encode()).hexdigest() for it in ("partner", "next")}
+    variables = {"ca_file": str(host.home / "root.pem"), "unserved": str(host.home / "unserved")}
+    for directory in ("www", "unserved"):
+        (host.home / directory).mkdir()
+    host.write("unserved/index.html", "<script></script>")
     for name, (names, issuer) in CERTIFICATES.items():
         certificate, key = make_certificate(host, name, names, ca=issuer, days=90)
         variables |= {f"pem_{name}": certificate.read_text(), f"key_{name}": key.read_text()}

@@ -4,13 +4,18 @@ import asyncio
 import itertools
 import json
 import subprocess
+import sys
 import time
 import zlib
 from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+from fnmatch import fnmatch
+from pathlib import Path
 
-from catalogue import Tree, merge, render, substitute
+import backends
+from catalogue import Case, Tree, merge, render, substitute
 from clients import CALLER_PORT, Client, ClientSpec
-from fixtures import MODULES
+from fixtures import CREDENTIALS, MODULES
 from harness.addresses import is_refused
 from harness.checks import Failure, check, until
 from harness.hosts import Host
@@ -26,6 +31,7 @@ AFTERMATH_SECONDS = {"refused": 0, "applied": 10}
 # Heartbeats take most of an idle node's CPU time, and many meshes share the machine.
 NODE_FLAGS = ("--workers=1", "--heartbeat-interval=600ms", "--election-timeout=3s")
 APPLY = ("apply", "-f", "-", "--owner=git", "--prune")
+APPLICATION = (sys.executable, Path(__file__).with_name("application.py"))
 
 
 class Variables(dict[str, str]):
@@ -34,20 +40,22 @@ class Variables(dict[str, str]):
     _numbers = itertools.count(10_000)
 
     def __missing__(self, name: str) -> str:
-        check(name == "namespace" or name.startswith("port_"), f"${name} is not a variable")
+        kind, _, user = name.partition("_")
+        if kind in CREDENTIALS:
+            return CREDENTIALS[kind](user)
+        check(name == "namespace" or kind == "port", f"${name} is not a variable")
         self[name] = ("trial" if name == "namespace" else "") + str(next(self._numbers))
         return self[name]
 
 
 class Testbed:
-    def __init__(self, box: Sandbox, number: int, variables: Mapping[str, str]) -> None:
-        """Forms the mesh. If `number` is even, n3 is an agent."""
+    def __init__(self, box: Sandbox, number: int, variables: Mapping[str, str], servers: int) -> None:
+        """Forms a mesh of three nodes."""
         self._box, self._variables = box, variables
         self._host = Host(f"mesh{number}", box.home / f"mesh{number}", box.environment | {"SKEIN_TIMEOUT": "60s"})
         box.cleanup.callback(self._host.kill_all)
-        networks = {f"n{it}": f"127.{number}.{it}" for it in (1, 2, 3)}
+        self._networks = networks = {f"n{it}": f"127.{number}.{it}" for it in (1, 2, 3)}
         nodes = [self._node(name, network) for name, network in networks.items()]
-        servers = 3 if number % 2 else 2
         self._mesh = Mesh(nodes[:servers], nodes[servers:]).init()
         self._mesh.server().apply("kind: Service\nname: web", "--wait=60s")
         for node in nodes:
@@ -60,23 +68,66 @@ class Testbed:
         variables, result = Variables(self._variables), Result(trial, has_agent=bool(self._mesh.agents))
         defaults = {"traffic_sample": False} if trial.mode == "no-sample" else {}
         config = merge(trial.case.config, {"Defaults/default": defaults})
-        clients = self._clients(trial, variables)
+        if trial.mode == "unguarded":
+            # The policy has no effect without stages, and an earlier release may not know its fields.
+            config.pop("RolloutPolicy/default", None)
         try:
-            await asyncio.to_thread(self._set_up, config, variables)
-            await _warm_up(clients, 0 if trial.mode == "unguarded" else trial.case.warm_up)
-            started = time.monotonic()
-            await asyncio.to_thread(self._submit, render(merge(config, trial.case.change), variables), result)
-            await _measure([it for it in clients if it.name not in trial.case.accepted], started, result)
+            async with AsyncExitStack() as cleanup:
+                await self._provide(trial.case, variables, cleanup)
+                await asyncio.to_thread(self._set_up, config, trial.case.change, variables)
+                await asyncio.to_thread(self._start_instances, trial.case, variables, cleanup)
+                clients = self._clients(trial, variables)
+                for client in clients:
+                    cleanup.callback(client.close)
+                await _warm_up(clients, 0 if trial.mode == "unguarded" else trial.case.warm_up)
+                started, judged = time.monotonic(), [it for it in clients if it.name not in trial.case.accepted]
+                await asyncio.to_thread(self._submit, render(merge(config, trial.case.change), variables), result)
+                await self._watch(judged, result)
+                await _measure(judged, started, result)
         except (Failure, subprocess.TimeoutExpired) as error:
             result.outcome = "error"
             result.evidence.append(str(error))
-        finally:
-            for client in clients:
-                client.close()
         return result
+
+    async def _provide(self, case: Case, variables: Variables, cleanup: AsyncExitStack) -> None:
+        """Writes the case's files, and starts its backends."""
+        variables["files"] = str(self._box.home / "www" / variables["namespace"])
+        for name, text in case.files.items():
+            path = Path(variables["files"], name)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+        for name, rules in case.backends.items():
+            server = await backends.start_scripted(substitute(rules, variables))
+            cleanup.callback(server.close)
+            variables[name] = f"{backends.IP}:{server.sockets[0].getsockname()[1]}"
+
+    def _start_instances(self, case: Case, variables: Variables, cleanup: AsyncExitStack) -> None:
+        ports = []
+        for service, nodes in case.instances.items():
+            for node in nodes:
+                ports.append(port := variables[f"port_instance{len(ports)}"])
+                flags = (f"--socket=@{self._networks[node]}", f"--port={port}", "--drain-timeout=2s")
+                command = ("skein", "run", f"{variables['namespace']}/{service}", *flags, "--", *APPLICATION, port)
+                cleanup.push_async_callback(asyncio.to_thread, self._host.start(f"{node}-{service}", *command).stop)
+        until("the instances listen", lambda: not any(is_refused(backends.IP, int(it)) for it in ports))
+
+    async def _watch(self, clients: Sequence[Client], result: Result) -> None:
+        """Waits for late harm, and for the revert that may follow it."""
+        deadline = time.monotonic() + result.trial.case.watch
+        while result.has_completed and time.monotonic() < deadline:
+            await asyncio.sleep(3)
+            if result.outcome == "completed":
+                rollout = (await asyncio.to_thread(self._mesh.server().json, "rollout", "status"))["rollout"]
+                if rollout["state"] == "reverted":
+                    result.outcome = "reverted"
+                    result.evidence.append(rollout["reason"])
+                    result.is_late = True
+            elif any(it.harms for it in clients):
+                return
 
     def _node(self, name: str, network: str) -> Node:
         flags = (*NODE_FLAGS, f"--service-range={network}.0/24", f"--service-socket=@{network}")
+        flags += (f"--files-root={self._box.home}/www",)
         mesh, _, number = network.rpartition(".")
         return LoopbackNode(self._host, name, f"{mesh}.0.{number}", *flags, ports=DEFAULT_PORTS)
 
@@ -87,28 +138,36 @@ class Testbed:
             nodes = [nodes[0] if zlib.crc32(trial.case.name.encode()) % 2 else nodes[2]]
         for name, fields in trial.case.clients.items():
             spec = ClientSpec(**substitute({"port": "$port_web", **fields}, variables))
-            ca = self._box.home / "root.pem"
-            clients += [Client(name, spec, it, variables["namespace"], ca) for it in nodes if it.name in spec.nodes]
+            targets = [it for it in nodes if it.name in spec.nodes]
+            clients += [Client(name, spec, it, variables["namespace"], self._box.home) for it in targets]
         return clients
 
-    def _set_up(self, config: Tree, variables: Variables) -> None:
+    def _set_up(self, config: Tree, change: Tree, variables: Variables) -> None:
         """Also removes the previous trial's config, and ends its roll-out if that is paused."""
         server, namespace = self._mesh.server(), variables["namespace"]
-        if any(it.startswith("Plugin/") for it in config):
+        if any(it.startswith("Plugin/") for it in config | change):
             for it in MODULES:
                 server.skein("plugin", "add", f"{namespace}/{it}", self._box.home / f"{it}.wasm", "--all-now")
         server.skein(*APPLY, "--all-now", "--wait=60s", stdin=render(config, variables))
 
+    def _acceptance(self, config: str, case: Case) -> list[str]:
+        """Takes the ids from a dry run, as a user does."""
+        if not case.accept:
+            return ["--accept-impact"] if case.accepted else []
+        impact = json.loads(self._mesh.server().skein(*APPLY, "--dry-run", "--output=json", stdin=config))["impact"]
+        ids = [it["id"] for it in impact["rows"] + impact["access"] if it["id"]]
+        return [f"--accept={it}" for it in ids if any(fnmatch(it, pattern) for pattern in case.accept)]
+
     def _submit(self, config: str, result: Result) -> None:
         flags = ["--output=json", *self._mesh.server().connection_flags()]
         if result.trial.mode != "unguarded":
-            flags += ["--rollout", "--accept-impact"] if result.trial.case.accepted else ["--rollout"]
+            flags += ["--rollout", *self._acceptance(config, result.trial.case)]
         done = self._host.attempt("skein", *APPLY, *flags, stdin=config, seconds=COMMAND_SECONDS)
         report = json.loads(done.stdout or "{}")
         for row in (report.get("impact") or {}).get("rows", []):
-            result.evidence.append(f"impact ({row['effect']}): {row['traffic']}: {row['outcome']}")
+            result.evidence.append(f"impact ({row['effect']}): {row['traffic']}: {row['outcome']} {row.get('id', '')}")
         for row in (report.get("impact") or {}).get("access", []):
-            result.evidence.append(f"access: {row['subject']}: {row['text']}")
+            result.evidence.append(f"access: {row['subject']}: {row['text']} {row['id']}")
         if rollout := report.get("rollout"):
             result.outcome = rollout["state"]
             for stage in rollout["stages"]:
@@ -116,6 +175,7 @@ class Testbed:
                     result.reached.update(stage["nodes"])
                     result.evidence.append(f"stage {','.join(stage['nodes'])} {stage['state']}: {stage['detail']}")
             result.evidence += filter(None, [rollout["reason"]])
+            result.evidence += [f"not judged: {it}" for it in rollout.get("not_judged", ())]
         elif done.returncode == 0:
             result.outcome = "applied"
         else:
@@ -123,6 +183,8 @@ class Testbed:
             check(report.get("refused"), f"apply exited with {done.returncode}: {done.stdout}{done.stderr}")
             result.outcome = "refused"
         check((done.returncode == 0) == result.has_completed, f"{result.outcome} with exit code {done.returncode}")
+        if result.outcome == "paused":
+            self._mesh.server().skein("rollout", "abort")
 
 
 async def _warm_up(clients: Sequence[Client], seconds: float) -> None:

@@ -267,3 +267,142 @@ accepted-denial-with-a-break-on-its-host:
   change:
     VirtualHost/shop: { filters: [{ authorize: { deny: [{ path_prefix: /api }] } }] }
     Cluster/pages: { endpoints: [$api] }
+
+# Lost protections
+
+login-removed:
+  sites: [small, login]
+  change: { VirtualHost/shop: { filters: null } }
+
+login-skipped-by-broad-route:
+  sites: [small, login]
+  change:
+    VirtualHost/shop: { routes: [{ match: { methods: [GET] }, skip_filters: [oidc], to: pages }, { to: pages }] }
+
+every-proxy-trusted:
+  sites: [small, office]
+  change: { Listener/web: { trusted_proxies: [0.0.0.0/0] } }
+
+token-audience-unchecked:
+  sites: [small, tokens]
+  change: { VirtualHost/shop: { filters: [{ jwt: { issuer: $issuer, jwks: { url: $issuer/keys, trusted_ca: $ca_file } } }] } }
+
+accepted-opening-with-another:
+  sites: [small, login]
+  accept: ["*status*"]
+  change:
+    VirtualHost/shop:
+      routes:
+        - { match: { path: /status }, skip_filters: [oidc], to: pages }
+        - { match: { path_prefix: /admin }, skip_filters: [oidc], to: pages }
+        - { to: pages }
+
+# Credentials and providers
+
+client-secret-mistyped:
+  sites: [small, login]
+  change: { Secret/login: { values: { client: next-secert } } }
+
+token-keys-of-another-provider:
+  sites: [small, tokens]
+  change:
+    VirtualHost/shop:
+      filters: [{ jwt: { issuer: $issuer, audiences: [app], jwks: { url: $issuer2/keys, trusted_ca: $ca_file } } }]
+
+password-of-another-user:
+  sites: [small, passwords]
+  change: { VirtualHost/shop: { filters: [{ basic_auth: { users: { ann: $password_bob } } }] } }
+
+# Wrong responses with the usual status
+
+probe-fails-open:
+  sites: [redis]
+  change: { Cluster/redis: { probe: { fail_closed: null } } }
+
+probe-selects-replicas:
+  sites: [redis]
+  change: { Cluster/redis: { probe: { steps: [{ send: "INFO replication\r\nQUIT\r\n", expect: "role:slave" }] } } }
+
+release-lacks-scripts:
+  sites: [small, single-page]
+  needs_sample: true
+  files: { v2/index.html: <script src="/assets/app-3f9a1c7e.js"></script> }
+  change: { VirtualHost/shop: { routes: [{ files: { root: $files/v2, fallback: /index.html } }] } }
+
+origin-mistyped:
+  sites: [small, cross-origin]
+  needs_sample: true
+  change: { VirtualHost/shop: { filters: [{ cors: { origins: ["http://app.test"] } }] } }
+
+compression-loses-json:
+  sites: [small, json, confirmation]
+  change: { VirtualHost/shop: { filters: [{ compress: { content_types: [text/html] } }] } }
+
+error-page-replaces-json:
+  sites: [small, json, confirmation]
+  change: { Listener/web: { error_pages: [{ statuses: [4xx], upstream: true, html: <p>Sorry</p> }] } }
+
+advertised-port-closed:
+  sites: [https, confirmation]
+  config: { Listener/https: { http3: true } }
+  clients: { regular: { rate: 1 }, visitor: { response_headers: { alt-svc: ":$port_https" } } }
+  change: { Listener/https: { http3_advertised_port: $port_other } }
+
+# Little traffic
+
+root-outside-files-root:
+  sites: [small, single-page]
+  change: { VirtualHost/shop: { routes: [{ files: { root: $unserved, fallback: /index.html } }] } }
+
+redirect-to-missing-page:
+  sites: [small]
+  config: { VirtualHost/shop: { routes: [{ match: { path: /pricing }, to: pages }, { match: { path: / }, to: pages }] } }
+  clients: { pricing: { rate: 0.5, path: /pricing, follow: true } }
+  change:
+    VirtualHost/shop:
+      routes: [{ match: { path: /pricing }, redirect: { path: /plans } }, { match: { path: / }, to: pages }]
+
+trapping-plugin-enabled:
+  sites: [small]
+  config: { Plugin/firewall: { sha256: $sha256_traps, size: $size_traps } }
+  change: { VirtualHost/shop: { filters: [{ wasm: { plugin: firewall } }] } }
+
+grpc-web-removed:
+  sites: [small, grpc-web]
+  change: { VirtualHost/shop: { filters: null } }
+
+body-limit-below-rare-uploads:
+  sites: [small, uploads]
+  change:
+    VirtualHost/shop: { routes: [{ match: { path: /upload }, to: pages, max_request_body: 10KiB }, { to: pages }] }
+
+# Settings
+
+database-address-mistyped:
+  sites: [application]
+  change: { Settings/orders: { env: { DATABASE: $dead } } }
+
+# Harm that starts late
+
+plan-per-hour:
+  sites: [small, plans]
+  watch: 150
+  change:
+    VirtualHost/shop:
+      filters: [{ rate_limit: { requests: 40, per: 1h, by: user, plans: [{ name: partner, users: [acme], requests: 120 }] } }]
+
+plan-user-mistyped:
+  sites: [small, plans]
+  watch: 150
+  change:
+    VirtualHost/shop:
+      filters: [{ rate_limit: { requests: 40, per: 1m, by: user, plans: [{ name: partner, users: [acne], requests: 120 }] } }]
+
+setting-crashes-late:
+  sites: [application]
+  watch: 120
+  # The only instance has a call in flight when it crashes.
+  instances: { orders: [n1] }
+  config: { Settings/orders: { env: { DELAY: 1 } } }
+  clients: { orders: { method: POST } }
+  change: { Settings/orders: { env: { CRASH_AFTER: 75 } } }

@@ -152,3 +152,130 @@ accepted-denial-of-calls:
   sites: [payments]
   accepted: [charge]
   change: { Authorization/payments: { allow: [{ from: [default/web], methods: [GET] }] } }
+
+accepted-public-page:
+  sites: [small, login]
+  accept: ["*status*"]
+  clients: { monitor: { rate: 0, path: /status } }
+  change:
+    VirtualHost/shop: { routes: [{ match: { path: /status }, skip_filters: [oidc], to: pages }, { to: pages }] }
+
+accepted-row-of-retired-page:
+  sites: [small]
+  accept: ["*feed*"]
+  accepted: [feed]
+  clients: { feed: { rate: 0.5, path: /feed } }
+  change: { VirtualHost/shop: { routes: [{ match: { path: /feed }, respond: { status: 410 } }, { to: pages }] } }
+
+# Grants, credentials and providers
+
+client-secret-rotated:
+  sites: [small, login]
+  change: { Secret/login: { values: { client: next-secret } } }
+
+login-lifetime-changed:
+  sites: [small, login]
+  change:
+    VirtualHost/shop:
+      filters:
+        - oidc:
+            issuer: $issuer
+            trusted_ca: $ca_file
+            client_id: app
+            client_secret: { secret: login, key: client }
+            cookie_secret: { secret: login, key: cookie }
+            session_lifetime: 4h
+
+token-audience-added:
+  sites: [small, tokens]
+  change:
+    VirtualHost/shop:
+      filters: [{ jwt: { issuer: $issuer, audiences: [app, mobile], jwks: { discover: true, trusted_ca: $ca_file } } }]
+
+user-added:
+  sites: [small, passwords]
+  change: { VirtualHost/shop: { filters: [{ basic_auth: { users: { ann: $password_ann, bob: $password_bob } } }] } }
+
+auth-service-moved:
+  sites: [small, tickets]
+  change: { VirtualHost/shop: { filters: [{ ext_authz: { url: "http://$authz2/check", timeout: 3s } }] } }
+
+office-and-balancer-added:
+  sites: [small, office]
+  change:
+    Listener/web: { trusted_proxies: [127.0.0.2/32, 127.0.0.3/32] }
+    VirtualHost/shop: { filters: [{ authorize: { allow: [{ client_ips: [10.1.0.0/16, 10.2.0.0/16] }] } }] }
+
+origin-added:
+  sites: [small, cross-origin]
+  change: { VirtualHost/shop: { filters: [{ cors: { origins: ["https://app.test", "https://beta.test"] } }] } }
+
+# Lower limits that the traffic stays below
+
+plan-lowered:
+  sites: [small, plans]
+  watch: 30
+  clients: { home: { rate: 1 } }
+  change:
+    VirtualHost/shop:
+      filters: [{ rate_limit: { requests: 40, per: 1m, by: user, plans: [{ name: partner, users: [acme], requests: 90 }] } }]
+
+body-limit-above-rare-uploads:
+  sites: [small, uploads]
+  change:
+    VirtualHost/shop: { routes: [{ match: { path: /upload }, to: pages, max_request_body: 64KiB }, { to: pages }] }
+
+# Other responses that serve the client as well
+
+page-redirected:
+  sites: [small]
+  clients: { home: { path: /plans }, pricing: { rate: 0.5, path: /pricing, follow: true } }
+  change: { VirtualHost/shop: { routes: [{ match: { path: /pricing }, redirect: { path: /plans } }, { to: pages }] } }
+
+scanner-refused:
+  sites: [small, single-page]
+  clients: { scanner: { rate: 0.5, path: /wp-login.php, status: [200, 403] } }
+  change:
+    VirtualHost/shop:
+      routes:
+        - { match: { path: /wp-login.php }, respond: { status: 403 } }
+        - { files: { root: $files/v1, fallback: /index.html } }
+
+release-renames-script:
+  sites: [small, single-page]
+  files:
+    v2/index.html: <script src="/assets/app-b82d40f6.js"></script>
+    v2/assets/app-b82d40f6.js: start(2)
+  change: { VirtualHost/shop: { routes: [{ files: { root: $files/v2, fallback: /index.html } }] } }
+
+error-page-for-local-replies:
+  sites: [small, json]
+  change: { Listener/web: { error_pages: [{ statuses: [4xx, 5xx], html: <p>Sorry</p> }] } }
+
+# Filters, probes and Settings that leave the traffic as it is
+
+fault-for-testers:
+  sites: [small]
+  change:
+    VirtualHost/shop: { filters: [{ fault: { match: { headers: [{ name: x-chaos, present: true }] }, abort: { status: 503 } } }] }
+
+grpc-web-moved-to-listener:
+  sites: [small, grpc-web]
+  change: { VirtualHost/shop: { filters: null }, Listener/web: { filters: [{ grpc_web: {} }] } }
+
+plugin-given-more-memory:
+  sites: [small, plugin]
+  change: { VirtualHost/shop: { filters: [{ wasm: { plugin: firewall, memory: 128MiB } }] } }
+
+probe-logs-in:
+  sites: [redis]
+  change:
+    Cluster/redis:
+      probe:
+        steps:
+          - { send: "AUTH probe current\r\n", expect: +OK }
+          - { send: "INFO replication\r\nQUIT\r\n", expect: "role:master" }
+
+workers-and-password-changed:
+  sites: [application]
+  change: { Settings/orders: { env: { WORKERS: 4 } }, Secret/db: { values: { password: next } } }
