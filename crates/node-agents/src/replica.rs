@@ -168,8 +168,8 @@ impl Replica {
             ..before.clone()
         };
         if let Some(change) = changes.iter().find(|it| it.key == EDITION_KEY) {
-            let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));
-            next.first_edition = decoded.and_then(Result::ok).unwrap_or_default();
+            let decoded = change.entry.map(|it| wire::decode_edition(&it.value));
+            next.first_edition = decoded.unwrap_or_default();
         }
         if let Some(change) = changes.iter().find(|it| it.key == CANARIES_KEY) {
             let decoded = change.entry.map(|it| serde_json::from_slice(&it.value));

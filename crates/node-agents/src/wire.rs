@@ -15,10 +15,23 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The key of the entry with the mesh's first edition as JSON. It is absent for the oldest edition.
 pub(crate) const EDITION_KEY: &str = "/skein/first-edition";
 
+/// An agent of 0.3 reads an unknown edition as v0.2, but ignores white space after a known one.
+const EDITION_0_4: &[u8] = b"\"v0.3\"\n";
+
 /// The value of that entry.
 pub(crate) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
-    let value = serde_json::to_vec(&edition).ok();
-    value.filter(|_| edition != Edition::default())
+    match edition {
+        Edition::V0_2 => None,
+        Edition::V0_3 => serde_json::to_vec(&edition).ok(),
+        Edition::V0_4 => Some(EDITION_0_4.to_vec()),
+    }
+}
+
+pub(crate) fn decode_edition(value: &[u8]) -> Edition {
+    match value {
+        EDITION_0_4 => Edition::V0_4,
+        _ => serde_json::from_slice(value).unwrap_or_default(),
+    }
 }
 
 /// The key of the entry with a roll-out's canary Services as a JSON array, if it has any.

@@ -4,7 +4,7 @@
 //! rollback takes it away. A mesh that was configured under 0.1 or 0.2 has no record.
 //!
 //! A node of 0.3 reads an edition that it does not know as v0.2. So v0.4 has a record of its own,
-//! which only servers read: agents and saved configs get v0.3, which is the same to a proxy.
+//! and agents and saved configs get a form that 0.3 reads as v0.3, which is the same to a proxy.
 
 use model::Version;
 use node_base::state::records::{self, Change};
@@ -18,24 +18,18 @@ const KEY: &str = "rollout/first-edition";
 const KEY_0_4: &str = "rollout/first-edition-0.4";
 const VERSION_0_4: Version = Version { major: 0, minor: 4 };
 
-/// The edition that the mesh of `image` started with, for its proxies: at most v0.3.
-pub fn first(image: &Image) -> Edition {
-    records::get(image, KEY)
-        .and_then(|it| it.decode())
-        .unwrap_or_default()
-}
-
 /// The edition that applies with `config`.
 pub fn of(image: &Image, config: &ConfigSet) -> Edition {
-    config.edition().unwrap_or_else(|| implied(image))
+    config.edition().unwrap_or_else(|| first(image))
 }
 
 /// The edition that applies unless the Defaults name one. A downgrade suspends v0.4.
-pub fn implied(image: &Image) -> Edition {
+pub fn first(image: &Image) -> Edition {
     let record = records::get(image, KEY_0_4).filter(|_| image.cluster_version() >= VERSION_0_4);
     record
         .and_then(|it| it.decode())
-        .unwrap_or_else(|| first(image))
+        .or_else(|| records::get(image, KEY)?.decode())
+        .unwrap_or_default()
 }
 
 /// Adds the record to those of the version that follows `image`, if that is the first.
@@ -91,8 +85,13 @@ mod tests {
                 downgrade,
             }));
             let image = apply(record_if_first(Change::new(), &image).into_command());
-            assert_eq!(implied(&image), expected);
-            assert_eq!(first(&image), expected.min(Edition::V0_3));
+            assert_eq!(first(&image), expected);
+            assert_eq!(
+                records::get(&image, KEY)
+                    .and_then(|it| it.decode::<Edition>())
+                    .unwrap_or_default(),
+                expected.min(Edition::V0_3)
+            );
         }
     }
 }

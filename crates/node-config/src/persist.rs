@@ -9,7 +9,7 @@ use node_base::last_known_good::previous::{self, KeptConfig};
 use node_base::last_known_good::{ConfigWriter, LastKnownGood};
 use node_base::state::active_config::{ActiveConfig, Canaries};
 use node_base::state::info::NodeInfo;
-use proxy_config::compiled::TargetNode;
+use proxy_config::compiled::{Edition, TargetNode};
 use proxy_config::{ConfigSet, Kind, Resource, compile};
 use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
@@ -134,7 +134,8 @@ pub async fn run(
                 // In this order, a crash never leaves a config without its modules.
                 let resources = config.compiled.applied();
                 modules.save(resources);
-                writer.set_first_edition(config.compiled.config.first_edition);
+                // 0.3 must read the file after a downgrade.
+                writer.set_first_edition(config.compiled.config.first_edition.min(Edition::V0_3));
                 let saved = writer.save(resources, config.mesh_id, config.revision());
                 saved.inspect(|()| {
                     modules.prune(writer.previous_plugins().iter().chain([resources]));

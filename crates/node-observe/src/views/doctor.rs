@@ -10,7 +10,6 @@ use mesh_report::report::ReportRequest;
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
 use model::NodeName;
 use node_base::blocking;
-use node_config::edition;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
 use proxy_config::compiled::Edition;
@@ -211,13 +210,7 @@ pub(super) fn build(
 /// The mesh's edition, if there is a later one to switch to.
 fn outdated_edition(context: &Context) -> Option<Edition> {
     let config = &context.active.compiled.config;
-    let implied = match &context.image {
-        Some(image) => Some(edition::implied(image)),
-        // An agent gets v0.3 for v0.4 as well.
-        None => Some(config.first_edition).filter(|it| *it < Edition::V0_3),
-    };
-    let edition = config.defaults.edition.or(implied);
-    edition.filter(|it| context.active.has_config() && *it < Edition::LATEST)
+    Some(config.edition()).filter(|it| context.active.has_config() && *it < Edition::LATEST)
 }
 
 fn uncovered_domains(context: &Context) -> Vec<String> {

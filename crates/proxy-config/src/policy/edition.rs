@@ -1,8 +1,7 @@
 //! Editions: the one switch for defaults that change between releases.
 //!
 //! To change a default, make it depend on `CompiledConfig::edition`, and describe it at the variant
-//! of the unreleased edition. A compiled config does not show that a mesh started with v0.4, so
-//! compare that edition with `node_config::edition::of` instead.
+//! of the unreleased edition.
 
 use std::fmt;
 
