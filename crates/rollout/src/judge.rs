@@ -125,11 +125,12 @@ impl Judge {
     /// Judges the running stage of `rollout`, and updates its figures.
     pub(crate) fn judge(&mut self, rollout: &mut Rollout, nodes: &[Node], now_ms: u64) -> Verdict {
         let instances = self.instances.check(rollout, nodes, now_ms);
-        if mem::replace(&mut self.is_mixed, instances.is_changing) && !instances.is_changing {
-            self.whole = Span::default();
-        }
         let observed = if instances.is_interrupted { &[] } else { nodes };
         let latest = self.observe(rollout, observed, now_ms);
+        let is_mixed = instances.is_changing || instances.is_interrupted;
+        if mem::replace(&mut self.is_mixed, is_mixed) && !is_mixed {
+            self.whole = Span::default();
+        }
         let traffic = self.assess(rollout, nodes, &latest, &instances.evidence);
         let status = self.nodes.check(rollout, nodes, now_ms);
         let is_ready =
