@@ -56,6 +56,8 @@ pub enum Traffic {
     Mirrored,
     /// Requests whose response a browser checks against the CORS headers.
     CrossOrigin,
+    /// Responses whose headers or body differ, although their status is the same.
+    Content,
     /// gRPC and gRPC-Web calls.
     Grpc,
     /// Clients that use HTTP/3.
@@ -96,6 +98,7 @@ impl fmt::Display for Traffic {
             Self::PeakLoad => "traffic at the limit",
             Self::Mirrored => "mirrored requests",
             Self::CrossOrigin => "cross-origin requests",
+            Self::Content => "clients that check what they receive",
             Self::Grpc => "gRPC calls",
             Self::Http3 => "HTTP/3 clients",
             Self::Logins => "logins and logouts",

@@ -12,6 +12,7 @@ pub(super) const METADATA: &str = "Metadata";
 const INHERITED: &str = "
     Secret: certificate_chain private_key trusted_ca values
     Plugin: sha256 size
+    HeaderEditsSpec: remove set add add_if_absent
     SecretValueRef: secret key
     EnvFromSpec: secret
     HeaderSecretSpec: secret key prefix
@@ -113,15 +114,12 @@ const CLASSIFIED: &[(Class, &str)] = &[
         VirtualHost: filters headers tracing escaped_slashes buffering
         RouteSpec: name filters rewrite timeout buffering hash headers tracing
         RetrySpec: per_try_timeout hedge
-        RewriteSpec: host host_from_header host_from_endpoint strip_port response
-        ResponseRewriteSpec: hosts paths urls
+        RewriteSpec: host host_from_header host_from_endpoint strip_port
         RedirectSpec: strip_query
-        RespondSpec: body headers
-        FilesSpec: extensions index precompressed content_types
+        FilesSpec: extensions index precompressed
         HashSpec: header cookie source_ip query_parameter terminal
         CookieSpec: name ttl path domain secure same_site
-        HeadersSpec: request response response_on_success
-        HeaderEditsSpec: remove set add add_if_absent
+        HeadersSpec: request
         Cluster: http http2 preserve_header_case forward_expect max_response_head_size
             max_response_headers balance tls proxy_protocol connect_timeout minimum_ring_size
             subsets prefer_zone headers
@@ -132,7 +130,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
             probe_port
         NamedPortSpec: name port target protocol
         StaticInstanceSpec: name labels weight
-        FilterSpec: name compress fault wasm
+        FilterSpec: name fault wasm
         ApiKeySpec: keys from name_header forward
         BasicAuthSpec: users user_header forward
         CredentialSourceSpec: header prefix query cookie
@@ -143,8 +141,6 @@ const CLASSIFIED: &[(Class, &str)] = &[
         ExtAuthzSpec: cluster url protocol timeout path_prefix path request_headers service_headers
             upstream_headers client_headers_on_success context_extensions body
         AuthzBodySpec: max_size allow_partial pack_as_bytes
-        CompressSpec: encodings min_size content_types levels
-        CompressLevelsSpec: gzip br zstd
         FaultSpec: abort delay match for started_at until
         AbortSpec: status grpc_status percent
         DelaySpec: duration percent
@@ -240,6 +236,17 @@ const CLASSIFIED: &[(Class, &str)] = &[
         "FilterSpec: cors
         CorsSpec: origins origin_regex methods headers expose_headers max_age credentials
             private_network",
+    ),
+    (
+        Class::Traffic(Traffic::Content),
+        "FilterSpec: compress
+        ResponseRewriteSpec: hosts paths urls
+        RespondSpec: body headers
+        CompressSpec: encodings min_size content_types levels
+        CompressLevelsSpec: gzip br zstd
+        RewriteSpec: response
+        FilesSpec: content_types
+        HeadersSpec: response response_on_success",
     ),
     (
         Class::Traffic(Traffic::Grpc),
