@@ -137,19 +137,21 @@ fn judge(before: &SettingsRow, row: &SettingsRow, retries: bool) -> (State, Stri
     if now.has_exited {
         return (State::Failed, row.describe("has exited"));
     }
-    if has_failed(row) && (!had_failed || (retries && has_ended)) {
+    let stays_unhealthy = !old.is_healthy && !now.is_healthy;
+    if has_failed(row) && !stays_unhealthy && (!had_failed || (retries && has_ended)) {
         return (State::Failed, row.describe("failed with its settings"));
     }
     if !is_taken {
         return (State::Pending, row.describe("waits to restart"));
     }
     let has_result = has_ended || now.restart_failure != old.restart_failure;
-    let stays_unhealthy = !old.is_healthy && !now.is_healthy;
     match &now.restart_failure {
         Some(cause) if has_result && !stays_unhealthy => {
             (State::Failed, format!("{name} failed to restart ({cause})"))
         }
-        _ if !has_ended => (State::Restarting, format!("{name} is restarting")),
+        _ if !has_ended && !(stays_unhealthy && now.restart_failure.is_some()) => {
+            (State::Restarting, format!("{name} is restarting"))
+        }
         _ if stays_unhealthy => (State::Unhealthy, format!("{name} is still unhealthy")),
         _ if !now.is_healthy => (State::Restarting, format!("{name} is unhealthy")),
         _ => (State::Restarted, format!("{name} has restarted")),
