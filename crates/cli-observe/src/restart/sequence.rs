@@ -149,7 +149,7 @@ fn judge(before: &SettingsRow, row: &SettingsRow, retries: bool) -> (State, Stri
         Some(cause) if has_result && !stays_unhealthy => {
             (State::Failed, format!("{name} failed to restart ({cause})"))
         }
-        _ if !has_ended && !(stays_unhealthy && now.restart_failure.is_some()) => {
+        _ if !(has_ended || stays_unhealthy && now.restart_failure.is_some()) => {
             (State::Restarting, format!("{name} is restarting"))
         }
         _ if stays_unhealthy => (State::Unhealthy, format!("{name} is still unhealthy")),
