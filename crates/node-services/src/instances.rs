@@ -3,8 +3,8 @@
 //! An instance in the table is reachable through the service port, and is probed. The registrar
 //! and the health reports follow the table.
 
-mod report;
 mod identity;
+mod report;
 mod spec;
 
 use std::collections::BTreeMap;

@@ -1,14 +1,14 @@
 //! What a proposed config would do to the traffic that one node has sampled.
 
-use std::collections::BTreeSet;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::counters::FlowKey;
-use crate::digest::digest;
 use super::demand::Demand;
+use crate::digest::digest;
 
 /// How long traffic stays in a node's sample.
 pub const SAMPLE_WINDOW: Duration = Duration::from_secs(15 * 60);

@@ -13,7 +13,10 @@ const GROUPS: &[(&str, &str)] = &[
         "Inspect",
         "status doctor ui top errors events endpoints explain graph members peers",
     ),
-    ("Services", "run restart docker register services forward authz"),
+    (
+        "Services",
+        "run restart docker register services forward authz",
+    ),
     ("Keys", "put get del watch render lock kv"),
     ("Access", "token identity auth user role"),
     ("Maintenance", "member snapshot recover downgrade ca gossip"),
