@@ -37,9 +37,13 @@ pub mod forwarding_server {
         fn check(
             &self,
             request: tonic::Request<super::Target>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CheckResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckResponse>, tonic::Status>,
+        > + Send;
         /// The response stream of [`Self::open`].
-        type OpenStream: tonic::codegen::tokio_stream::Stream<Item = Result<super::OpenResponse, tonic::Status>>
+        type OpenStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::OpenResponse, tonic::Status>,
+            >
             + Send
             + 'static;
         /// Carries one TCP connection. The server ends the call when both directions are closed. A client
@@ -47,7 +51,9 @@ pub mod forwarding_server {
         fn open(
             &self,
             request: tonic::Request<tonic::Streaming<super::OpenRequest>>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::OpenStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::OpenStream>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Forwarding`].
     #[derive(Debug)]
@@ -84,12 +90,20 @@ pub mod forwarding_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Check" => rpc::unary(call, limits, move |request| async move {
-                    inner.check(request).await
-                }),
-                "Open" => rpc::both_stream(call, limits, move |request| async move {
-                    inner.open(request).await
-                }),
+                "Check" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.check(request).await },
+                    )
+                }
+                "Open" => {
+                    rpc::both_stream(
+                        call,
+                        limits,
+                        move |request| async move { inner.open(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -102,10 +116,10 @@ pub mod forwarding_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Served on the client port of a mesh with the built-in CA.
     #[derive(Debug, Clone)]
     pub struct ForwardingClient<T> {
@@ -145,13 +159,14 @@ pub mod forwarding_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ForwardingClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -191,11 +206,18 @@ pub mod forwarding_client {
             &mut self,
             request: impl tonic::IntoRequest<super::Target>,
         ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.forward.v1.Forwarding/Check");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.forward.v1.Forwarding/Check",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.forward.v1.Forwarding", "Check"));
@@ -210,11 +232,18 @@ pub mod forwarding_client {
             tonic::Response<tonic::codec::Streaming<super::OpenResponse>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.forward.v1.Forwarding/Open");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.forward.v1.Forwarding/Open",
+            );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.forward.v1.Forwarding", "Open"));

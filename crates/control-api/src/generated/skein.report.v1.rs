@@ -106,7 +106,9 @@ pub mod reports_server {
         fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::GetResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::GetResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Reports`].
     #[derive(Debug)]
@@ -143,9 +145,13 @@ pub mod reports_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Get" => rpc::unary(call, limits, move |request| async move {
-                    inner.get(request).await
-                }),
+                "Get" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.get(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -158,10 +164,10 @@ pub mod reports_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// A server's own report. Served on the peer port.
     #[derive(Debug, Clone)]
     pub struct ReportsClient<T> {
@@ -201,13 +207,14 @@ pub mod reports_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ReportsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -247,11 +254,18 @@ pub mod reports_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Reports/Get");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.report.v1.Reports/Get",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Reports", "Get"));
@@ -267,7 +281,9 @@ pub mod reporting_server {
     /// built-in CA, to agent identities only.
     pub trait Reporting: Send + Sync + 'static {
         /// The response stream of [`Self::attach`].
-        type AttachStream: tonic::codegen::tokio_stream::Stream<Item = Result<super::ReportCall, tonic::Status>>
+        type AttachStream: tonic::codegen::tokio_stream::Stream<
+                Item = Result<super::ReportCall, tonic::Status>,
+            >
             + Send
             + 'static;
         /// Stays open, so that the server can ask the calling agent for its report. An agent attaches to
@@ -275,7 +291,9 @@ pub mod reporting_server {
         fn attach(
             &self,
             request: tonic::Request<tonic::Streaming<super::ReportReply>>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::AttachStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::AttachStream>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Reporting`].
     #[derive(Debug)]
@@ -312,9 +330,13 @@ pub mod reporting_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Attach" => rpc::both_stream(call, limits, move |request| async move {
-                    inner.attach(request).await
-                }),
+                "Attach" => {
+                    rpc::both_stream(
+                        call,
+                        limits,
+                        move |request| async move { inner.attach(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -327,10 +349,10 @@ pub mod reporting_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The reports of agents, which accept no calls. Served on the client port of a mesh with the
     /// built-in CA, to agent identities only.
     #[derive(Debug, Clone)]
@@ -371,13 +393,14 @@ pub mod reporting_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ReportingClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -421,11 +444,18 @@ pub mod reporting_client {
             tonic::Response<tonic::codec::Streaming<super::ReportCall>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Reporting/Attach");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.report.v1.Reporting/Attach",
+            );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Reporting", "Attach"));
@@ -445,7 +475,9 @@ pub mod views_server {
         fn query(
             &self,
             request: tonic::Request<super::QueryRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::QueryResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::QueryResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Views`].
     #[derive(Debug)]
@@ -482,9 +514,13 @@ pub mod views_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Query" => rpc::unary(call, limits, move |request| async move {
-                    inner.query(request).await
-                }),
+                "Query" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.query(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -497,10 +533,10 @@ pub mod views_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The merged state of the mesh, as the dashboard shows it. Served on a server's client port, to
     /// callers that may read the whole config. The readers of a namespace get its part of "instances".
     #[derive(Debug, Clone)]
@@ -541,13 +577,14 @@ pub mod views_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ViewsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -588,11 +625,18 @@ pub mod views_client {
             &mut self,
             request: impl tonic::IntoRequest<super::QueryRequest>,
         ) -> std::result::Result<tonic::Response<super::QueryResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Views/Query");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.report.v1.Views/Query",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Views", "Query"));
@@ -613,7 +657,9 @@ pub mod holders_server {
         fn restart(
             &self,
             request: tonic::Request<super::RestartRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::RestartResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RestartResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Holders`].
     #[derive(Debug)]
@@ -650,9 +696,13 @@ pub mod holders_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Restart" => rpc::unary(call, limits, move |request| async move {
-                    inner.restart(request).await
-                }),
+                "Restart" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.restart(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -665,10 +715,10 @@ pub mod holders_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The `skein run` processes of a Service. Served on a server's client port, to callers that may
     /// write that Service.
     #[derive(Debug, Clone)]
@@ -709,13 +759,14 @@ pub mod holders_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             HoldersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -756,12 +807,22 @@ pub mod holders_client {
         pub async fn restart(
             &mut self,
             request: impl tonic::IntoRequest<super::RestartRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestartResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RestartResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.report.v1.Holders/Restart");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.report.v1.Holders/Restart",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.report.v1.Holders", "Restart"));

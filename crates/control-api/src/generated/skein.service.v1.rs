@@ -112,7 +112,10 @@ pub struct Instance {
 pub struct RegisterResponse {
     /// Why an instance was not registered, by its index in the request.
     #[prost(btree_map = "uint32, string", tag = "1")]
-    pub refusals: ::prost::alloc::collections::BTreeMap<u32, ::prost::alloc::string::String>,
+    pub refusals: ::prost::alloc::collections::BTreeMap<
+        u32,
+        ::prost::alloc::string::String,
+    >,
 }
 /// The state of one Service on the calling node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -174,7 +177,17 @@ pub struct RestartInstance {
 /// Nested message and enum types in `RestartInstance`.
 pub mod restart_instance {
     /// How far it is with `version`.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Phase {
         /// It is restarting, or its state is not known.
@@ -223,7 +236,17 @@ pub mod restart_instance {
         }
     }
     /// Whether it serves calls.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Health {
         /// It is neither up nor down yet.
@@ -291,7 +314,17 @@ pub struct OidcSessionRequest {
 /// Nested message and enum types in `OidcSessionRequest`.
 pub mod oidc_session_request {
     /// What to do.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Action {
         /// Invalid.
@@ -355,7 +388,9 @@ pub mod issuance_server {
         fn issue(
             &self,
             request: tonic::Request<super::IssueRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::IssueResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::IssueResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Issuance`].
     #[derive(Debug)]
@@ -392,9 +427,13 @@ pub mod issuance_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Issue" => rpc::unary(call, limits, move |request| async move {
-                    inner.issue(request).await
-                }),
+                "Issue" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.issue(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -407,10 +446,10 @@ pub mod issuance_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The certificates of the services that a node runs.
     #[derive(Debug, Clone)]
     pub struct IssuanceClient<T> {
@@ -450,13 +489,14 @@ pub mod issuance_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             IssuanceClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -496,11 +536,18 @@ pub mod issuance_client {
             &mut self,
             request: impl tonic::IntoRequest<super::IssueRequest>,
         ) -> std::result::Result<tonic::Response<super::IssueResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.service.v1.Issuance/Issue");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.service.v1.Issuance/Issue",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.service.v1.Issuance", "Issue"));
@@ -518,7 +565,9 @@ pub mod instances_server {
         fn register(
             &self,
             request: tonic::Request<super::RegisterRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::RegisterResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RegisterResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Instances`].
     #[derive(Debug)]
@@ -555,9 +604,13 @@ pub mod instances_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Register" => rpc::unary(call, limits, move |request| async move {
-                    inner.register(request).await
-                }),
+                "Register" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.register(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -570,10 +623,10 @@ pub mod instances_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The registration of service instances by the nodes that run them.
     #[derive(Debug, Clone)]
     pub struct InstancesClient<T> {
@@ -613,13 +666,14 @@ pub mod instances_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             InstancesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -658,12 +712,22 @@ pub mod instances_client {
         pub async fn register(
             &mut self,
             request: impl tonic::IntoRequest<super::RegisterRequest>,
-        ) -> std::result::Result<tonic::Response<super::RegisterResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RegisterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/skein.service.v1.Instances/Register");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.service.v1.Instances/Register",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.service.v1.Instances", "Register"));
@@ -682,7 +746,9 @@ pub mod restarts_server {
         fn coordinate(
             &self,
             request: tonic::Request<super::CoordinateRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CoordinateResponse>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CoordinateResponse>, tonic::Status>,
+        > + Send;
     }
     /// Dispatches the calls of the service to a [`Restarts`].
     #[derive(Debug)]
@@ -719,9 +785,13 @@ pub mod restarts_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Coordinate" => rpc::unary(call, limits, move |request| async move {
-                    inner.coordinate(request).await
-                }),
+                "Coordinate" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.coordinate(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -734,10 +804,10 @@ pub mod restarts_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The permit with which the instances of a Service restart for new Settings, one at a time.
     #[derive(Debug, Clone)]
     pub struct RestartsClient<T> {
@@ -777,13 +847,14 @@ pub mod restarts_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RestartsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -823,14 +894,22 @@ pub mod restarts_client {
         pub async fn coordinate(
             &mut self,
             request: impl tonic::IntoRequest<super::CoordinateRequest>,
-        ) -> std::result::Result<tonic::Response<super::CoordinateResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CoordinateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/skein.service.v1.Restarts/Coordinate");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.service.v1.Restarts/Coordinate",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.service.v1.Restarts", "Coordinate"));
@@ -887,9 +966,13 @@ pub mod oidc_sessions_server {
         fn call(&self, call: rpc::Call) -> rpc::Answering {
             let (inner, limits) = (Arc::clone(&self.inner), self.limits);
             match rpc::method(&call) {
-                "Execute" => rpc::unary(call, limits, move |request| async move {
-                    inner.execute(request).await
-                }),
+                "Execute" => {
+                    rpc::unary(
+                        call,
+                        limits,
+                        move |request| async move { inner.execute(request).await },
+                    )
+                }
                 _ => rpc::no_such_method(&call),
             }
         }
@@ -902,10 +985,10 @@ pub mod oidc_sessions_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The sessions of `oidc` filters. Agents call it, and a server uses its own store.
     #[derive(Debug, Clone)]
     pub struct OidcSessionsClient<T> {
@@ -945,13 +1028,14 @@ pub mod oidc_sessions_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             OidcSessionsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -990,14 +1074,22 @@ pub mod oidc_sessions_client {
         pub async fn execute(
             &mut self,
             request: impl tonic::IntoRequest<super::OidcSessionRequest>,
-        ) -> std::result::Result<tonic::Response<super::OidcSessionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::OidcSessionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/skein.service.v1.OidcSessions/Execute");
+            let path = http::uri::PathAndQuery::from_static(
+                "/skein.service.v1.OidcSessions/Execute",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("skein.service.v1.OidcSessions", "Execute"));
