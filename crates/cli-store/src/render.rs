@@ -1,5 +1,6 @@
 //! `skein render`: writes a file from a template, and reloads the program that reads it.
 
+mod chains;
 mod destination;
 mod endpoints;
 mod inputs;

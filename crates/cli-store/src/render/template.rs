@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use std::thread::JoinHandle;
 
 use cli_base::error::CommandError;
 use minijinja::syntax::SyntaxConfig;
@@ -14,6 +15,7 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Va
 use store_api::errors;
 use tokio::sync::{mpsc, oneshot};
 
+use super::chains::{self, LINKS_MAX};
 use super::inputs::{Inputs, Source};
 
 const TEMPLATE_BYTES_MAX: usize = 4 << 20;
@@ -48,9 +50,21 @@ impl Template {
                 _ => CommandError::failed(message),
             }
         })?;
-        let mut environment = Environment::new();
+        let own_name = name.clone();
+        join(&name, spawn(&name, move || Self::compile(own_name, text))?)?
+    }
+
+    fn compile(name: String, text: String) -> Result<Self, CommandError> {
         let syntax = SyntaxConfig::builder().keep_trailing_newline(true).build();
-        environment.set_syntax(syntax.expect("the default delimiters are valid"));
+        let syntax = syntax.expect("the default delimiters are valid");
+        if let Some(line) = chains::first_too_long(&text, syntax.clone()) {
+            return Err(CommandError::failed(format!(
+                "{name}:{line}: more than {LINKS_MAX} chained operations or `elif` branches; \
+                 split the expression with `set`, or use a loop or a map"
+            )));
+        }
+        let mut environment = Environment::new();
+        environment.set_syntax(syntax);
         environment.set_auto_escape_callback(|_| AutoEscape::None);
         environment.set_undefined_behavior(UndefinedBehavior::Strict);
         environment.set_fuel(Some(STEPS_MAX));
@@ -81,17 +95,14 @@ impl Template {
         let (name, mut environment) = (self.name.clone(), self.environment.clone());
         add_functions(&mut environment, sender);
         let failed = |cause: &str| CommandError::failed(format!("{}: {cause}", self.name));
-        let thread = std::thread::Builder::new()
-            .stack_size(STACK_BYTES)
-            .spawn(move || environment.get_template(&name)?.render(()))
-            .map_err(|error| failed(&format!("failed to start a thread: {error}")))?;
+        let thread = spawn(&self.name, move || {
+            environment.get_template(&name)?.render(())
+        })?;
         // The channel closes when the thread drops the environment.
         while let Some(Request { source, response }) = requests.recv().await {
             let _ = response.send(Box::pin(inputs.read(source)).await);
         }
-        let result = thread
-            .join()
-            .map_err(|_| failed("the template engine panicked"))?;
+        let result = join(&self.name, thread)?;
         let text = result.map_err(|error| located(&self.name, &error))?;
         if text.len() > OUTPUT_BYTES_MAX {
             let max = OUTPUT_BYTES_MAX >> 20;
@@ -99,6 +110,22 @@ impl Template {
         }
         Ok(text)
     }
+}
+
+fn spawn<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<JoinHandle<T>, CommandError> {
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    thread
+        .spawn(work)
+        .map_err(|error| CommandError::failed(format!("{name}: failed to start a thread: {error}")))
+}
+
+fn join<T>(name: &str, thread: JoinHandle<T>) -> Result<T, CommandError> {
+    thread
+        .join()
+        .map_err(|_| CommandError::failed(format!("{name}: the template engine panicked")))
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
@@ -168,4 +195,48 @@ fn located(name: &str, error: &Error) -> CommandError {
     });
     let line = error.line().unwrap_or(1);
     CommandError::new(cause.kind, format!("{name}:{line}: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error_of(start: &str, link: &str, count: usize, end: &str) -> Option<String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), format!("\n{start}{}{end}", link.repeat(count))).unwrap();
+        Template::load(file.path()).err().map(|it| it.message)
+    }
+
+    #[test]
+    fn every_kind_of_long_chain_is_refused() {
+        let suffixes = "+a;-a;*a;/a;//a;%a;**a;~a; and a; or a;<a; in a;.a;[0];[:];();(a,a);|a; is odd; if a; if a else a";
+        let suffixes = suffixes.split(';').map(|it| ("{{ a", it, " }}"));
+        for (start, link, end) in suffixes.chain([
+            ("{{ ", "not ", "a }}"),
+            ("{{ ", "-", "a }}"),
+            ("{% set a", ".a", " = 1 %}"),
+            ("{% filter a", "|a", " %}{% endfilter %}"),
+            ("{% if a %}", "{% elif a %}", "{% endif %}"),
+            ("{% if a %}", "{%elif a%}{%if a%}{%endif%}", "{% endif %}"),
+        ]) {
+            assert_eq!(error_of(start, link, LINKS_MAX / 2, end), None, "{link}");
+            let error = error_of(start, link, 100_000, end).unwrap();
+            assert!(error.contains(":2: more than 1000 chained"), "{error}");
+        }
+        assert!(error_of("{% for ", "(", 100_000, "").is_some());
+        let nested = format!("{},a]", "+a".repeat(LINKS_MAX / 2));
+        assert!(error_of("{{ [[[a", &nested, 3, " }}").is_some());
+    }
+
+    #[test]
+    fn lists_and_text_are_not_chains() {
+        for (start, item, end) in [
+            ("{{ [", "{'a': a.b + 1},", "] }}"),
+            ("{{ '", "+a", "' }}"),
+            ("{% raw %}{{ a", "+a", " }}{% endraw %}"),
+            ("", "{% if a %}{% elif a %}{{ a + a }}{% endif %}", ""),
+        ] {
+            assert_eq!(error_of(start, item, 2 * LINKS_MAX, end), None, "{item}");
+        }
+    }
 }
