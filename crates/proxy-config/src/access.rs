@@ -20,13 +20,22 @@ mod ways;
 pub use findings::{Opening, STEPS_MAX};
 
 use crate::pipeline::set::ConfigSet;
+use crate::policy::edition::Edition;
 use findings::Findings;
 
-/// What `after` allows and `before` did not. Lost protections come first, then grants.
+/// Like [`opened_in`], for a mesh whose first edition is unknown. Deleting `edition` counts as a
+/// return to the oldest.
 pub fn opened(before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
+    let first_edition = before.edition().map_or(Edition::LATEST, |_| Edition::V0_2);
+    opened_in(first_edition, before, after)
+}
+
+/// What `after` allows and `before` did not, in a mesh that started with `first_edition`. Lost
+/// protections come first, then grants.
+pub fn opened_in(first_edition: Edition, before: &ConfigSet, after: &ConfigSet) -> Vec<Opening> {
     let changed = Vec::from_iter(after.changed_since(before));
     let mut findings = Findings::default();
-    transport::compare(before, after, &changed, &mut findings);
+    transport::compare(first_edition, before, after, &changed, &mut findings);
     calls::compare(before, after, &changed, &mut findings);
     requests::compare(before, after, &changed, &mut findings);
     findings.finish(after, &changed)

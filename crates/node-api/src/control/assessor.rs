@@ -19,7 +19,7 @@ use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use proxy_config::Diagnostic;
-use proxy_config::access::{Opening, opened};
+use proxy_config::access::{Opening, opened_in};
 use proxy_config::compiled::Edition;
 use rollout::Accepted;
 use store_mvcc::{Caller, Image};
@@ -192,7 +192,8 @@ impl Candidate {
                 row: openings::row(opening),
             }
         };
-        opened(before.resources(), after.resources())
+        let first_edition = edition::first(&self.image);
+        opened_in(first_edition, before.resources(), after.resources())
             .into_iter()
             .map(with_permissions)
             .collect()

@@ -46,6 +46,19 @@ impl Guard {
         self.terms.needs.is_some() && !self.terms.is_optional && !self.terms.is_plugin
     }
 
+    /// What it opens by replacing a filter of another type.
+    fn gaps_in_place_of(&self, old: &Self) -> Vec<Gap> {
+        let mut gaps = self.gaps_since(&old.terms);
+        gaps.retain(|it| !it.is_grant);
+        let text = format!(
+            "now accepts the users of filter {} instead of {}",
+            self.name, old.name
+        );
+        // An external service may also have decided what each user may do.
+        gaps.push(Gap::lost(old.type_name, text).granted_if(old.type_name != "ext_authz"));
+        gaps
+    }
+
     fn gaps_since(&self, old: &Terms) -> Vec<Gap> {
         let (name, new) = (&self.name, &self.terms);
         let waivers = added(&old.waivers, &new.waivers);
@@ -120,19 +133,13 @@ pub(super) fn chain_gaps(
         let replaces = |it: &&Guard| {
             it.authenticates() && it.terms.waivers.iter().all(|text| text != FAILS_OPEN)
         };
-        gaps.push(match fresh.iter().position(replaces) {
-            Some(at) => {
-                let other = &fresh.remove(at).name;
-                Gap::grant(
-                    guard.type_name,
-                    format!("now accepts the users of filter {other} instead of {name}"),
-                )
-            }
-            None => Gap::lost(
+        match fresh.iter().position(replaces) {
+            Some(at) => gaps.extend(fresh.remove(at).gaps_in_place_of(guard)),
+            None => gaps.push(Gap::lost(
                 guard.type_name,
                 format!("no longer needs {needs} (filter {name} {})", fate(guard)),
-            ),
-        });
+            )),
+        }
     }
     // Unlike the other filters, `cors` opens access by being added.
     for guard in fresh.iter().filter(|it| it.type_name == "cors") {

@@ -23,6 +23,7 @@ use crate::value::selector::may_overlap;
 use crate::value::tls::SubjectName;
 
 pub(super) fn compare(
+    first_edition: Edition,
     before: &ConfigSet,
     after: &ConfigSet,
     changed: &[ResourceId],
@@ -44,7 +45,7 @@ pub(super) fn compare(
                     let mut gaps = listener_gaps(old, new);
                     if old.is_http() && new.is_http() {
                         let (old, new) = (old.client_settings(), new.client_settings());
-                        let edition = |it: &Defaults| it.edition.unwrap_or(Edition::LATEST);
+                        let edition = |it: &Defaults| it.edition.unwrap_or(first_edition);
                         gaps.extend(forwarding_gaps(
                             old.forwarding(&old_defaults, edition(&old_defaults)),
                             new.forwarding(&new_defaults, edition(&new_defaults)),

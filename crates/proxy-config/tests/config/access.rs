@@ -2,7 +2,8 @@
 
 mod properties;
 
-use proxy_config::access::{Opening, opened};
+use proxy_config::access::{Opening, opened, opened_in};
+use proxy_config::compiled::Edition;
 
 use crate::set;
 
@@ -168,6 +169,32 @@ to: admin | to: admin-v2
 ['bank.test:443'] | []
 ";
     check(table, true);
+}
+
+#[test]
+fn a_replacement_that_checks_less_is_a_lost_protection() {
+    let weaker = "
+LOGIN | {jwt: {issuer: me, jwks: {url: 'https://id.test/k'}}} | any audience
+LOGIN | {jwt: {audiences: [a], jwks: {url: 'https://id.test/k'}}} | any issuer
+{ext_authz: {url: 'http://authz.test/a?key=hush&rd='}} | LOGIN | instead of ext_authz
+";
+    check(weaker, false);
+    let strict = "{jwt: {issuer: me, audiences: [a], jwks: {url: 'https://id.test/k'}}}";
+    check(&format!("LOGIN | {strict} | instead of oidc"), true);
+}
+
+#[test]
+fn deleting_the_edition_returns_to_the_first_one() {
+    let listener = "{kind: Listener, name: web, bind: ':80', protocol: http}";
+    let named = set(&format!(
+        "{listener}\n---\n{{kind: Defaults, edition: v0.3}}"
+    ));
+    let unnamed = set(listener);
+    let rows = opened_in(Edition::V0_2, &named, &unnamed);
+    assert!(rows[0].text.contains("forwarded headers") && !rows[0].is_grant);
+    assert_eq!(opened(&named, &unnamed), rows);
+    assert!(opened_in(Edition::V0_3, &named, &unnamed).is_empty());
+    assert!(opened(&unnamed, &named).is_empty());
 }
 
 #[test]
