@@ -85,7 +85,7 @@ pub fn substitute(
         }
     };
     let mut resources = parse(chosen, displaced.resources);
-    // After a rotation, an old Secret may be sealed under a data key that no longer exists.
+    // After a rotation by 0.3, an old Secret may be sealed under a data key that no longer exists.
     for current in displaced.resources.of_kind(Kind::Secret) {
         if (resources.resource(&current.id())).is_some_and(|old| is_undecryptable(old, keys)) {
             resources.insert(Resource::clone(current));

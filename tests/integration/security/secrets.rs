@@ -393,6 +393,21 @@ fn a_key_rotation_completes_despite_node_failures() {
     // An export from before the rotation still counts as unchanged.
     let again = mesh.try_apply(&exported, &[]).ok().stdout;
     assert!(again.contains("unchanged  Secret/shop"), "{again}");
+    a_pin_restores_a_deleted_secret(&mut mesh, follower);
+}
+
+fn a_pin_restores_a_deleted_secret(mesh: &mut Mesh, index: usize) {
+    mesh.skein(&["del", "/skein/config/", "--prefix"]).ok();
+    until("TLS is gone", || !serves_tls(mesh, index, index));
+    // The restart drops the keys that the proxy has opened.
+    let node = &mut mesh.nodes[index];
+    node.stop();
+    let data_dir = node.data.to_str().expect("UTF-8");
+    skein(&["config", "pin", "1", "--data-dir", data_dir]).ok();
+    node.start();
+    until("the pinned config serves TLS", || {
+        serves_tls(mesh, index, index)
+    });
 }
 
 #[test]

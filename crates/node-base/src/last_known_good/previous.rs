@@ -85,6 +85,32 @@ pub fn load(data_dir: &Path) -> Result<Vec<KeptConfig>, LoadError> {
     Ok(kept)
 }
 
+/// Replaces each value of the previous configs for which `replacement`, given its key, returns one.
+///
+/// The writer never changes a file, so this can run beside it. At worst it restores one that was
+/// just deleted, which then stays until the next start.
+pub fn rewrite(
+    data_dir: &Path,
+    replacement: impl Fn(&str, &str) -> Option<String>,
+) -> io::Result<()> {
+    let directory = data_dir.join(DIRECTORY);
+    for number in numbers(&directory) {
+        let Some(mut undo) = read(&directory, number) else {
+            continue;
+        };
+        let mut is_changed = false;
+        for (key, value) in &mut undo.previous {
+            if let Some(new) = value.as_deref().and_then(|old| replacement(key, old)) {
+                (*value, is_changed) = (Some(new), true);
+            }
+        }
+        if is_changed {
+            file::save(&path(&directory, number), HEADER, &undo)?;
+        }
+    }
+    Ok(())
+}
+
 /// Adds files, and deletes the oldest.
 #[derive(Debug)]
 pub(super) struct UndoWriter {

@@ -1,5 +1,5 @@
 //! Data key rotation: the leader reseals all Secrets, those in the config history too, and all
-//! records. Then every node purges the retired key.
+//! records. Then every node reseals its own previous configs, and purges the retired key.
 //!
 //! A node purges a key once nothing that it holds is sealed under it. There is no coordinator: the
 //! current leader does whatever remains, so a rotation survives the failure of any node.
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use model::CONFIG_PREFIX;
 use node_base::blocking;
-use node_base::last_known_good::LastKnownGood;
+use node_base::last_known_good::{LastKnownGood, previous};
 use node_base::state::info::NodeInfo;
 use node_base::state::records::{self, Change, Record};
 use node_base::state::saved_certificates;
@@ -23,6 +23,7 @@ use store_mvcc::{
 };
 use store_server::{LeaderDeadline, StoreServer};
 
+use super::ring::DataKey;
 use super::{DataKeyError, DataKeys};
 
 /// How often to check for remaining work during a rotation.
@@ -112,17 +113,36 @@ impl DataKeys {
             let Some(sealing) = &sealing else {
                 return Some(Command::Txn(TxnOp::default()));
             };
-            let mut secret = parse_value(&key, &kv.value).ok()?;
-            for (name, part) in secret.sealed_parts_mut() {
-                if let Some(plaintext) = self.plaintext_to_seal(&name, part) {
-                    *part = sealing.seal(&name, &plaintext);
-                }
-            }
-            Some(replace(kv, secret.canonical_json().into()))
+            Some(replace(kv, self.resealed(sealing, &key, &kv.value)?))
         };
         let (oldest, newest) = (image.oldest_config_revision(), image.config_revision());
         let range = config_history::previous_values(oldest, newest);
         image.live(&range).filter_map(|kv| reseal(kv)).collect()
+    }
+
+    /// A stored Secret under `sealing`. Equal Secrets stay equal, which is how a node recognizes
+    /// that one config repeats another.
+    fn resealed(&self, sealing: &DataKey, key: &str, value: &[u8]) -> Option<Bytes> {
+        let mut secret = parse_value(key, value).ok()?;
+        for (name, part) in secret.sealed_parts_mut() {
+            if let Some(plaintext) = self.plaintext_to_seal(&name, part) {
+                *part = sealing.seal_deterministically(&name, &plaintext);
+            }
+        }
+        Some(secret.canonical_json().into())
+    }
+
+    /// Reseals the configs to which a pin or a quarantine can return. Only this node reads them, so
+    /// it need not wait until the newest key is replicated. Blocks.
+    fn reseal_previous_configs(&self, data_dir: &Path) -> std::io::Result<()> {
+        let newest = self.state().ring.newest().cloned();
+        previous::rewrite(data_dir, |key, value| {
+            let value = value.as_bytes();
+            let sealing = newest
+                .as_ref()
+                .filter(|_| self.needs_resealing(key, value))?;
+            String::from_utf8(self.resealed(sealing, key, value)?.to_vec()).ok()
+        })
     }
 
     /// One command for each Secret and record in `image` that needs resealing.
@@ -243,6 +263,8 @@ impl Rotation {
                         .to_owned(),
                 );
             }
+            keys.reseal_previous_configs(data_dir)
+                .map_err(|error| format!("failed to reseal the previous configs: {error}"))?;
             let purged = keys.update(|ring| {
                 if ring.version() == version {
                     ring.purge_retired();
