@@ -128,6 +128,10 @@ impl Admission for ConfigAdmission {
         Ok(Admitted { command, history })
     }
 
+    fn may_be_slow(&self, command: &Command) -> bool {
+        plugins::admission::may_load_module(command)
+    }
+
     fn context_of(&self, call: &Extensions) -> Option<ChangeContext> {
         let request = ChangeRequest {
             author: Author::of(call, ""),

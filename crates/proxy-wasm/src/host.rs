@@ -2,9 +2,10 @@
 
 mod recent_checks;
 
+use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ use crate::shared::metrics::Metrics;
 use crate::source::ModuleSource;
 use crate::vm::Vm;
 
+static RECENT: LazyLock<RecentChecks> = LazyLock::new(RecentChecks::default);
+
 /// Checks that `module` is a proxy-wasm plugin that links and initializes. It may take seconds.
 pub fn validate(module: &[u8]) -> Result<ModuleInfo, LoadError> {
     let settings = WasmSettings {
@@ -35,31 +38,38 @@ pub fn validate(module: &[u8]) -> Result<ModuleInfo, LoadError> {
     Ok(module.info.clone())
 }
 
+/// Like [`validate`], but reuses a recent result.
+pub fn check_module(module: &[u8]) -> Result<(), LoadError> {
+    let subject = Subject {
+        digest: Sha256::digest(module).into(),
+        settings: None,
+    };
+    RECENT.get_or(subject, Instant::now(), || validate(module).map(drop))
+}
+
 /// Checks that `module` starts with the settings of a filter. Its logs, calls, metrics and shared
 /// data are discarded. It may take seconds.
 pub fn check_config(module: &[u8], filter: &Wasm) -> Result<(), LoadError> {
-    check_configs(module, [filter].into_iter())?
+    check_configs(module, [filter].into_iter())
         .into_iter()
         .collect()
 }
 
-/// Like [`check_config`] for each of `filters`, in order, but compiles the module only once.
+/// Like [`check_config`] for each of `filters`, in order, but compiles the module at most once.
 pub fn check_configs<'a>(
     module: &[u8],
     filters: impl Iterator<Item = &'a Wasm>,
-) -> Result<Vec<Result<(), LoadError>>, LoadError> {
-    static RECENT: Mutex<RecentChecks> = Mutex::new(RecentChecks::EMPTY);
+) -> Vec<Result<(), LoadError>> {
     let digest: [u8; 32] = Sha256::digest(module).into();
-    let module = Arc::new(Module::compile(module)?);
+    let compiled = LazyCell::new(|| Module::compile(module).map(Arc::new));
     let check = |filter: &Wasm| {
-        let settings = filter.settings.clone();
-        // Locked during the check, so that a retry waits for its result.
-        let mut recent = RECENT.lock();
-        recent.get_or(Subject { digest, settings }, Instant::now(), || {
+        let settings = Some(filter.settings.clone());
+        RECENT.get_or(Subject { digest, settings }, Instant::now(), || {
+            let module = (*compiled).clone()?;
             Vm::start(&isolated(&module, filter.settings.clone())).map(drop)
         })
     };
-    Ok(filters.map(check).collect())
+    filters.map(check).collect()
 }
 
 fn isolated(module: &Arc<Module>, settings: WasmSettings) -> Arc<Plugin> {

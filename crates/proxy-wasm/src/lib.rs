@@ -28,6 +28,6 @@ mod tests;
 mod vm;
 
 pub use error::LoadError;
-pub use host::{Host, check_config, check_configs, validate};
+pub use host::{Host, check_config, check_configs, check_module, validate};
 pub use module::ModuleInfo;
 pub use source::{ModuleSource, NoModules};

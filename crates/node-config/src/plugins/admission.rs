@@ -16,7 +16,7 @@ use proxy_config::resource::Spec;
 use proxy_config::{
     ConfigSet, Diagnostic, Kind, MODULE_BYTES_MAX, ModuleId, Resource, ResourceId, Validated,
 };
-use store_mvcc::{DeleteOp, Image, KeyRange, Op, PutOp};
+use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp};
 
 use crate::plugins::chunks;
 
@@ -98,6 +98,23 @@ fn in_use_error(
     Some(diagnostic(plugin.id(), "", text))
 }
 
+/// Whether [`check_config`] may load a module for `command`. This parses nothing, and a wrong guess
+/// costs only time.
+pub(crate) fn may_load_module(command: &Command) -> bool {
+    let may_load = |put: &PutOp| {
+        let id = ResourceId::from_key(&String::from_utf8_lossy(&put.key));
+        id.is_some_and(|id| id.kind == Kind::Plugin || put.value.windows(4).any(|it| it == b"wasm"))
+    };
+    match command {
+        Command::Put(put) => may_load(put),
+        Command::Txn(txn) => {
+            let mut ops = txn.success.iter().chain(&txn.failure);
+            ops.any(|op| matches!(op, Op::Put(put) if may_load(put)))
+        }
+        _ => false,
+    }
+}
+
 /// What must be checked against one module.
 #[derive(Default)]
 struct Checks<'a> {
@@ -169,9 +186,7 @@ impl Checks<'_> {
             return errors;
         }
         let settings = self.filters.iter().map(|filter| &*filter.settings);
-        let results = module.and_then(|module| {
-            proxy_wasm::check_configs(&module, settings).map_err(|error| error.to_string())
-        });
+        let results = module.map(|module| proxy_wasm::check_configs(&module, settings));
         let error_of = |(index, filter): (usize, &NewFilter)| {
             let text = match &results {
                 Ok(results) => results[index].as_ref().err()?.to_string(),
@@ -190,7 +205,7 @@ fn plugin_error(plugin: &Resource, module: &[u8]) -> Option<Diagnostic> {
         let text = format!("the module has {size} bytes; write {size}B");
         return Some(diagnostic(plugin.id(), "size", &text));
     }
-    let error = proxy_wasm::validate(module).err()?;
+    let error = proxy_wasm::check_module(module).err()?;
     Some(diagnostic(plugin.id(), "", &error.to_string()))
 }
 

@@ -1,16 +1,17 @@
 //! The results of recent config checks.
 //!
-//! Starting a plugin can outlast the request that caused it, and other config changes wait meanwhile.
-//! So a retry, or the write after a dry run, gets the earlier result.
+//! Starting a plugin can outlast the request that caused it. So a retry, the write after a dry run,
+//! and the check inside the admission queue get the earlier result.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use proxy_config::filter::wasm::WasmSettings;
 
 use crate::error::LoadError;
 
-const ENTRIES_MAX: usize = 64;
+const ENTRIES_MAX: usize = 1024;
 /// A result can depend on the time of day, or on the load of the machine.
 const LIFETIME: Duration = Duration::from_secs(600);
 
@@ -18,7 +19,8 @@ const LIFETIME: Duration = Duration::from_secs(600);
 #[derive(PartialEq)]
 pub(super) struct Subject {
     pub(super) digest: [u8; 32],
-    pub(super) settings: WasmSettings,
+    /// `None` for the check of the module alone.
+    pub(super) settings: Option<WasmSettings>,
 }
 
 struct Entry {
@@ -27,28 +29,42 @@ struct Entry {
     expires: Instant,
 }
 
-/// Oldest first.
-pub(super) struct RecentChecks(VecDeque<Entry>);
+#[derive(Default)]
+pub(super) struct RecentChecks {
+    /// Oldest first.
+    entries: Mutex<VecDeque<Entry>>,
+    /// Checks run one at a time, so a retry waits for its result. A known result never waits.
+    running: Mutex<()>,
+}
 
 impl RecentChecks {
-    pub(super) const EMPTY: Self = Self(VecDeque::new());
+    fn get(&self, subject: &Subject, now: Instant) -> Option<Result<(), LoadError>> {
+        let mut entries = self.entries.lock();
+        entries.retain(|entry| entry.expires > now);
+        let entry = entries.iter().find(|entry| entry.subject == *subject)?;
+        Some(entry.result.clone())
+    }
 
     /// The recent result for `subject`, or else that of `check`.
     pub(super) fn get_or(
-        &mut self,
+        &self,
         subject: Subject,
         now: Instant,
         check: impl FnOnce() -> Result<(), LoadError>,
     ) -> Result<(), LoadError> {
-        self.0.retain(|entry| entry.expires > now);
-        if let Some(entry) = self.0.iter().find(|entry| entry.subject == subject) {
-            return entry.result.clone();
+        if let Some(result) = self.get(&subject, now) {
+            return result;
         }
-        if self.0.len() == ENTRIES_MAX {
-            self.0.pop_front();
+        let _running = self.running.lock();
+        if let Some(result) = self.get(&subject, now) {
+            return result;
         }
         let result = check();
-        self.0.push_back(Entry {
+        let mut entries = self.entries.lock();
+        if entries.len() == ENTRIES_MAX {
+            entries.pop_front();
+        }
+        entries.push_back(Entry {
             subject,
             result: result.clone(),
             expires: now + LIFETIME,
@@ -63,13 +79,13 @@ mod tests {
 
     #[test]
     fn result_is_reused_for_the_same_module_and_settings_until_it_expires() {
-        let (mut checks, start) = (RecentChecks::EMPTY, Instant::now());
-        let mut check = |module, config: &str, now, error: &str| {
+        let (checks, start) = (RecentChecks::default(), Instant::now());
+        let check = |module, config: &str, now, error: &str| {
             let settings = WasmSettings {
                 config: config.into(),
                 ..WasmSettings::default()
             };
-            let digest = [module; 32];
+            let (digest, settings) = ([module; 32], Some(settings));
             let result = checks.get_or(Subject { digest, settings }, now, || {
                 Err(LoadError::new(error))
             });
@@ -80,5 +96,17 @@ mod tests {
         assert_eq!(check(2, "a", start, "module"), "module");
         assert_eq!(check(1, "b", start, "config"), "config");
         assert_eq!(check(1, "a", start + LIFETIME, "later"), "later");
+    }
+
+    #[test]
+    fn a_known_result_does_not_wait_for_a_running_check() {
+        let (checks, now) = (RecentChecks::default(), Instant::now());
+        let subject = |module| Subject {
+            digest: [module; 32],
+            settings: None,
+        };
+        let known = || checks.get_or(subject(1), now, || Ok(()));
+        known().unwrap();
+        checks.get_or(subject(2), now, known).unwrap();
     }
 }

@@ -36,6 +36,12 @@ pub trait Admission: Send + Sync + 'static {
         Ok(Admitted { command, history })
     }
 
+    /// Whether the first check of `command` may take seconds, and caches what took so long. It is
+    /// then checked once before it enters the queue, concurrently with other changes.
+    fn may_be_slow(&self, _command: &Command) -> bool {
+        false
+    }
+
     /// The context of a config change that an etcd client sent, given the extensions of its call.
     fn context_of(&self, _call: &Extensions) -> Option<ChangeContext> {
         None

@@ -14,15 +14,16 @@ use std::time::Duration;
 use model::{ConfigRevision, ENDPOINT_PREFIX, MODULE_PREFIX};
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, CommandError, Outcome, Proposal, touches_config};
+use store_mvcc::{Caller, Command, CommandError, Image, Outcome, Proposal, touches_config};
 use store_raft::Store;
 use tokio::sync::{Mutex, Semaphore};
+use tokio::task::spawn_blocking;
 use tonic::{Extensions, Status};
 
 use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX, REGISTRATION_QUEUE_MAX};
 use crate::request::context::ChangeContext;
 use crate::request::error::WriteError;
-use crate::write::admission::{Admission, Admitted};
+use crate::write::admission::{Admission, AdmissionError, Admitted};
 use crate::write::internal;
 use crate::write::quota::Quota;
 
@@ -36,14 +37,14 @@ pub(crate) struct AdmissionQueue {
 }
 
 struct Queue {
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
     serial: Arc<Mutex<()>>,
 }
 
 impl Queue {
     fn new(capacity: usize) -> Self {
         Self {
-            slots: Semaphore::new(capacity),
+            slots: Arc::new(Semaphore::new(capacity)),
             serial: Arc::default(),
         }
     }
@@ -96,22 +97,22 @@ impl AdmissionQueue {
         } else {
             &self.config
         };
-        let _slot = queue.slots.try_acquire().map_err(|_| busy())?;
+        let slot = queue.slots.clone().try_acquire_owned();
+        let slot = Arc::new(slot.map_err(|_| busy())?);
+        if self.admission.may_be_slow(&command) {
+            let check = self.check(store.image(), quota, &command, context.as_ref());
+            let slot = Arc::clone(&slot);
+            // Only the verdict inside the queue counts. The slot limits abandoned checks too.
+            drop(spawn_blocking(move || (check(), slot)).await);
+        }
         let mut guard = queue.serial.clone().lock_owned().await;
         for _ in 0..ADMISSION_ATTEMPTS_MAX {
             let image = store.image();
             let config_guard = is_guarded.then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
-            let (admission, candidate) = (self.admission.clone(), command.clone());
-            let (submitted, quota_bytes) = (context.clone(), quota.bytes());
+            let check = self.check(image, quota, &command, context.as_ref());
             // Validation continues if the caller is dropped, and holds the lock until it finishes.
-            let result = tokio::task::spawn_blocking(move || {
-                let context = submitted.as_ref();
-                (
-                    admission.admit_change(&image, candidate, context, quota_bytes),
-                    guard,
-                )
-            });
+            let result = spawn_blocking(move || (check(), guard));
             let (result, returned_guard) = result.await.map_err(|error| panicked(&error))?;
             guard = returned_guard;
             // A new cluster counts as 0.1 until it agrees on a version, and would reject every
@@ -147,6 +148,19 @@ impl AdmissionQueue {
             // The published image already includes this outcome, so the next attempt sees it.
         }
         Err(busy())
+    }
+
+    /// The validation of `command`, to run on a blocking thread.
+    fn check(
+        &self,
+        image: Image,
+        quota: &Quota,
+        command: &Command,
+        context: Option<&ChangeContext>,
+    ) -> impl FnOnce() -> Result<Admitted, AdmissionError> + Send + use<> {
+        let (admission, command) = (self.admission.clone(), command.clone());
+        let (context, quota_bytes) = (context.cloned(), quota.bytes());
+        move || admission.admit_change(&image, command, context.as_ref(), quota_bytes)
     }
 }
 

@@ -280,3 +280,25 @@ async fn a_burst_of_registrations_waits_and_delays_no_config_change() {
         written.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_check_delays_no_other_change() {
+    let mesh = Mesh::form(1).await;
+    let node = mesh.node(0);
+    let (release, held) = std::sync::mpsc::channel::<()>();
+    let held = parking_lot::Mutex::new(held);
+    node.admission.on_check(move |_, check| {
+        if check == 1 {
+            held.lock().recv().unwrap_or(());
+        }
+    });
+    let mut kv = node.kv();
+    let slow = tokio::spawn(async move { kv.put(put(WEB, "slow")).await });
+    let has_started = async || (node.admission.checks() == 1).then_some(());
+    until("the slow check to start", has_started).await;
+    node.kv().put(put(WEB, "1")).await.unwrap();
+    let checks = node.admission.checks();
+    drop(release);
+    slow.await.unwrap().unwrap();
+    assert_eq!(node.admission.checks(), checks + 1, "it is checked again");
+}

@@ -82,6 +82,10 @@ impl Admission for FakeAdmission {
         Ok(command)
     }
 
+    fn may_be_slow(&self, command: &Command) -> bool {
+        matches!(command, Command::Put(put) if put.value == "slow")
+    }
+
     fn seal_for_forwarding(&self, mut command: Command) -> Command {
         if let Command::Put(put) = &mut command {
             match &*put.value {

@@ -1,7 +1,7 @@
 //! Tests of the checks, with the example plugin.
 
 use proxy_config::validate_config;
-use store_mvcc::{Command, Machine, TxnOp};
+use store_mvcc::{Machine, TxnOp};
 
 use super::*;
 use crate::plugins::testing::{TestStore, id_of, plugin, resource};
@@ -136,4 +136,12 @@ fn invalid_chunks_are_rejected() {
     let (at_0_1, ops) = (Machine::new().image(), [Op::Put(put(0, "a"))]);
     let errors = check_chunk_writes(&at_0_1, &ops, &ConfigSet::default());
     assert_contains(&texts(&errors), "need every node at version 0.2");
+}
+
+#[test]
+fn only_plugins_and_their_filters_may_load_a_module() {
+    let other = resource("{kind: Cluster, name: a, endpoints: ['10.0.0.1:1']}");
+    let commands = [plugin("a", b"module"), host("tag=a"), other]
+        .map(|it| Command::Put(PutOp::new(it.key(), it.canonical_json())));
+    assert_eq!(commands.map(|it| may_load_module(&it)), [true, true, false]);
 }
