@@ -62,6 +62,8 @@ pub(crate) enum Names {
 pub(crate) struct Resume {
     /// The latest config revision among its versions; 0 if another control plane issued them.
     pub(crate) revision: i64,
+    /// The hash of the last response that it accepted (state of the world only).
+    pub(crate) hash: Option<u64>,
     /// Its resources, with their content hashes where Skein issued them (delta only).
     pub(crate) versions: Vec<(String, Option<u64>)>,
 }

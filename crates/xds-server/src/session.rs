@@ -13,6 +13,7 @@
 
 mod dependencies;
 mod entry;
+mod inheritance;
 mod interest;
 mod subscription;
 mod view;
@@ -48,6 +49,8 @@ pub(crate) struct Session {
     resume_until: Option<Instant>,
     /// The latest revision that the client has from an earlier stream.
     resumed_revision: i64,
+    /// The hash of the clusters that it has from an earlier stream.
+    resumed_clusters_hash: Option<u64>,
     /// The revisions whose clusters it may have, and that have not been looked up.
     earlier_revisions: BTreeSet<i64>,
     /// When to look for resources to remove.
@@ -79,6 +82,7 @@ impl Session {
             subscribe_until: now,
             resume_until: None,
             resumed_revision: 0,
+            resumed_clusters_hash: None,
             earlier_revisions: BTreeSet::new(),
             sweep_at: None,
             accepted_revision: None,
@@ -105,6 +109,9 @@ impl Session {
             }
             self.resume_until.get_or_insert(now + SUBSCRIBE_TIMEOUT);
             self.resumed_revision = self.resumed_revision.max(resume.revision);
+            if kind == Cluster {
+                self.resumed_clusters_hash = resume.hash;
+            }
             // The response that follows a cluster's removal still contains it.
             let before = resume.revision.saturating_sub(i64::from(kind == Cluster));
             self.earlier_revisions.extend([before, resume.revision]);
@@ -141,26 +148,6 @@ impl Session {
     /// Serves the snapshot even to a client that is ahead of it.
     pub(crate) fn allow_older_revision(&mut self) {
         self.resumed_revision = 0;
-    }
-
-    /// A revision whose clusters [`Self::restore_clusters`] needs before the next poll.
-    pub(crate) fn take_revision_to_restore(&mut self) -> Option<i64> {
-        if self.is_client_ahead() || self.unknown_clusters().next().is_none() {
-            return None;
-        }
-        self.earlier_revisions.pop_last().filter(|it| *it > 0)
-    }
-
-    /// Lets the client keep those of its unknown clusters that are among `earlier`.
-    pub(crate) fn restore_clusters(&mut self, earlier: &Resources, now: Instant) {
-        // Its other subscriptions were not read during the lookup.
-        self.resume_until = Some(now + SUBSCRIBE_TIMEOUT);
-        let found = self
-            .unknown_clusters()
-            .filter_map(|it| earlier.get(Cluster, it));
-        for cluster in Vec::from_iter(found.cloned()) {
-            self.view.restored.insert(cluster);
-        }
     }
 
     /// The next response. Call it until it returns `None`: after each request and snapshot, and at
@@ -287,6 +274,7 @@ impl Session {
 
     fn waits_for_earlier_step(&self, kind: ResourceType, own: &Subscription, now: Instant) -> bool {
         let earlier: &[_] = match kind {
+            Cluster if self.defers_clusters(now) => return true,
             Cluster => return own.is_full_state() && self.expects(Endpoints, now),
             Endpoints | Secret => return false,
             Listener => &[Cluster, Secret],
@@ -297,6 +285,7 @@ impl Session {
             && !own.has_responded
             && !self.subscriptions.all().any(|it| it.has_replied);
         let is_busy = |kind: &ResourceType| match self.subscriptions.get(*kind) {
+            Some(_) if *kind == Cluster && self.defers_clusters(now) => false,
             Some(it) => it.awaits_reply(now) || (*kind == Cluster && it.has_work()),
             None => *kind != Secret && self.expects(*kind, now),
         };
@@ -320,33 +309,6 @@ impl Session {
             .filter(|update| needs_any(update, &unusable, &self.view))
             .map(|update| update.name.clone())
             .collect()
-    }
-
-    /// A state-of-the-world client that reconnects does not list its clusters. Its subscriptions
-    /// to endpoints reveal them.
-    fn inherited_clusters(&self) -> impl Iterator<Item = &Arc<str>> {
-        let clusters = (self.subscriptions.get(Cluster))
-            .filter(|it| it.is_full_state() && !it.has_responded && self.resume_until.is_some());
-        clusters.into_iter().flat_map(|clusters| {
-            (self.subscribed(Endpoints)).filter(|name| clusters.interest.covers(name))
-        })
-    }
-
-    /// Those of them that the first response could not repeat, and would therefore delete.
-    fn unknown_clusters(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.inherited_clusters().filter(|name| {
-            self.view.latest.get(Cluster, name).is_none()
-                && self.view.retired(Cluster, name).is_none()
-        })
-    }
-
-    fn inherit_clusters(&mut self) {
-        let names = Vec::from_iter(self.inherited_clusters().cloned());
-        if let Some(clusters) = self.subscriptions.slot(Cluster) {
-            for name in names {
-                clusters.inherit(name);
-            }
-        }
     }
 
     fn await_references(&mut self, kind: ResourceType, changes: &Changes, now: Instant) {

@@ -55,6 +55,7 @@ impl WireRequest for DiscoveryRequest {
             error: (self.error_detail).map(|it| printable(it.message.trim_end(), ERROR_BYTES_MAX)),
             resume: (!self.version_info.is_empty()).then(|| Resume {
                 revision: parse_version(&self.version_info).map_or(0, |it| it.revision),
+                hash: parse_version(&self.version_info).map(|it| it.hash),
                 versions: Vec::new(),
             }),
         })

@@ -11,7 +11,7 @@ use crate::snapshot::Snapshot;
 pub(super) struct View {
     pub(super) target: Arc<Snapshot>,
     pub(super) latest: Arc<Snapshot>,
-    /// The client's clusters that were removed before this node had translated them.
+    /// The removed clusters of the config revisions that the client had on an earlier stream.
     pub(super) restored: Resources,
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use xds_resources::Resource;
 use xds_resources::ResourceType::{self, Cluster, Endpoints, Listener, Route, Secret};
 
 use super::config::{resources, symbol};
@@ -343,6 +344,7 @@ fn a_delta_client_that_reconnects_gets_only_what_it_lacks() {
     let versions = [("a", Some(current)), ("b", Some(7)), ("gone", None)];
     let resume = Resume {
         revision: 1,
+        hash: None,
         versions: versions.map(|(name, hash)| (name.into(), hash)).into(),
     };
     assert_eq!(client.resume(Cluster, "", resume), "C:b");
@@ -367,10 +369,53 @@ fn a_client_is_not_moved_back_to_an_older_revision() {
     let mut client = Client::new(StateOfTheWorld, "L:one");
     let resume = Resume {
         revision: 3,
+        hash: None,
         versions: Vec::new(),
     };
     assert_eq!(client.resume(Listener, "", resume), "");
     assert_eq!(client.apply("L:two"), "");
     assert_eq!(client.wait(ACK_TIMEOUT), "");
     assert_eq!(client.apply("L:three"), "L:three");
+}
+
+#[test]
+fn a_client_that_reconnects_keeps_the_cluster_of_an_old_url() {
+    let reconnect = |hash| {
+        let mut client = Client::of(StateOfTheWorld, Snapshot::new(resources(ON_A), 2));
+        let resume = Resume {
+            revision: 1,
+            hash: Some(hash),
+            versions: Vec::new(),
+        };
+        assert_eq!(client.resume(Cluster, "", resume), "");
+        client
+    };
+    let mut current = reconnect(resources(ON_A).version(Cluster));
+    assert_eq!(current.session.take_revision_to_restore(), None);
+
+    let mut earlier = resources("C:a C:unused");
+    earlier.insert(Resource::new(Cluster, "url", "url".into(), []));
+    let mut client = reconnect(earlier.version(Cluster));
+    assert_eq!(client.session.take_revision_to_restore(), Some(1));
+    client.session.restore_clusters(&earlier, client.now);
+    assert_eq!(client.subscribe(Endpoints, "a"), "C:a,url E:a");
+    assert_eq!(client.subscribe(Listener, ""), "");
+    assert_eq!(client.subscribe(Route, "main"), "");
+    assert_eq!(client.ack(Endpoints), "");
+    assert_eq!(client.ack(Cluster), "L:web");
+    assert_eq!(client.ack(Listener), "R:main");
+    assert_eq!(client.ack(Route), "");
+    assert_eq!(client.wait(REMOVAL_DELAY), "C:a");
+}
+
+#[test]
+fn routes_leave_a_cluster_that_cannot_be_repeated_before_it_is_deleted() {
+    let mut client = Client::new(StateOfTheWorld, ON_B);
+    assert_eq!(client.resume(Cluster, "", Resume::default()), "");
+    assert_eq!(client.subscribe(Endpoints, "a b"), "E:b");
+    assert_eq!(client.ack(Endpoints), "");
+    assert_eq!(client.subscribe(Listener, ""), "L:web");
+    assert_eq!(client.subscribe(Route, "main"), "");
+    assert_eq!(client.ack(Listener), "R:main");
+    assert_eq!(client.ack(Route), "C:b E:b");
 }
