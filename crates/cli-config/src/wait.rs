@@ -21,6 +21,9 @@ use crate::instances::InstanceWait;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a change to a host with `files` waits for the nodes to examine their roots.
 const ROOTS_WAIT: Duration = Duration::from_secs(1);
+/// How long the wait goes on for blocked nodes alone. An `unpin` takes a moment to show, and a store
+/// may be about to open again.
+const BLOCKED_WAIT: Duration = Duration::from_secs(5);
 
 /// What a node names as the refused resource when it is pinned or has quarantined a version.
 const WHOLE_CONFIG: &str = "config";
@@ -68,6 +71,8 @@ enum Progress {
     Applied(Vec<String>),
     /// Some nodes have not applied it yet; `behind` describes each.
     Waiting { behind: Vec<String>, live: usize },
+    /// The only nodes that have not applied it cannot do so; the text describes them.
+    Blocked(String),
     /// Some nodes rejected a resource and kept its previous version.
     Rejected(Vec<DiagnosticLine>),
 }
@@ -84,7 +89,9 @@ pub(crate) async fn wait(
 ) -> Result<Applied, CommandError> {
     let started = Instant::now();
     let mut last_note = String::new();
+    let mut blocked_since: Option<Instant> = None;
     loop {
+        let was_blocked_since = blocked_since.take();
         let missing = match queue::status_for(session, config_revision)
             .await
             .map(|status| progress(&status, config_revision))
@@ -105,16 +112,15 @@ pub(crate) async fn wait(
                     warnings,
                 });
             }
-            Ok(Progress::Rejected(diagnostics)) => {
-                let message = format!(
-                    "config revision {config_revision} was committed, but not every node could \
-                     apply it"
-                );
-                return Err(CommandError {
-                    kind: ErrorKind::NotApplied,
-                    message,
-                    diagnostics,
-                });
+            Ok(Progress::Rejected(lines)) => return Err(rejection(config_revision, lines)),
+            Ok(Progress::Blocked(nodes)) => {
+                let since = was_blocked_since.unwrap_or_else(Instant::now);
+                if since.elapsed() >= BLOCKED_WAIT {
+                    let lines = vec![DiagnosticLine::from_text(nodes)];
+                    return Err(rejection(config_revision, lines));
+                }
+                blocked_since = Some(since);
+                nodes
             }
             Ok(Progress::Waiting { behind, live }) => {
                 let note = format!("applied on {} of {live} nodes", live - behind.len());
@@ -138,6 +144,16 @@ pub(crate) async fn wait(
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn rejection(config_revision: u64, diagnostics: Vec<DiagnosticLine>) -> CommandError {
+    CommandError {
+        kind: ErrorKind::NotApplied,
+        message: format!(
+            "config revision {config_revision} was committed, but not every node could apply it"
+        ),
+        diagnostics,
     }
 }
 
@@ -214,8 +230,24 @@ fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
             live: 1,
         },
         _ if behind.is_empty() => Progress::Applied(live().map(|node| node.name.clone()).collect()),
+        _ if live().all(|node| synced(&node) || is_blocked(node, config_revision)) => {
+            Progress::Blocked(behind.join(", "))
+        }
         live => Progress::Waiting { behind, live },
     }
+}
+
+/// Whether the node has no store, is pinned, or has quarantined this revision. The status has the
+/// last two only as text.
+fn is_blocked(node: &v1::NodeStatus, config_revision: u64) -> bool {
+    let quarantined = format!("version {config_revision} is quarantined");
+    let mut holds = node.refused.iter().filter(|it| it.resource == WHOLE_CONFIG);
+    lacks_store(node)
+        || holds.any(|it| it.fault.starts_with("pinned") || it.fault.starts_with(&quarantined))
+}
+
+fn lacks_store(node: &v1::NodeStatus) -> bool {
+    node.role() == v1::Role::None && !node.store_fault.is_empty()
 }
 
 fn why_behind(node: &v1::NodeStatus) -> String {
@@ -223,6 +255,7 @@ fn why_behind(node: &v1::NodeStatus) -> String {
     let position = format!("{name} is {state} at {}", node.config_revision);
     match node.refused.iter().find(|it| it.resource == WHOLE_CONFIG) {
         Some(refusal) => format!("{position}: {}", refusal.fault),
+        None if lacks_store(node) => format!("{position}: {}", node.store_fault),
         None => position,
     }
 }
@@ -324,5 +357,33 @@ mod tests {
             panic!("expected a rejection")
         };
         assert_eq!(diagnostics[0].text, "b: Cluster/a: bad; fix it");
+    }
+
+    #[test]
+    fn nodes_that_cannot_follow_end_the_wait_after_the_others() {
+        let held = |fault: &str| v1::NodeStatus {
+            refused: vec![v1::Refusal {
+                resource: "config".into(),
+                fault: fault.into(),
+            }],
+            ..node("a", v1::ConfigState::Refused, 3)
+        };
+        let without_store = v1::NodeStatus {
+            role: v1::Role::None.into(),
+            store_fault: "disk full".into(),
+            ..node("a", v1::ConfigState::Stale, 3)
+        };
+        assert_eq!(why_behind(&without_store), "a is STALE at 3: disk full");
+        for blocked in [
+            held("pinned to version 3"),
+            held("version 5 is quarantined"),
+            without_store,
+        ] {
+            let beside = |at| vec![blocked.clone(), node("b", v1::ConfigState::Synced, at)];
+            assert!(matches!(progress_of(beside(4)), Progress::Waiting { .. }));
+            assert!(matches!(progress_of(beside(5)), Progress::Blocked(_)));
+        }
+        let earlier = vec![held("version 4 is quarantined")];
+        assert!(matches!(progress_of(earlier), Progress::Waiting { .. }));
     }
 }

@@ -241,6 +241,7 @@ impl Node {
             filter_errors: data_plane.proxy.filter_errors(),
             file_roots: data_plane.proxy.file_roots(),
             services: data_plane.services.problems.clone(),
+            workers: data_plane.proxy.liveness(),
             membership: outputs.membership.subscribe(),
             load: outputs.load.subscribe(),
             task_failures: self.tasks.watch_failures(),

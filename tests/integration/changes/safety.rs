@@ -84,7 +84,11 @@ fn a_version_that_breaks_the_workers_is_quarantined_until_the_next() {
         let name = format!("skein-test-{fault}");
         let cluster = format!("{{kind: Cluster, name: {name}, endpoints: ['127.0.0.1:1']}}");
         // The node may restart before it responds.
-        mesh.try_apply(&cluster, &[]);
+        if fault == "crash-worker" {
+            mesh.try_apply(&cluster, &["--wait"]).exits(1);
+        } else {
+            mesh.try_apply(&cluster, &[]);
+        }
         let node = &mut mesh.nodes[0];
         if fault == "hang-worker" {
             // The first failure, which saves waiting for two hangs.
@@ -169,7 +173,12 @@ fn the_local_administrator_rolls_back_and_pins_without_a_quorum() {
     mesh.nodes.iter_mut().for_each(Node::start);
     mesh.wait_formed();
     let newest = Upstream::start("newest", (mesh.subnet.ip(100), 0));
-    mesh.try_apply(&newest.config(), &[]).ok();
+    let error = mesh
+        .try_apply(&newest.config(), &["--wait"])
+        .exits(1)
+        .stderr;
+    assert!(error.contains("not every node could apply it"), "{error}");
+    assert!(error.contains("pinned to version 1"), "{error}");
     wait_until_serving(&mesh.nodes[1], &newest);
     let node = &mesh.nodes[0];
     until("the pinned node has the change in its store", || {

@@ -9,6 +9,7 @@ use mesh_gossip::{Gossip, NodeMetadata, NodeState, RefusedResource, Warning};
 use model::ConfigRevision;
 use node_base::net::certificates::Certificates;
 use node_base::state::active_config::ActiveConfig;
+use node_base::state::hold;
 use node_base::state::info::NodeInfo;
 use node_base::state::store::StoreHandle;
 use node_mesh::membership::MembershipStatus;
@@ -17,7 +18,7 @@ use node_proxy::discovery::registrations::Registrations;
 use node_services::problems::Problems;
 use node_trust::identity::local::LocalIdentity;
 use proxy_dns::DnsDiscovery;
-use proxy_server::{ClusterError, FileRoots, FilterError, RootError};
+use proxy_server::{ClusterError, FileRoots, FilterError, RootError, WorkerLiveness, WorkerState};
 use store_mvcc::Image;
 use store_raft::{RaftStatus, Role, Store};
 use tokio::sync::watch;
@@ -46,6 +47,7 @@ pub struct StatusSources {
     pub cluster_errors: watch::Receiver<Vec<ClusterError>>,
     pub filter_errors: watch::Receiver<Vec<FilterError>>,
     pub file_roots: Arc<FileRoots>,
+    pub workers: WorkerLiveness,
     pub membership: watch::Receiver<MembershipStatus>,
     pub load: watch::Receiver<Load>,
     pub task_failures: watch::Receiver<Vec<TaskFailure>>,
@@ -78,7 +80,18 @@ impl StatusHandle {
     pub fn metadata(&self) -> NodeMetadata {
         let sources = &*self.sources;
         let active = sources.active.borrow().clone();
-        let refused = self.refused(&active);
+        let mut refused = self.refused(&active);
+        if sources
+            .workers
+            .states()
+            .any(|it| it == WorkerState::Crashed)
+        {
+            let version = active.revision();
+            refused.push(RefusedResource {
+                resource: hold::RESOURCE.to_owned(),
+                fault: format!("a worker crashed at version {version}; see this node's log"),
+            });
+        }
         let load_percent = sources.load.borrow().published_percent;
         let identity = metadata::identity(&sources.info, sources.gossip.address());
         // After a restore, an agent is in the new mesh before it runs that mesh's config. Peers

@@ -465,13 +465,16 @@ impl ProxyServer {
                 done,
             };
             if worker.send(Command::Apply(apply)).await.is_ok() {
-                waits.push(finished);
+                waits.push((index, finished));
             } else {
                 tracing::error!(worker = index, "a worker has stopped");
             }
         }
-        for wait in waits {
-            let _ = wait.await;
+        for (index, wait) in waits {
+            // The worker's own thread may note its crash only after the config counts as applied.
+            if wait.await.is_err() {
+                self.liveness.heartbeat(index).set_crashed();
+            }
         }
     }
 }
