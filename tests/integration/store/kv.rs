@@ -360,7 +360,10 @@ fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
 
 #[test]
 fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
-    let mesh = Mesh::start(3);
+    // With the longest timeout, the followers keep a stopped leader until the test restarts them.
+    let mut mesh = Mesh::prepare(3).with(&["--election-timeout", "50s"]);
+    mesh.nodes.iter_mut().for_each(Node::start);
+    mesh.wait_formed();
     let leader = mesh.leader();
     let follower = &mesh.nodes[(leader + 1) % 3];
     let closed = format!("{}:2379", mesh.subnet.ip(99));
@@ -385,6 +388,13 @@ fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
         "{message}"
     );
     // Reads, and writes to other nodes, succeed once there is a new leader.
+    for offset in [1, 2] {
+        let node = &mut mesh.nodes[(leader + offset) % 3];
+        node.kill();
+        node.unset("--election-timeout");
+        node.start();
+    }
+    let follower = &mesh.nodes[(leader + 1) % 3];
     until("the others elect a leader and write", || {
         follower.skein(&["put", "a", "3", "--timeout", "2s"]).code == 0
     });
