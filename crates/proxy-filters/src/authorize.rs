@@ -4,7 +4,7 @@ pub(crate) mod policy;
 
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use http::StatusCode;
 use proxy_config::filter::FilterId;
@@ -18,6 +18,7 @@ use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
 use crate::basic_auth::ask_for_password;
 use crate::node::NodeContext;
+use crate::withheld;
 
 pub(crate) fn start(
     id: &Arc<FilterId>,
@@ -28,6 +29,7 @@ pub(crate) fn start(
         id: id.clone(),
         settings: settings.clone(),
         results: Results::new(["allowed", "denied", "would_deny"], node.workers),
+        unknown_claim_warning: Once::new(),
     }))
 }
 
@@ -35,6 +37,7 @@ struct Factory {
     id: Arc<FilterId>,
     settings: Arc<Authorize>,
     results: Results<3>,
+    unknown_claim_warning: Once,
 }
 
 impl FilterFactory for Factory {
@@ -75,6 +78,18 @@ impl Filter for AuthorizeFilter {
         let Some(rule) = self.denial(request.client_ip(), Some(request)) else {
             return Decision::Continue;
         };
+        if rule == policy::UNKNOWN_CLAIM
+            && let Some(claims) = request.claims()
+        {
+            self.shared.unknown_claim_warning.call_once(|| {
+                let missing = Vec::from_iter(withheld::names(claims));
+                tracing::warn!(
+                    filter = %self.shared.id,
+                    ?missing,
+                    "{rule}; have the provider put it into the token, or list it in `keep_claims`"
+                );
+            });
+        }
         if self.shared.settings.dry_run {
             request.log().would_reject.get_or_insert_with(|| Verdict {
                 filter: self.shared.id.clone(),

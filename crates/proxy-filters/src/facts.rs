@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use http::HeaderName;
 use proxy_config::Conditions;
 use proxy_config::compiled::Route;
-use proxy_config::filter::jwt::find_claim;
 use serde_json::Value;
 use tls::PeerIdentity;
 
 use crate::api::request::Request;
+use crate::withheld;
 
 /// `Some(None)` is a value that is known to be absent.
 pub(crate) trait Facts {
@@ -65,7 +65,7 @@ impl Facts for Live<'_> {
 
     fn claim(&self, name: &str) -> Option<Option<&Value>> {
         let claims = self.request.and_then(Request::claims);
-        Some(claims.and_then(|claims| find_claim(claims, name)))
+        claims.map_or(Some(None), |claims| withheld::look_up(claims, name))
     }
 
     fn header(&self, name: &HeaderName) -> Option<Option<&[u8]>> {

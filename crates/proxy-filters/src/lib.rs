@@ -40,6 +40,7 @@ pub mod session_store;
 pub mod shares;
 #[doc(hidden)]
 pub mod testing;
+mod withheld;
 
 use std::sync::Arc;
 

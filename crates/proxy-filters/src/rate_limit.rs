@@ -31,7 +31,7 @@ use crate::api::log::{BucketKey, Verdict};
 use crate::api::metrics::{Metric, MetricSink, MetricValue, Results};
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::Request;
-use crate::authorize::policy::matches;
+use crate::authorize::policy::{UNKNOWN_CLAIM, matches};
 use crate::facts::{Facts, Live, and};
 use crate::key_counts::{CountPermit, KeyCounts};
 use crate::node::NodeContext;
@@ -229,7 +229,14 @@ impl WorkerLimiter {
             let (parts, key) = (*parts, hasher.key(by, request));
             request.log().bucket = Some(BucketKey { parts, key });
         }
-        let Some(index) = select(&limiter.settings, &Live::new(request)).flatten() else {
+        let Some(selected) = select(&limiter.settings, &Live::new(request)) else {
+            // Any other plan could be more generous than the client's own.
+            return Err(Rejection {
+                rule: UNKNOWN_CLAIM,
+                retry_after_seconds: 60,
+            });
+        };
+        let Some(index) = selected else {
             return Ok(());
         };
         let (Limits { rate, concurrency }, mut permit) = (&limiter.limits[index], None);

@@ -21,6 +21,7 @@ use crate::facts::{Facts, Live, and, any};
 const SPACE_SEPARATED: [&str; 2] = ["scope", "scp"];
 
 const NOT_ALLOWED: &str = "no allow rule matches";
+pub(crate) const UNKNOWN_CLAIM: &str = "a rule needs a claim that is held elsewhere or was dropped";
 
 /// The name of the rule that denies a request, or a connection if `request` is `None`.
 pub(super) fn denial<'a>(
@@ -28,8 +29,8 @@ pub(super) fn denial<'a>(
     client: IpAddr,
     request: Option<&dyn Request>,
 ) -> Option<&'a str> {
-    // Nothing about real traffic is unknown. If it were, it must not pass.
-    decide(settings, &Live { client, request }).unwrap_or(Some(NOT_ALLOWED))
+    // Of real traffic, only a withheld claim is unknown.
+    decide(settings, &Live { client, request }).unwrap_or(Some(UNKNOWN_CLAIM))
 }
 
 /// The same for any facts. `None` if it depends on an unknown one.

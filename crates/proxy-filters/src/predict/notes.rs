@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::api::log::{BucketKey, FilterLog};
 use crate::api::request::Claims;
+use crate::withheld;
 
 /// The limit for each of the user, the names of all claims, and the kept values.
 const BYTES_MAX: usize = 512;
@@ -43,8 +44,14 @@ impl Notes {
         let Some(claims) = claims else {
             return notes;
         };
-        if claims.keys().map(String::len).sum::<usize>() <= BYTES_MAX {
-            notes.claim_names = Some(claims.keys().cloned().collect());
+        let names = || {
+            claims
+                .keys()
+                .map(String::as_str)
+                .chain(withheld::names(claims))
+        };
+        if names().map(str::len).sum::<usize>() <= BYTES_MAX {
+            notes.claim_names = Some(names().map(str::to_owned).collect());
         }
         let compared = chain
             .flat_map(rules)
@@ -68,9 +75,8 @@ impl Notes {
         if let Some((_, value)) = self.claims.iter().find(|it| it.0 == name) {
             return Some(Some(value));
         }
-        let names = self.claim_names.as_ref()?.iter();
-        let mut rests = names.filter_map(|it| name.strip_prefix(it.as_str()));
-        (!rests.any(|it| it.is_empty() || it.starts_with('.'))).then_some(None)
+        let mut names = self.claim_names.as_ref()?.iter();
+        (!names.any(|it| withheld::selects(name, it))).then_some(None)
     }
 }
 

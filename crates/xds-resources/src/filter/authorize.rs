@@ -27,23 +27,24 @@ pub(crate) fn rbac(settings: &Authorize) -> Result<Value, Refusal> {
         deny,
         dry_run,
     } = settings;
-    let any_rule = |rules: &[NamedRule]| -> Result<Value, Refusal> {
-        let principals: Result<_, _> = rules.iter().map(|it| principal(&it.rule)).collect();
+    let any_rule = |rules: &[NamedRule], denies: bool| -> Result<Value, Refusal> {
+        let principals: Result<_, _> = rules.iter().map(|it| principal(&it.rule, denies)).collect();
         Ok(any_of(principals?))
     };
     let mut required = Vec::new();
     if !deny.is_empty() {
-        required.push(json!({"not_id": any_rule(deny)?}));
+        required.push(json!({"not_id": any_rule(deny, true)?}));
     }
     if let Some(allow) = allow {
-        required.push(any_rule(allow)?);
+        required.push(any_rule(allow, false)?);
     }
     let policy = json!({"permissions": [{"any": true}], "principals": [all_of(required)]});
     let field = if *dry_run { "shadow_rules" } else { "rules" };
     Ok(json!({field: {"action": "ALLOW", "policies": {"authorize": policy}}}))
 }
 
-fn principal(rule: &Rule) -> Result<Value, Refusal> {
+/// If a match `denies` the request, a claim that is held elsewhere matches too.
+fn principal(rule: &Rule, denies: bool) -> Result<Value, Refusal> {
     let Rule {
         client_ips,
         identities,
@@ -61,13 +62,13 @@ fn principal(rule: &Rule) -> Result<Value, Refusal> {
         required.push(any_of(identities.iter().map(identity).collect()));
     }
     for condition in claims {
-        required.push(claim(condition)?);
+        required.push(claim(condition, denies)?);
     }
     if let Some(conditions) = request {
         required.extend(request_principals(conditions)?);
     }
     if let Some(exception) = unless {
-        required.push(json!({"not_id": principal(exception)?}));
+        required.push(json!({"not_id": principal(exception, !denies)?}));
     }
     Ok(all_of(required))
 }
@@ -100,7 +101,7 @@ fn identity(pattern: &IdentityPattern) -> Value {
     json!({"authenticated": {"principal_name": name}})
 }
 
-fn claim(condition: &ClaimCondition) -> Result<Value, Refusal> {
+fn claim(condition: &ClaimCondition, denies: bool) -> Result<Value, Refusal> {
     let ClaimCondition { name, values } = condition;
     if name.matches('.').count() > CLAIM_DOTS_MAX {
         let reason = format!("the claim `{name}` has more than {CLAIM_DOTS_MAX} dots");
@@ -119,14 +120,28 @@ fn claim(condition: &ClaimCondition) -> Result<Value, Refusal> {
         .iter()
         .map(|it| json!({"list_match": {"one_of": it}}));
     let matchers: Value = matchers.iter().cloned().chain(in_list).collect();
-    let principal = |names: Vec<&str>| {
+    let principal = |names: Vec<&str>, value: Value| {
         json!({"sourced_metadata": {"metadata_matcher": {
             "filter": JWT_METADATA,
             "path": claim_path(names),
-            "value": {"or_match": {"value_matchers": matchers}},
+            "value": value,
         }}})
     };
-    Ok(any_of(readings(name).into_iter().map(principal).collect()))
+    let mut principals = Vec::new();
+    for names in readings(name) {
+        if denies {
+            let marker = vec!["_claim_names", names[0]];
+            principals.push(principal(marker, json!({"present_match": true})));
+        }
+        principals.push(principal(
+            names,
+            json!({"or_match": {"value_matchers": matchers}}),
+        ));
+    }
+    if denies && &**name == "groups" {
+        principals.push(principal(vec!["hasgroups"], json!({"present_match": true})));
+    }
+    Ok(any_of(principals))
 }
 
 /// The ways to read a claim's name, where each dot either nests or is part of a key.

@@ -150,3 +150,31 @@ proptest! {
         prop_assert_eq!(denial_of(&settings, &request).is_none(), matches(&allow) && !matches(&deny));
     }
 }
+
+#[test]
+fn a_rule_on_a_withheld_claim_fails_closed() {
+    for claims in [
+        json!({ "_claim_names": { "groups": "src1" } }),
+        json!({ "hasgroups": true }),
+        json!({ "_skein_dropped": ["groups"] }),
+    ] {
+        let mut request = get("/");
+        request.claims = claims.as_object().cloned().map(Rc::new);
+        for (rules, is_denied) in [
+            ("deny: [{ claims: { groups: a } }]", true),
+            ("deny: [{ claims: { groups.inner: a } }]", true),
+            ("allow: [{ claims: { groups: a } }]", true),
+            ("allow: [{ unless: { claims: { groups: a } } }]", true),
+            ("deny: [{ claims: { groups2: a } }]", false),
+            ("deny: [{ path: /other, claims: { groups: a } }]", false),
+            ("allow: [{ claims: { groups: a } }, { path: / }]", false),
+        ] {
+            let denial = denial_of(&format!("{{ {rules} }}"), &request);
+            assert_eq!(
+                denial.as_deref(),
+                is_denied.then_some(UNKNOWN_CLAIM),
+                "{rules}"
+            );
+        }
+    }
+}
