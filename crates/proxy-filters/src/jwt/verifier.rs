@@ -142,7 +142,13 @@ impl Verifier {
 /// The position of the provider for a token's issuer.
 pub(crate) fn provider_of(settings: &Jwt, issuer: Option<&str>) -> Option<usize> {
     let is_issuer = |it: &Provider| it.issuer.is_none() || it.issuer.as_deref() == issuer;
-    settings.providers.iter().position(is_issuer)
+    // Both spellings have one discovery document, and therefore the same keys.
+    let differs_by_slash = |it: &Provider| {
+        let [own, other] = [it.issuer.as_deref(), issuer].map(|it| Some(it?.trim_end_matches('/')));
+        own == other && matches!(&it.jwks, Jwks::Remote(remote) if remote.discovers)
+    };
+    let exact = settings.providers.iter().position(is_issuer);
+    exact.or_else(|| settings.providers.iter().position(differs_by_slash))
 }
 
 /// The `aud` claim is one string or a list.

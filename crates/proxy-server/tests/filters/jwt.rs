@@ -301,6 +301,8 @@ async fn hmac_pem_and_discovered_keys_verify_only_their_own_tokens() {
         (hs256(secret.as_bytes(), "hmac"), None),
         (signed("pem"), None),
         (signed(&url), None),
+        (signed(&format!("{url}/")), None),
+        (signed("pem/"), Some("issuer not allowed")),
         (signed(&impostor), Some("no keys available")),
         (signed("hmac"), Some("algorithm does not fit the key")),
         (hs256(b"", "hmac"), Some("invalid signature")),
@@ -318,6 +320,28 @@ async fn hmac_pem_and_discovered_keys_verify_only_their_own_tokens() {
             assert_eq!(line["details"], format!("jwt: {rule}"));
         } else {
             reply.assert_ok();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_claim_that_is_held_elsewhere_evades_no_rule_and_no_plan() {
+    let issuer = Issuer::new();
+    let rule = json!({ "claims": { "groups": "guests" } });
+    let plan = json!({ "name": "guests", "match": rule, "requests": 1 });
+    let limit = json!({ "requests": 100, "per": "1m", "plans": [plan] });
+    for (filter, status) in [
+        (json!({ "authorize": { "deny": [rule] } }), 403),
+        (json!({ "rate_limit": limit }), 429),
+    ] {
+        let filters = json!([{ "jwt": { "jwks": { "inline": issuer.key_set() } } }, filter]);
+        let gateway = Gateway::start(&with_filters(&filters.to_string())).await;
+        for (claim, expected) in [("groups", status), ("other", 200)] {
+            let token = issuer.bearer(&json!({ "_claim_names": { claim: "src1" } }));
+            let reply = gateway
+                .get(PROTOCOLS[0], "/", &[("authorization", &token)])
+                .await;
+            assert_eq!(reply.status, expected, "{filter}");
         }
     }
 }
