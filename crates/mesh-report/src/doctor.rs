@@ -2,6 +2,7 @@
 
 mod can_stop;
 mod instances;
+mod logins;
 mod ports;
 mod settings;
 mod storage;
@@ -149,6 +150,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         certificates,
         services,
         instances::check,
+        logins::check,
         settings::check,
         xds::check,
     ];

@@ -31,7 +31,7 @@ pub use assessment::{
 pub use calls::{CallTraffic, ObservedCall};
 pub use certificate::CertificateUse;
 pub use change_checks::{ChangeChecks, CheckFinding};
-pub use checkup::{Backup, Checkup, Dial, DialTarget, Disk, Port};
+pub use checkup::{Backup, Checkup, Dial, DialTarget, Disk, LoginError, Port};
 pub use counters::{
     Counters, EndpointTraffic, Flow, FlowKey, InFlight, InstanceTraffic, OVERFLOW, SERVICE_PORT,
 };

@@ -63,6 +63,7 @@ impl ReportPart for CheckupPart {
             disks: disks.into_iter().flatten().collect(),
             log_errors: self.log_errors(),
             backup: self.backup(),
+            login_errors: self.proxy.login_errors(),
         });
     }
 }

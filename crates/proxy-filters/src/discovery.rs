@@ -20,7 +20,8 @@ pub(crate) fn check<'a>(
     if found_issuer.trim_end_matches('/') != issuer.to_string().trim_end_matches('/') {
         let other = quoted(found_issuer);
         return Err(format!(
-            "the provider's issuer is {other}; set `issuer` to that"
+            "the provider's issuer is {other}; set `issuer` to that, and for a document that is \
+             not below it, `discovery_url` (oidc) or `jwks.url` (jwt)"
         ));
     }
     let is_safe = |url: &str| {
@@ -34,5 +35,5 @@ pub(crate) fn check<'a>(
 
 /// Untrusted text for a log.
 pub(crate) fn quoted(text: &str) -> String {
-    format!("{:?}", text.chars().take(200).collect::<String>())
+    format!("{:?}", text.chars().take(400).collect::<String>())
 }

@@ -51,7 +51,7 @@ pub use api::factory::{ClusterClient, FilterFactory, StartError, WorkerContext};
 pub use api::filter::{ConnectionDecision, Decision, Filter, LocalFuture, Response};
 pub use api::log::{BucketKey, FilterLog, PluginProperties, Verdict};
 pub use api::metrics::{Metric, MetricSink, MetricValue, Results};
-pub use api::provider::{Logins, ProviderError};
+pub use api::provider::{LoginProblem, Logins, ProviderError};
 pub use api::reply::{Flag, Reply};
 pub use api::request::{Claims, InvalidEdit, Request, RequestEdit};
 pub use compress::negotiate::{choose_encoding, parse_weight};
@@ -60,6 +60,7 @@ pub use headers::list_items;
 pub use jwks::KeySets;
 pub use key_counts::{CountPermit, KeyCounts, client_network};
 pub use node::{DialPolicy, NodeContext};
+pub use oidc::remove_oidc_cookies;
 pub use password_checks::PasswordChecks;
 pub use providers::Provider;
 

@@ -3,7 +3,9 @@
 //! A request needs only its encrypted cookie and the node's list of ended sessions. The store is
 //! called for a login, a refresh and a logout.
 
+mod claims;
 mod cookies;
+mod failure;
 mod flow;
 mod provider;
 mod sealed;
@@ -12,13 +14,16 @@ mod sessions;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
+use claims::lacks_needed;
 use cookies::Cookies;
+use failure::Failure;
 use flow::{Flow, failure_reply, site};
 use http::{HeaderName, HeaderValue, header};
-use http_head::Token;
+use http_head::{HeaderList, Token};
 use parking_lot::Mutex;
-use provider::{Failure, Provider};
+use provider::Provider;
 use proxy_client::{Client, ClientOptions};
 use proxy_config::filter::FilterId;
 use proxy_config::filter::credentials::Source;
@@ -32,7 +37,7 @@ use tokio::runtime::Handle;
 use crate::api::factory::{FilterFactory, StartError, WorkerContext};
 use crate::api::filter::{Decision, Filter, Response};
 use crate::api::metrics::{MetricSink, Results};
-use crate::api::provider::{Logins, ProviderError};
+use crate::api::provider::{LoginProblem, Logins, ProviderError};
 use crate::api::reply::{Flag, Reply};
 use crate::api::request::{Claims, Request};
 use crate::jwt::{TokenCache, claim_header};
@@ -42,6 +47,8 @@ use crate::session_store::{SessionId, UserId, now};
 /// The total length of the cookies that one worker caches for one filter.
 const CACHE_BYTES_MAX: usize = 2 << 20;
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
+const LACKS_CLAIMS: &str = "the session has dropped a claim that is now needed";
+const TOO_STALE: &str = "no refresh within `max_stale`";
 const RESULTS: [&str; 7] = [
     "allowed",
     "stale",
@@ -105,6 +112,17 @@ pub(crate) fn session_sources(id: &FilterId) -> [Source; 2] {
         .map(|is_https| Source::Cookie(Cookies::new(&filter, is_https).first_part().into()))
 }
 
+/// Removes the cookies of an `oidc` filter from a request that skips it.
+pub fn remove_oidc_cookies(id: &FilterId, headers: &mut HeaderList) {
+    let filter = filter_text(id);
+    for is_https in [false, true] {
+        let cookies = Cookies::new(&filter, is_https);
+        if cookies.are_in(headers) {
+            cookies.remove(headers);
+        }
+    }
+}
+
 /// Tries the provider as a login at `host` would.
 pub(crate) async fn check(
     settings: &Arc<Oidc>,
@@ -143,6 +161,10 @@ impl FilterFactory for Factory {
         self.sessions.logins.lock().clone()
     }
 
+    fn login_problem(&self) -> Option<LoginProblem> {
+        self.sessions.provider.problems.current()
+    }
+
     fn metrics(&self, sink: &mut dyn MetricSink) {
         self.results.report(sink);
     }
@@ -156,6 +178,9 @@ struct User {
     started: u64,
     expires: u64,
     refresh_at: u64,
+    stale_since: Option<u64>,
+    /// Whether it has dropped a claim that the settings now need.
+    lacks_claims: bool,
     subject: Option<Arc<str>>,
     claims: Rc<Claims>,
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -171,6 +196,7 @@ impl User {
             site,
             started,
             refresh_at,
+            stale_since,
             claims,
             access_token,
         } = session;
@@ -194,11 +220,28 @@ impl User {
                 .expires()
                 .min(started.saturating_add(settings.session_lifetime.as_secs())),
             refresh_at,
+            stale_since,
+            lacks_claims: lacks_needed(settings, &claims),
             subject: claims.get("sub").and_then(|it| it.as_str()).map(Into::into),
             headers: headers.chain(bearer).collect(),
             claims: Rc::new(claims),
             checked: Cell::new(None),
         }
+    }
+
+    /// Whether a request needs neither a refresh nor a login.
+    fn is_current(&self, max_stale: Duration) -> bool {
+        let is_overdue = self.stale_since.is_some() && self.is_too_stale(max_stale);
+        !self.lacks_claims && !is_overdue && now() < self.refresh_at
+    }
+
+    fn is_too_stale(&self, max_stale: Duration) -> bool {
+        let due = self.stale_since.unwrap_or(self.refresh_at);
+        due.saturating_add(max_stale.as_secs()) <= now()
+    }
+
+    fn result(&self) -> &'static str {
+        self.stale_since.map_or("allowed", |_| "stale")
     }
 }
 
@@ -245,7 +288,7 @@ impl Worker {
     }
 
     fn allow(&self, request: &mut dyn Request, user: &User, result: &'static str) -> Decision<'_> {
-        self.cookies(request).remove(request);
+        self.cookies(request).remove(request.headers_mut());
         if self.shared.sessions.settings.forwards_access_token {
             request.remove_header(&header::AUTHORIZATION);
         }
@@ -260,7 +303,7 @@ impl Worker {
     }
 
     fn reply(&self, reply: Result<Box<Reply>, Failure>, success: &'static str) -> Decision<'_> {
-        let mut reply = reply.unwrap_or_else(|failure| failure_reply(&failure));
+        let mut reply = reply.unwrap_or_else(|failure| failure_reply(&failure, "/"));
         reply.headers.insert(Token::CacheControl, NO_STORE);
         let result = match reply.flag {
             None => success,
@@ -289,8 +332,8 @@ impl Filter for OidcFilter {
         let is_own =
             request.path() == settings.callback_path || request.path() == settings.logout_path;
         match self.worker.authenticate(request) {
-            Ok(user) if !is_own && now() < user.refresh_at => {
-                self.worker.allow(request, &user, "allowed")
+            Ok(user) if !is_own && user.is_current(settings.max_stale(request.edition())) => {
+                self.worker.allow(request, &user, user.result())
             }
             user => Decision::Wait(Box::pin(self.decide(request, user))),
         }
@@ -336,14 +379,15 @@ impl OidcFilter {
         user: Result<Rc<User>, &'static str>,
     ) -> Decision<'a> {
         let (worker, sessions) = (&self.worker, &self.worker.shared.sessions);
+        let max_stale = sessions.settings.max_stale(request.edition());
         let flow = Flow {
             sessions,
             cookies: worker.cookies(request),
             request: &*request,
         };
         if request.path() == sessions.settings.callback_path {
-            let is_signed_in = user.is_ok_and(|it| now() < it.refresh_at);
-            return worker.reply(flow.callback(is_signed_in).await, "login");
+            let is_signed_in = user.is_ok_and(|it| it.is_current(max_stale));
+            return worker.reply(Ok(flow.callback(is_signed_in).await), "login");
         }
         if request.path() == sessions.settings.logout_path {
             request.log().user = user.as_ref().ok().and_then(|it| it.subject.clone());
@@ -352,14 +396,27 @@ impl OidcFilter {
         }
         let rule = match user {
             Err(rule) => rule.to_owned(),
+            Ok(user) if user.lacks_claims => LACKS_CLAIMS.to_owned(),
             Ok(user) => match sessions.refresh(user.id).await {
+                Refreshed::Current(session)
+                    if lacks_needed(&sessions.settings, &session.claims) =>
+                {
+                    LACKS_CLAIMS.to_owned()
+                }
                 Refreshed::Current(session) => {
+                    let user = User::new(Session::clone(&session), sessions);
+                    if user.stale_since.is_some() && user.is_too_stale(max_stale) {
+                        return worker.reply(Err(Failure::Unavailable(TOO_STALE.into())), "failed");
+                    }
                     self.refreshed
                         .set(Some((user.id, flow.session_cookies(&session))));
-                    let user = User::new(Session::clone(&session), sessions);
-                    return worker.allow(request, &user, "allowed");
+                    return worker.allow(request, &user, user.result());
                 }
-                Refreshed::Postponed => return worker.allow(request, &user, "stale"),
+                Refreshed::Postponed if !user.is_too_stale(max_stale) => {
+                    return worker.allow(request, &user, "stale");
+                }
+                // A login works without the store.
+                Refreshed::Postponed => TOO_STALE.to_owned(),
                 Refreshed::Overloaded => {
                     return worker.reply(
                         Err(Failure::Unavailable("too many refreshes".into())),

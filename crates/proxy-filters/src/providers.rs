@@ -66,12 +66,16 @@ impl Provider {
                         &it.parameters,
                         &it.callback_path,
                         it.uses_userinfo,
+                        &it.keep_claims,
                     );
                     (
                         &it.issuer,
                         &it.trusted_ca,
                         &it.client_id,
                         &it.client_secret,
+                        &it.discovery_url,
+                        &it.endpoints,
+                        it.client_auth,
                         login,
                     )
                 });

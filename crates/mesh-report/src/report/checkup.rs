@@ -61,6 +61,21 @@ pub struct Checkup {
     pub log_errors: Vec<String>,
     /// `None` unless it saves scheduled snapshots.
     pub backup: Option<Backup>,
+    /// The filters whose logins fail, which 0.3 does not report.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub login_errors: Vec<LoginError>,
+}
+
+/// The latest error of an `oidc` filter that has had no success since.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoginError {
+    /// The filter and its resource.
+    pub filter: String,
+    /// The error, with the provider's own words.
+    pub cause: String,
+    /// Otherwise it is an outage, or only a browser has reported it.
+    pub is_misconfigured: bool,
 }
 
 /// The file system of one directory.

@@ -279,13 +279,20 @@ impl Terms {
             logout_path: _,
             post_logout_url: _,
             session_lifetime: _,
+            max_stale: _,
+            keep_claims: _,
+            discovery_url: _,
+            endpoints: _,
+            client_auth: _,
+            provider_logout: _,
         } = spec;
+        let lacks_tls = spec.provider_urls().any(|url| !url.is_https());
         Self {
             callers: [format!("the users of {client_id} at {issuer}")].into(),
             headers: claims_to_headers.values().cloned().collect(),
             ..Self::needing("a login")
         }
-        .waives(!issuer.is_https(), "now calls its provider without TLS")
+        .waives(lacks_tls, "now calls its provider without TLS")
     }
 
     fn wasm(spec: &WasmSpec) -> Self {

@@ -87,7 +87,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
     ),
     (
         Class::Checked(Check::Providers),
-        "OidcSpec: issuer client_id client_secret trusted_ca
+        "OidcSpec: issuer client_id client_secret trusted_ca discovery_url client_auth
+        OidcEndpointsSpec: token jwks
         JwksSpec: url discover trusted_ca",
     ),
     (
@@ -208,7 +209,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
             connection_keepalive
         TcpKeepaliveSpec: keepalive_time keepalive_interval keepalive_probes
         ConnectionKeepaliveSpec: interval timeout
-        OidcSpec: session_lifetime",
+        OidcSpec: session_lifetime max_stale",
     ),
     (
         Class::Traffic(Traffic::PeakLoad),
@@ -261,6 +262,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Class::Traffic(Traffic::Logins),
         "FilterSpec: oidc
         OidcSpec: scopes parameters userinfo callback_path logout_path post_logout_url
+            keep_claims endpoints provider_logout
+        OidcEndpointsSpec: authorization userinfo revocation end_session
         ExtAuthzSpec: sign_in
         SignInSpec: url return_parameter",
     ),

@@ -34,6 +34,7 @@ pub enum Edition {
     /// A roll-out is refused until it is accepted if it removes or bypasses a protection, or has a
     /// failure that only Skein 0.4 predicts. A completed roll-out is reverted if it does harm
     /// within the policy's `watch` time.
+    /// An outage extends an OIDC session by at most an hour, unless the filter sets `max_stale`.
     #[serde(rename = "v0.4")]
     #[schemars(extend("x-since" = "0.4"))]
     V0_4,

@@ -10,7 +10,7 @@ use proxy_config::filter::FilterKind;
 
 use super::filter::{Filter, LocalFuture};
 use super::metrics::MetricSink;
-use super::provider::Logins;
+use super::provider::{LoginProblem, Logins};
 
 /// The state of one configured filter that all workers share. It survives config changes that leave
 /// the filter's settings and position as they are.
@@ -27,6 +27,11 @@ pub trait FilterFactory: Send + Sync {
     /// The results of its logins, if it has any.
     fn logins(&self) -> Logins {
         Logins::default()
+    }
+
+    /// What keeps its logins from working.
+    fn login_problem(&self) -> Option<LoginProblem> {
+        None
     }
 
     /// Reports the filter's metrics, for one scrape.

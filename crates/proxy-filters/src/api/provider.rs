@@ -23,3 +23,12 @@ pub struct Logins {
     /// Those that returned with `invalid_scope`. That is in a URL, so any client can claim it.
     pub invalid_scopes: u64,
 }
+
+/// Why a filter's logins or refreshes have failed recently, with no success since.
+#[derive(Debug, Clone)]
+pub struct LoginProblem {
+    /// One line with the provider's own words, and without credentials.
+    pub cause: String,
+    /// Otherwise it is an outage, or only a browser has reported it.
+    pub is_misconfigured: bool,
+}

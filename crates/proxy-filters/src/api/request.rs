@@ -7,7 +7,7 @@ use std::rc::Rc;
 use http::{HeaderName, Method, Version};
 use http_head::HeaderList;
 use proxy_config::Conditions;
-use proxy_config::compiled::{ResourceName, Route};
+use proxy_config::compiled::{Edition, ResourceName, Route};
 use tls::{Negotiated, PeerIdentity};
 use tokio::time::Instant;
 
@@ -98,6 +98,11 @@ pub trait Request {
 
     /// The identity in the client's verified certificate, if it presented one.
     fn peer_identity(&self) -> Option<&PeerIdentity>;
+
+    /// The edition whose defaults apply.
+    fn edition(&self) -> Edition {
+        Edition::LATEST
+    }
 
     /// The route.
     fn route(&self) -> &Route;

@@ -1,7 +1,8 @@
-//! The cookies of one filter: the numbered parts of a session, and those that mark a browser.
+//! The cookies of one filter: the numbered parts of a session, and those of a login in progress.
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use http::HeaderValue;
-use http_head::Token;
+use http_head::{HeaderList, Token};
 
 use super::sealed::{digest, random_text};
 use crate::api::request::Request;
@@ -15,6 +16,8 @@ const END: &str = ".";
 /// The longest sealed session.
 pub(super) const SESSION_BYTES_MAX: usize = PARTS_MAX * PART_BYTES_MAX - END.len();
 const BROWSER_ID_BYTES: usize = 43;
+/// A further login from a long URL replaces the oldest target.
+const TARGETS_MAX: usize = 2;
 
 /// The names and attributes for one scheme.
 pub(super) struct Cookies {
@@ -84,20 +87,57 @@ impl Cookies {
         self.set(&self.browser_name(id), id, seconds)
     }
 
+    /// Keeps a path and query that are too long for the `state` parameter.
+    pub(super) fn set_target(
+        &self,
+        request: &dyn Request,
+        target: &str,
+        seconds: u64,
+    ) -> Vec<HeaderValue> {
+        let (own, prefix) = (self.target_name(&digest(target)), self.target_name(""));
+        let names = self.own(request).map(|(name, _)| name);
+        let others = Vec::from_iter(names.filter(|it| it.starts_with(&prefix) && *it != own));
+        // Browsers send the oldest cookie first.
+        let oldest = others.into_iter().rev().skip(TARGETS_MAX - 1);
+        let cleared = oldest.filter_map(|name| self.set(name, "", 0));
+        cleared
+            .chain(self.set(&own, &BASE64.encode(target), seconds))
+            .collect()
+    }
+
+    /// The target whose digest is `id`.
+    pub(super) fn target(&self, request: &dyn Request, id: &str) -> Option<String> {
+        let name = self.target_name(id);
+        let value = cookies(request.headers()).find_map(|it| cookie_value(it, &name))?;
+        let target = String::from_utf8(BASE64.decode(value).ok()?).ok()?;
+        (digest(&target) == id).then_some(target)
+    }
+
+    pub(super) fn clear_target(&self, id: &str) -> Option<HeaderValue> {
+        self.set(&self.target_name(id), "", 0)
+    }
+
+    fn target_name(&self, id: &str) -> String {
+        format!("{}target-{id:.8}", self.prefix)
+    }
+
     pub(super) fn clear(&self, request: &dyn Request) -> Vec<HeaderValue> {
         self.own(request)
             .filter_map(|(name, _)| self.set(name, "", 0))
             .collect()
     }
 
+    pub(super) fn are_in(&self, headers: &HeaderList) -> bool {
+        cookies(headers).any(|it| it.starts_with(self.prefix.as_bytes()))
+    }
+
     /// Keeps the filter's cookies from the upstream.
-    pub(super) fn remove(&self, request: &mut dyn Request) {
-        let others =
-            cookies(request.headers()).filter(|it| !it.starts_with(self.prefix.as_bytes()));
+    pub(super) fn remove(&self, headers: &mut HeaderList) {
+        let others = cookies(headers).filter(|it| !it.starts_with(self.prefix.as_bytes()));
         let others = others.collect::<Vec<_>>().join(&b"; "[..]);
         match HeaderValue::from_bytes(&others) {
-            Ok(others) if !others.is_empty() => request.headers_mut().insert(Token::Cookie, others),
-            _ => drop(request.headers_mut().remove(Token::Cookie)),
+            Ok(others) if !others.is_empty() => headers.insert(Token::Cookie, others),
+            _ => drop(headers.remove(Token::Cookie)),
         };
     }
 

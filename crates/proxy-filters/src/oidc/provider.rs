@@ -6,21 +6,22 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http::request::Builder;
-use http::{Request, header};
+use http::{Method, Request, header};
 use parking_lot::Mutex;
-use proxy_client::{Client, Limits, Response};
+use proxy_client::{Client, Limits};
 use proxy_config::filter::jwt::KeySet;
-use proxy_config::filter::oidc::Oidc;
+use proxy_config::filter::oidc::{Oidc, OidcClientAuth};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::failure::{ErrorResponse, Failure, Problems};
 use super::sealed::random_text;
 use crate::api::provider::ProviderError;
 use crate::api::request::Claims;
-use crate::discovery::{self, quoted};
+use crate::discovery;
 use crate::jwt::verify_once;
 use crate::session_store::lock;
 
@@ -36,19 +37,6 @@ const CLOCK_SKEW: Duration = Duration::from_secs(60);
 const LOGINS_MAX: usize = 256;
 const NO_USERINFO: &str = "there is no UserInfo endpoint; remove `userinfo`";
 
-/// Why a login or a refresh failed. The text is for logs, and holds no token.
-#[derive(Debug, Clone, thiserror::Error)]
-pub(super) enum Failure {
-    /// A later attempt may work.
-    #[error("{0}")]
-    Unavailable(String),
-    #[error("{0}")]
-    Refused(String),
-    /// The code or token is refused. A client can cause this, so it is no evidence about the settings.
-    #[error("{0}")]
-    BadGrant(String),
-}
-
 /// The discovery document.
 #[derive(Deserialize)]
 pub(super) struct Metadata {
@@ -58,6 +46,7 @@ pub(super) struct Metadata {
     token_endpoint: String,
     jwks_uri: String,
     userinfo_endpoint: Option<String>,
+    revocation_endpoint: Option<String>,
     token_endpoint_auth_methods_supported: Option<Vec<String>>,
     #[serde(skip)]
     keys: Mutex<Option<Arc<KeySet>>>,
@@ -94,11 +83,13 @@ pub(super) struct Provider {
     client: Client,
     discovered: tokio::sync::Mutex<Option<Discovered>>,
     pub(super) logins: Semaphore,
+    pub(super) problems: Problems,
 }
 
 impl Provider {
     pub(super) fn new(settings: Arc<Oidc>, client_secret: Option<String>, client: Client) -> Self {
         Self {
+            problems: Problems::new(settings.clone()),
             settings,
             client_secret,
             client,
@@ -115,9 +106,8 @@ impl Provider {
         let (result, lifetime) = match self.discover().await {
             Ok(metadata) => (Ok(Arc::new(metadata)), METADATA_LIFETIME),
             Err(error) => {
-                if discovered.as_ref().is_none_or(|it| it.result.is_ok()) {
-                    tracing::warn!(issuer = %self.settings.issuer, %error, "OIDC discovery failed");
-                }
+                self.problems.report("OIDC discovery failed", &error);
+                // A maintenance page looks like a wrong URL, and must not end sessions.
                 (
                     Err(Failure::Unavailable(error.to_string())),
                     DISCOVERY_RETRY_DELAY,
@@ -133,8 +123,26 @@ impl Provider {
 
     async fn discover(&self) -> Result<Metadata, Failure> {
         let issuer = &self.settings.issuer;
-        let request = Request::get(discovery::document_url(issuer));
-        let found: Metadata = self.json("discovery", request, String::new()).await?;
+        let own_url = self.settings.discovery_url.as_ref();
+        let url = own_url.map_or_else(|| discovery::document_url(issuer), ToString::to_string);
+        let mut document: Map<String, Value> = self
+            .json("discovery", Request::get(url), String::new())
+            .await?;
+        let overrides = || self.settings.endpoints.overrides();
+        document
+            .extend(overrides().map(|(name, url)| (name.to_owned(), Value::from(url.to_string()))));
+        let mut found: Metadata =
+            serde_json::from_value(document.into()).map_err(|_| invalid_response("discovery"))?;
+        // Only the config can give up TLS.
+        let needs_check = |url: &&String| {
+            let is_internal =
+                own_url.is_some_and(|it| !it.is_https()) && url.starts_with("http://");
+            !is_internal && overrides().all(|(_, own)| own.to_string().as_str() != url.as_str())
+        };
+        let revocation = found.revocation_endpoint.iter().filter(needs_check);
+        if discovery::check(issuer, &found.issuer, revocation).is_err() {
+            found.revocation_endpoint = None;
+        }
         let required = [
             &found.authorization_endpoint,
             &found.token_endpoint,
@@ -144,8 +152,8 @@ impl Provider {
             .userinfo_endpoint
             .iter()
             .chain(&found.end_session_endpoint);
-        let endpoints = required.into_iter().chain(optional);
-        discovery::check(issuer, &found.issuer, endpoints).map_err(Failure::Refused)?;
+        let endpoints = required.into_iter().chain(optional).filter(needs_check);
+        discovery::check(issuer, &found.issuer, endpoints).map_err(Failure::Misconfigured)?;
         Ok(found)
     }
 
@@ -153,20 +161,44 @@ impl Provider {
     pub(super) async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Tokens, Failure> {
         let (metadata, secret) = (self.metadata().await?, self.client_secret.as_deref());
         let (request, body) =
-            Self::token_request(&metadata, &self.settings.client_id, secret, grant);
-        self.json("token", request, body).await
+            self.authenticated(&metadata, &self.settings.client_id, secret, grant);
+        self.json("token", request.uri(&metadata.token_endpoint), body)
+            .await
     }
 
-    fn token_request(
+    /// RFC 7009, if the provider offers it.
+    pub(super) async fn revoke(&self, refresh_token: &str) -> Result<(), Failure> {
+        let (metadata, secret) = (self.metadata().await?, self.client_secret.as_deref());
+        let Some(url) = &metadata.revocation_endpoint else {
+            return Ok(());
+        };
+        let fields = [
+            ("token", refresh_token),
+            ("token_type_hint", "refresh_token"),
+        ];
+        let (request, body) =
+            self.authenticated(&metadata, &self.settings.client_id, secret, &fields);
+        self.send("revocation", request.uri(url), body)
+            .await
+            .map(drop)
+    }
+
+    /// A form with the client's credentials. The caller sets the URL.
+    fn authenticated(
+        &self,
         metadata: &Metadata,
         id: &str,
         secret: Option<&str>,
         grant: &[(&str, &str)],
     ) -> (Builder, String) {
-        let mut request = Request::post(&metadata.token_endpoint)
+        let mut request = Request::builder()
+            .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
-        let has_basic = methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic"));
+        let has_basic = match self.settings.client_auth {
+            Some(method) => method == OidcClientAuth::Basic,
+            None => methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")),
+        };
         let mut fields = grant.to_vec();
         match secret {
             Some(secret) if has_basic => {
@@ -202,17 +234,24 @@ impl Provider {
             self.settings.client_id.as_str(),
             self.client_secret.as_deref(),
         );
-        let (request, body) = Self::token_request(&metadata, id, secret, &grant);
-        let response = self.exchange("token", request, body).await;
-        refuses_only_the_code(&response.map_err(failed)?)?;
+        let url = &metadata.token_endpoint;
+        let (request, body) = self.authenticated(&metadata, id, secret, &grant);
+        let response = self.exchange("token", request.uri(url), body).await;
+        let Err(refusal) = response.map_err(failed)? else {
+            return Err(ProviderError::Unclear(
+                "the token endpoint accepts an unknown code".into(),
+            ));
+        };
+        refusal.refuses_only_the_code()?;
         // Some providers look at the code first, and respond like this to any client.
         let (request, body) = match secret {
-            Some(_) => Self::token_request(&metadata, id, Some(&random), &grant),
-            None => Self::token_request(&metadata, &random, None, &grant),
+            Some(_) => self.authenticated(&metadata, id, Some(&random), &grant),
+            None => self.authenticated(&metadata, &random, None, &grant),
         };
-        let control = self.exchange("token", request, body).await;
-        match control {
-            Ok(response) if refuses_the_client(&response) => Ok(()),
+        let control = self.exchange("token", request.uri(url), body).await;
+        let refusal = control.ok().and_then(Result::err);
+        match refusal.map(ErrorResponse::refuses_only_the_code) {
+            Some(Err(ProviderError::Rejected(_) | ProviderError::Failed(_))) => Ok(()),
             _ => Err(ProviderError::Unclear(
                 "the token endpoint does not show whether it accepts the client".into(),
             )),
@@ -230,7 +269,7 @@ impl Provider {
     /// The claims of a valid ID token (3.1.3.7). The caller checks the nonce.
     pub(super) async fn verify(&self, token: &str) -> Result<Claims, Failure> {
         let metadata = self.metadata().await?;
-        let invalid = |rule: &str| Failure::Refused(format!("invalid ID token: {rule}"));
+        let invalid = |rule: &str| Failure::Misconfigured(format!("invalid ID token: {rule}"));
         let keys = lock(&metadata.keys).clone();
         let claims = match keys.and_then(|keys| verify_once(token, &keys, CLOCK_SKEW).ok()) {
             Some(claims) => claims,
@@ -247,7 +286,7 @@ impl Provider {
 
     pub(super) async fn userinfo(&self, access_token: &str) -> Result<Claims, Failure> {
         let Some(url) = self.metadata().await?.userinfo_endpoint.clone() else {
-            return Err(Failure::Refused(NO_USERINFO.into()));
+            return Err(Failure::Misconfigured(NO_USERINFO.into()));
         };
         let request =
             Request::get(url).header(header::AUTHORIZATION, format!("Bearer {access_token}"));
@@ -256,87 +295,81 @@ impl Provider {
 
     async fn json<T: DeserializeOwned>(
         &self,
-        endpoint: &str,
+        endpoint: &'static str,
         request: Builder,
         body: String,
     ) -> Result<T, Failure> {
         // The decoder's error may quote a token.
-        serde_json::from_slice(&self.send(endpoint, request, body).await?).map_err(|_| {
-            Failure::Refused(format!("the {endpoint} endpoint sent an invalid response"))
-        })
+        serde_json::from_slice(&self.send(endpoint, request, body).await?)
+            .map_err(|_| invalid_response(endpoint))
     }
 
     async fn exchange(
         &self,
-        endpoint: &str,
+        endpoint: &'static str,
         request: Builder,
         body: String,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Result<Bytes, ErrorResponse>, Failure> {
         let failed =
             |error: String| Failure::Unavailable(format!("the {endpoint} endpoint: {error}"));
         let request = request
             .header(header::ACCEPT, "application/json, */*")
-            .body(body.into());
+            .body(Bytes::from(body));
         let request = request.map_err(|error| failed(error.to_string()))?;
+        let secrets = self.secrets_of(&request);
         // A request on a reused connection may be sent twice, and a grant works only once.
         let response = self
             .client
             .with_own_connections()
             .send(request, LIMITS)
             .await;
-        response.map_err(|error| failed(error.to_string()))
-    }
-
-    async fn send(&self, endpoint: &str, request: Builder, body: String) -> Result<Bytes, Failure> {
-        let response = self.exchange(endpoint, request, body).await?;
-        if response.status.is_success() {
-            return Ok(response.body);
-        }
-        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let code = body["error"]
-            .as_str()
-            .map(|it| format!(": {}", quoted(it)))
-            .unwrap_or_default();
-        let text = format!(
-            "the {endpoint} endpoint responded with {}{code}",
-            response.status
-        );
-        Err(match response.status.as_u16() {
-            400 | 401 | 403 if endpoint == "token" && !refuses_the_client(&response) => {
-                Failure::BadGrant(text)
-            }
-            400 | 401 | 403 => Failure::Refused(text),
-            _ => Failure::Unavailable(text),
+        let response = response.map_err(|error| failed(error.to_string()))?;
+        Ok(match response.status.is_success() {
+            true => Ok(response.body),
+            false => Err(ErrorResponse::new(endpoint, &response, &secrets)),
         })
     }
-}
 
-fn refuses_the_client(response: &Response) -> bool {
-    matches!(
-        refuses_only_the_code(response),
-        Err(ProviderError::Rejected(_) | ProviderError::Failed(_))
-    )
-}
-
-/// Reads the token endpoint's response to an unknown code (RFC 6749, 5.2).
-fn refuses_only_the_code(response: &Response) -> Result<(), ProviderError> {
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-    // Okta reports an unknown client in `errorCode`.
-    let code = body["error"]
-        .as_str()
-        .or_else(|| body["errorCode"].as_str());
-    let mut text = format!("the token endpoint responded with {}", response.status);
-    text.extend(code.map(|it| format!(": {}", quoted(it))));
-    match (response.status.as_u16(), code.unwrap_or_default()) {
-        // Auth0 sends a 403, and older versions of Dex `invalid_request`.
-        (400 | 403, "invalid_grant") | (400, "invalid_request") => Ok(()),
-        (401, "invalid_client" | "unauthorized_client" | "access_denied") => {
-            Err(ProviderError::Rejected(text))
-        }
-        // Keycloak's response to a bad client. Elsewhere it may be about the guessed redirect URI.
-        (400, "invalid_client" | "unauthorized_client") => Err(ProviderError::Failed(text)),
-        _ => Err(ProviderError::Unclear(text)),
+    /// The credentials in a request, both plain and form-encoded.
+    fn secrets_of(&self, request: &Request<Bytes>) -> Vec<String> {
+        let authorization = request.headers().get(header::AUTHORIZATION);
+        let authorization =
+            authorization.and_then(|it| Some(it.to_str().ok()?.split_once(' ')?.1.to_owned()));
+        let fields = form_urlencoded::parse(request.body())
+            .filter(|(name, _)| {
+                matches!(
+                    &**name,
+                    "code" | "code_verifier" | "refresh_token" | "token"
+                )
+            })
+            .map(|(_, value)| value.into_owned());
+        // The code comes last, because a client could choose it to break up another secret.
+        let all = authorization
+            .into_iter()
+            .chain(self.client_secret.clone())
+            .chain(fields);
+        all.flat_map(|it| {
+            [
+                form_urlencoded::byte_serialize(it.as_bytes()).collect::<String>(),
+                it,
+            ]
+        })
+        .collect()
     }
+
+    async fn send(
+        &self,
+        endpoint: &'static str,
+        request: Builder,
+        body: String,
+    ) -> Result<Bytes, Failure> {
+        let response = self.exchange(endpoint, request, body).await?;
+        response.map_err(ErrorResponse::into_failure)
+    }
+}
+
+fn invalid_response(endpoint: &str) -> Failure {
+    Failure::Misconfigured(format!("the {endpoint} endpoint sent an invalid response"))
 }
 
 fn check_claims(claims: &Claims, issuer: &str, client: &str) -> Result<(), &'static str> {

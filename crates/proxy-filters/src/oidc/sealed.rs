@@ -9,6 +9,11 @@ use sha2::{Digest, Sha256};
 
 use crate::api::request::Claims;
 use crate::session_store::{SessionId, UserId};
+use crate::withheld::DROPPED;
+
+/// Precedes the JSON of a session with dropped claims. Skein 0.3 would take those for absent, so it
+/// must fail to parse the session.
+const PARTIAL: u8 = b'!';
 
 /// A login in progress, which travels in the `state` parameter. Times are seconds since the epoch.
 #[derive(Serialize, Deserialize)]
@@ -20,6 +25,9 @@ pub(super) struct Login {
     pub(super) origin: String,
     /// The path and query to return to.
     pub(super) target: String,
+    /// The digest of a longer target, which is in a cookie.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) long_target: Option<String>,
     pub(super) expires: u64,
 }
 
@@ -31,6 +39,9 @@ pub(super) struct Session {
     pub(super) site: String,
     pub(super) started: u64,
     pub(super) refresh_at: u64,
+    /// When the refresh was first due, if an outage has postponed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) stale_since: Option<u64>,
     pub(super) claims: Claims,
     pub(super) access_token: Option<String>,
 }
@@ -51,6 +62,10 @@ pub(super) struct Stored {
 /// A type that is encrypted. Its purpose keeps it from being taken for another.
 pub(super) trait Sealed: Serialize + DeserializeOwned {
     const PURPOSE: &'static str;
+
+    fn is_partial(&self) -> bool {
+        false
+    }
 }
 
 impl Sealed for Login {
@@ -59,10 +74,18 @@ impl Sealed for Login {
 
 impl Sealed for Session {
     const PURPOSE: &'static str = "session";
+
+    fn is_partial(&self) -> bool {
+        self.claims.contains_key(DROPPED)
+    }
 }
 
 impl Sealed for Stored {
     const PURPOSE: &'static str = "stored";
+
+    fn is_partial(&self) -> bool {
+        self.session.is_partial()
+    }
 }
 
 impl Login {
@@ -103,6 +126,9 @@ impl Keys {
     /// Each call returns a different text.
     pub(super) fn seal<T: Sealed>(&self, value: &T) -> String {
         let mut bytes = serde_json::to_vec(value).expect("it is plain data");
+        if value.is_partial() {
+            bytes.insert(0, PARTIAL);
+        }
         let random: [u8; NONCE_LEN] = rand::random();
         let nonce = Nonce::assume_unique_for_key(random);
         let sealed = self
@@ -120,7 +146,8 @@ impl Keys {
         let json = self
             .cipher
             .open_in_place(nonce, Aad::from(T::PURPOSE), bytes);
-        serde_json::from_slice(json.ok()?).ok()
+        let json: &[u8] = json.ok()?;
+        serde_json::from_slice(json.strip_prefix(&[PARTIAL]).unwrap_or(json)).ok()
     }
 }
 
@@ -132,4 +159,22 @@ pub(super) fn digest(text: &str) -> String {
 /// 256 bits in base64url.
 pub(super) fn random_text() -> String {
     BASE64.encode(rand::random::<[u8; 32]>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_with_all_its_claims_has_the_format_of_0_3() {
+        let json =
+            r#"{"id":1,"site":"s","started":2,"refresh_at":3,"claims":{},"access_token":null}"#;
+        let mut session: Session = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&session).unwrap(), json);
+        assert!(!session.is_partial());
+        session.claims.insert(DROPPED.into(), vec!["groups"].into());
+        let keys = Keys::derive(b"secret", "scope");
+        let opened: Session = keys.open(keys.seal(&session).as_bytes()).unwrap();
+        assert!(opened.is_partial());
+    }
 }

@@ -12,8 +12,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::claims::{drop_claim, merge, optional};
 use super::cookies::SESSION_BYTES_MAX;
-use super::provider::{Failure, Provider, Tokens};
+use super::failure::Failure;
+use super::provider::{Provider, Tokens};
 use super::sealed::{Keys, Login, Session, Stored};
 use crate::api::provider::Logins;
 use crate::api::request::Claims;
@@ -31,6 +33,12 @@ const RETRY_SECONDS: u64 = 15;
 const RESULT_LIFETIME: Duration = Duration::from_secs(1);
 /// The sessions of one filter that a node refreshes at a time. Further requests get a 503.
 const REFRESHES_MAX: usize = 4096;
+/// How long a logout waits for the revocation, which then continues without it.
+const REVOCATION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// What [`Session::stale_since`] adds to a sealed session.
+const STALE_SINCE_BYTES: usize = 36;
+/// Further, smaller claims stay in the session.
+const DROPPED_CLAIMS_MAX: usize = 128;
 const TOKEN_SECONDS_DEFAULT: u64 = 300;
 /// A longer ID token would exceed the provider's limit for a URL.
 const LOGOUT_HINT_BYTES_MAX: usize = 6000;
@@ -65,15 +73,35 @@ pub(super) struct Sessions {
 impl Sessions {
     /// An outage of the provider is no evidence about the settings.
     pub(super) fn count_login(&self, failure: Option<&Failure>) {
+        self.report("an OIDC login failed", failure);
         let mut logins = self.logins.lock();
         match failure {
             None => logins.succeeded += 1,
-            Some(Failure::Unavailable(_) | Failure::BadGrant(_)) => {}
-            Some(Failure::Refused(cause)) => {
+            Some(Failure::Unavailable(_) | Failure::Refused(_)) => {}
+            Some(Failure::Misconfigured(cause)) => {
                 logins.failed += 1;
                 logins.last_error.clone_from(cause);
             }
         }
+    }
+
+    fn report(&self, what: &str, failure: Option<&Failure>) {
+        match failure {
+            None => self.provider.problems.clear(),
+            Some(Failure::Refused(_)) => {}
+            Some(failure) => self.provider.problems.report(what, failure),
+        }
+    }
+
+    pub(super) async fn revoke(self: &Arc<Self>, refresh_token: String) {
+        let this = self.clone();
+        let task = self.runtime.spawn(async move {
+            if let Err(error) = Box::pin(this.provider.revoke(&refresh_token)).await {
+                let issuer = &this.settings.issuer;
+                tracing::warn!(%issuer, %error, "failed to revoke an OIDC refresh token");
+            }
+        });
+        let _ = timeout(REVOCATION_WAIT_MAX, task).await;
     }
 
     pub(super) fn redirect_uri(&self, login: &Login) -> String {
@@ -101,7 +129,7 @@ impl Sessions {
             .verify(tokens.id_token.as_deref().unwrap_or_default())
             .await?;
         if claims.get("nonce").and_then(Value::as_str) != Some(&login.nonce()) {
-            return Err(Failure::BadGrant("invalid ID token: wrong nonce".into()));
+            return Err(Failure::Refused("invalid ID token: wrong nonce".into()));
         }
         let id = SessionId::new(now() + self.settings.session_lifetime.as_secs());
         let session = Session {
@@ -110,6 +138,7 @@ impl Sessions {
             // A logout everywhere may have been in this same second.
             started: now().max(self.realm.earliest_start(self.keys.user_id(&claims))),
             refresh_at: 0,
+            stale_since: None,
             claims,
             access_token: None,
         };
@@ -149,8 +178,9 @@ impl Sessions {
         let seconds = tokens.expires_in().or_else(|| expires?.checked_sub(now()));
         let seconds = seconds.unwrap_or(TOKEN_SECONDS_DEFAULT);
         session.refresh_at = now().saturating_add(seconds - seconds / 10);
+        session.stale_since = None;
         if self.settings.uses_userinfo {
-            let mut claims = self.provider.userinfo(&tokens.access_token).await?;
+            let claims = self.provider.userinfo(&tokens.access_token).await?;
             require_same_subject(&claims, &session)?;
             // Without a new ID token, the claims that only the last one had still hold.
             if tokens.id_token.is_none() {
@@ -159,16 +189,26 @@ impl Sessions {
                 });
             }
             *userinfo_claims = claims.keys().cloned().collect();
-            claims.append(&mut session.claims);
-            session.claims = claims;
+            merge(&mut session.claims, claims);
         }
         session.access_token = self
             .settings
             .forwards_access_token
             .then(|| tokens.access_token.clone());
-        match self.keys.seal(&session).len() {
+        // A postponed refresh must still fit.
+        let bytes = |session: &Session| self.keys.seal(session).len() + STALE_SINCE_BYTES;
+        for name in optional(&self.settings, &session.claims)
+            .iter()
+            .take(DROPPED_CLAIMS_MAX)
+        {
+            if self.settings.keep_claims.is_none() && bytes(&session) <= SESSION_BYTES_MAX {
+                break;
+            }
+            drop_claim(&mut session.claims, name);
+        }
+        match bytes(&session) {
             ..=SESSION_BYTES_MAX => Ok(session),
-            bytes => Err(Failure::Refused(format!(
+            bytes => Err(Failure::Misconfigured(format!(
                 "the session needs {bytes} bytes of cookies, and the limit is {SESSION_BYTES_MAX}; \
                  request fewer claims"
             ))),
@@ -244,13 +284,16 @@ impl Sessions {
         let id = stored.session.id;
         let result = timeout(REFRESH_TIMEOUT, Box::pin(self.redeem(&mut stored))).await;
         match result.unwrap_or_else(|_| Err(Failure::Unavailable("timed out".into()))) {
-            Ok(()) => {}
-            Err(Failure::Refused(reason) | Failure::BadGrant(reason)) => {
+            Ok(()) => self.provider.problems.clear(),
+            Err(failure @ (Failure::Misconfigured(_) | Failure::Refused(_))) => {
+                self.report("an OIDC refresh failed", Some(&failure));
                 self.realm.end(id).await;
-                return Refreshed::Ended(reason);
+                return Refreshed::Ended(failure.to_string());
             }
-            Err(Failure::Unavailable(error)) => {
-                tracing::warn!(issuer = %self.settings.issuer, error, "postponed an OIDC refresh");
+            Err(failure @ Failure::Unavailable(_)) => {
+                self.report("postponed an OIDC refresh", Some(&failure));
+                let due = stored.session.refresh_at;
+                stored.session.stale_since.get_or_insert(due);
                 stored.session.refresh_at = now() + RETRY_SECONDS;
             }
         }
@@ -286,7 +329,7 @@ impl Sessions {
 fn require_same_subject(claims: &Claims, session: &Session) -> Result<(), Failure> {
     match claims.get("sub") == session.claims.get("sub") {
         true => Ok(()),
-        false => Err(Failure::Refused(
+        false => Err(Failure::Misconfigured(
             "the provider named another subject".into(),
         )),
     }

@@ -1,5 +1,8 @@
 //! Tests of `oidc` through the proxy. The system check `oidc_login` has a real browser and store.
 
+mod profiles;
+mod recipes;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -192,7 +195,7 @@ async fn a_login_needs_its_own_browser_and_a_valid_token() {
         ("sub", Value::Null, "missing subject"),
         ("exp", Value::Null, "missing expiration"),
         ("exp", json!(1), "token expired"),
-        ("name", json!("n".repeat(18_000)), "request fewer claims"),
+        ("email", json!("n".repeat(18_000)), "request fewer claims"),
     ] {
         refused(
             &provider.callback(&redirect, &provider.issuer, claim, value),

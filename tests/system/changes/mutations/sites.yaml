@@ -28,6 +28,18 @@ login:
             logout_path: /auth/logout
             post_logout_url: $sink_url
             session_lifetime: 8h
+            max_stale: 15m
+            keep_claims: [groups]
+            discovery_url: $issuer
+            client_auth: basic
+            provider_logout: revoke
+            endpoints:
+              authorization: $issuer
+              token: $issuer
+              jwks: $jwks_url
+              userinfo: $issuer/userinfo
+              revocation: $sink_url
+              end_session: $sink_url
       routes:
         - { match: { path_prefix: /public }, skip_filters: [oidc], to: app }
         - { name: private, match: { methods: [GET] }, to: app }

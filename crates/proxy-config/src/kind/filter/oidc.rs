@@ -1,5 +1,7 @@
 //! The settings of the `oidc` filter.
 
+mod provider;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use super::jwt::{ClaimHeader, is_issuer, validate_claim_headers};
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::secret::secret_dependency;
+use crate::policy::edition::Edition;
 use crate::policy::tls::CaSource;
 use crate::validation::Validator;
 use crate::value::http::HeaderName;
@@ -22,10 +25,12 @@ use crate::value::secret::{SecretValueRef, SecretValueSource, Shape};
 use crate::value::tls::TrustedCa;
 use crate::value::units::Time;
 use crate::value::url::HttpUrl;
+pub use provider::{OidcClientAuth, OidcEndpointsSpec, ProviderLogout};
 
 /// The longest `session_lifetime`.
 pub const LIFETIME_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 const LIFETIME_DEFAULT: Duration = Duration::from_secs(12 * 3600);
+const MAX_STALE_DEFAULT: Duration = Duration::from_secs(3600);
 const COOKIE_SECRET_BYTES_MIN: usize = 32;
 const ENTRIES_MAX: usize = 64;
 /// The parameters of an authorization request that the flow depends on.
@@ -111,6 +116,44 @@ pub struct OidcSpec {
     /// Default: `12h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_lifetime: Option<Time>,
+    /// How long a session continues after its refresh was due, while the provider or the store is
+    /// unavailable. At most `720h`.
+    ///
+    /// Default: `1h`, or the whole session before `edition: v0.4`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub max_stale: Option<Time>,
+    /// The claims that a session keeps for later filters, in addition to those of
+    /// `claims_to_headers`. A rule that needs a dropped claim denies the request.
+    ///
+    /// Default: all that fit into the cookies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub keep_claims: Option<Vec<String>>,
+    /// The URL of the discovery document, which must still name `issuer`.
+    ///
+    /// Default: `/.well-known/openid-configuration` below `issuer`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub discovery_url: Option<HttpUrl>,
+    /// Endpoints that replace the discovered ones.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub endpoints: OidcEndpointsSpec,
+    /// How `client_secret` is sent.
+    ///
+    /// Default: `basic`, unless the discovery document lists only other methods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub client_auth: Option<OidcClientAuth>,
+    /// What a logout does at the provider.
+    ///
+    /// Default: `full`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub provider_logout: ProviderLogout,
 }
 
 impl FilterSettings for OidcSpec {
@@ -132,6 +175,12 @@ impl FilterSettings for OidcSpec {
             logout_path: _,
             post_logout_url: _,
             session_lifetime,
+            max_stale,
+            keep_claims,
+            discovery_url: _,
+            endpoints: _,
+            client_auth,
+            provider_logout: _,
         } = self;
         at.field("issuer").reject_if(
             !is_issuer(issuer),
@@ -146,24 +195,19 @@ impl FilterSettings for OidcSpec {
             "the provider knows this value; create another with `openssl rand -hex 32`",
         );
         at.field("trusted_ca").reject_if(
-            trusted_ca.is_some() && !issuer.is_https(),
+            trusted_ca.is_some() && !self.provider_urls().any(HttpUrl::is_https),
             "applies only to an https URL; remove it",
         );
-        let (at_scopes, at_parameters) = (at.field("scopes"), at.field("parameters"));
-        at_scopes.max_entries(scopes.len(), ENTRIES_MAX, "remove some");
-        for (index, scope) in scopes.iter().enumerate() {
-            at_scopes.item(index).reject_if(
-                scope.is_empty() || !scope.bytes().all(|byte| byte.is_ascii_graphic()),
-                "a scope is one word; write a list such as [email, profile]",
-            );
-        }
-        at_parameters.max_entries(parameters.len(), ENTRIES_MAX, "remove some");
-        for name in parameters.keys() {
-            at_parameters.field(name).reject_if(
-                RESERVED_PARAMETERS.contains(&name.as_str()),
-                "the filter controls this parameter; remove it",
-            );
-        }
+        at.field("client_auth").reject_if(
+            client_auth.is_some() && client_secret.is_none(),
+            "applies only with `client_secret`; remove it",
+        );
+        validate_request(scopes, parameters, at);
+        let kept = keep_claims.as_ref().map_or(0, Vec::len);
+        at.field("keep_claims")
+            .max_entries(kept, ENTRIES_MAX, "remove some");
+        at.field("max_stale")
+            .in_range(*max_stale, Time(Duration::ZERO)..=Time(LIFETIME_MAX));
         let lifetimes = Time(Duration::from_secs(60))..=Time(LIFETIME_MAX);
         at.field("session_lifetime")
             .in_range(*session_lifetime, lifetimes);
@@ -210,6 +254,12 @@ impl FilterSettings for OidcSpec {
             logout_path: _,
             post_logout_url,
             session_lifetime,
+            max_stale,
+            keep_claims,
+            discovery_url,
+            endpoints,
+            client_auth,
+            provider_logout,
         } = self;
         let scopes = scopes.iter().filter(|scope| *scope != "openid");
         Some(Oidc {
@@ -237,11 +287,22 @@ impl FilterSettings for OidcSpec {
             logout_path: self.logout_path().to_owned(),
             post_logout_url: post_logout_url.clone(),
             session_lifetime: session_lifetime.map_or(LIFETIME_DEFAULT, |time| time.0),
+            max_stale: max_stale.map(|time| time.0),
+            keep_claims: keep_claims.clone(),
+            discovery_url: discovery_url.clone(),
+            endpoints: endpoints.clone(),
+            client_auth: *client_auth,
+            provider_logout: *provider_logout,
         })
     }
 }
 
 impl OidcSpec {
+    pub(crate) fn provider_urls(&self) -> impl Iterator<Item = &HttpUrl> {
+        let endpoints = self.endpoints.overrides().map(|(_, url)| url);
+        endpoints.chain(&self.discovery_url).chain([&self.issuer])
+    }
+
     fn callback_path(&self) -> &str {
         self.callback_path.as_deref().unwrap_or("/oauth2/callback")
     }
@@ -270,6 +331,25 @@ impl OidcSpec {
         at.reject_if(
             callback == logout,
             "`callback_path` and `logout_path` are equal; change one",
+        );
+    }
+}
+
+/// Checks what goes into the authorization request.
+fn validate_request(scopes: &[String], parameters: &BTreeMap<String, String>, at: Validator<'_>) {
+    let (at_scopes, at_parameters) = (at.field("scopes"), at.field("parameters"));
+    at_scopes.max_entries(scopes.len(), ENTRIES_MAX, "remove some");
+    for (index, scope) in scopes.iter().enumerate() {
+        at_scopes.item(index).reject_if(
+            scope.is_empty() || !scope.bytes().all(|byte| byte.is_ascii_graphic()),
+            "a scope is one word; write a list such as [email, profile]",
+        );
+    }
+    at_parameters.max_entries(parameters.len(), ENTRIES_MAX, "remove some");
+    for name in parameters.keys() {
+        at_parameters.field(name).reject_if(
+            RESERVED_PARAMETERS.contains(&name.as_str()),
+            "the filter controls this parameter; remove it",
         );
     }
 }
@@ -307,6 +387,28 @@ pub struct Oidc {
     pub post_logout_url: Option<HttpUrl>,
     /// The time from a login to the end of its session.
     pub session_lifetime: Duration,
+    max_stale: Option<Duration>,
+    /// `None` keeps all claims that fit.
+    pub keep_claims: Option<Vec<String>>,
+    /// `None` for the document below `issuer`.
+    pub discovery_url: Option<HttpUrl>,
+    /// Replacements for the discovered endpoints.
+    pub endpoints: OidcEndpointsSpec,
+    /// `None` follows the discovery document.
+    pub client_auth: Option<OidcClientAuth>,
+    /// What a logout does at the provider.
+    pub provider_logout: ProviderLogout,
+}
+
+impl Oidc {
+    /// How long a session continues after its refresh was due.
+    pub fn max_stale(&self, edition: Edition) -> Duration {
+        match self.max_stale {
+            Some(time) => time,
+            None if edition < Edition::V0_4 => LIFETIME_MAX,
+            None => MAX_STALE_DEFAULT,
+        }
+    }
 }
 
 impl fmt::Display for Oidc {

@@ -1,12 +1,13 @@
 //! Removes what a client sent in the headers that an upstream trusts because filters set them.
 //!
-//! This happens once, before any filter runs, and also for the filters that the route skips.
+//! This happens once, before any filter runs, and also for the filters that the route skips. The
+//! cookies of a skipped `oidc` filter are removed too.
 
 use std::task::{Context, Poll};
 
-use http_head::Field;
+use http_head::{Field, Token};
 use proxy_config::filter::FilterKind;
-use proxy_filters::{BodyChunk, BodyFilter};
+use proxy_filters::{BodyChunk, BodyFilter, remove_oidc_cookies};
 
 use super::stage::{BodyStage, Stage};
 use crate::http::reply::LocalReply;
@@ -17,6 +18,14 @@ use crate::protocol::message::Framing;
 /// Cleans the request head. Returns the stage that cleans its trailers, if it may have any.
 pub(super) fn remove_forgeries(context: &mut RequestContext<'_>) -> Option<ForgedTrailers> {
     let (listener, route) = (context.listener, context.route);
+    for filter in listener.filters.iter().chain(route.filters.host.iter()) {
+        if matches!(filter.kind, FilterKind::Oidc(_))
+            && route.filters.skips(filter)
+            && context.head.headers.contains_key(Token::Cookie)
+        {
+            remove_oidc_cookies(&filter.id, context.head.headers_mut());
+        }
+    }
     let all = [&listener.filters, &route.filters.host, &route.filters.own];
     let kinds = all
         .into_iter()

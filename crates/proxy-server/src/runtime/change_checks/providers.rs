@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mesh_report::report::{ChangeChecks, CheckFinding};
+use mesh_report::report::{ChangeChecks, CheckFinding, LoginError};
 use proxy_config::Kind;
 use proxy_config::compiled::CompiledConfig;
 use proxy_config::filter::{FilterConfig, FilterId};
@@ -18,6 +18,8 @@ use crate::runtime::server::ProxyServer;
 
 /// Three attempts fit into the time for all checks.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most filters that a node reports to `skein doctor`.
+const LOGIN_ERRORS_MAX: usize = 8;
 
 /// The `oidc` filters whose logins a change may break. Their sessions would continue, so the
 /// traffic of their routes is no evidence.
@@ -41,6 +43,24 @@ impl Changed {
             return false;
         };
         old.scope != new.scope && old.client_secret == new.client_secret
+    }
+}
+
+impl ProxyServer {
+    /// The filters whose logins currently fail, those with a broken set-up first.
+    pub fn login_errors(&self) -> Vec<LoginError> {
+        let running = self.filters.running();
+        let mut errors = Vec::from_iter(running.values().filter_map(|filter| {
+            let problem = filter.factory.login_problem()?;
+            Some(LoginError {
+                filter: filter.id.to_string(),
+                cause: problem.cause,
+                is_misconfigured: problem.is_misconfigured,
+            })
+        }));
+        errors.sort_by_key(|it| !it.is_misconfigured);
+        errors.truncate(LOGIN_ERRORS_MAX);
+        errors
     }
 }
 
