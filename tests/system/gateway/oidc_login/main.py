@@ -9,6 +9,7 @@
 
 import contextlib
 import json
+import re
 import secrets
 import select
 import signal
@@ -18,6 +19,7 @@ import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 from harness.browser import Browser
 from harness.certificates import make_certificate
@@ -33,6 +35,7 @@ from provider import start_provider, submit_login
 HOST, ISSUER, SECOND_ISSUER = "app.example.com", "http://127.0.0.1:9400", "http://127.0.0.1:9401"
 APP, PAGE = f"https://{HOST}", "/docs/a%20b?q=1%262&next=//x+y"
 CLIENT_SECRET = "a+b=c:d%e f"
+OLD_SECRET = "an-expired-secret"
 
 
 class Application(Handler):
@@ -157,8 +160,10 @@ def check_endings(site: Site) -> str:
     provider("disabled=bob")
     eventually("a disabled user loses the session", lambda: site.statuses(cookie) == {401})
     cookie = site.sign_in("cy")
+    revoked = provider()["revoked"]
     site.browser.open(APP + "/oauth2/logout")
     site.browser.expect("button[name=logout]")
+    eventually("a logout revokes the refresh token", lambda: provider()["revoked"] > revoked)
     eventually("a logout reaches every node", lambda: not site.cookie() and site.statuses(cookie) == {401})
     return cookie
 
@@ -189,6 +194,26 @@ def check_second_provider(site: Site) -> None:
     site.browser.script("const it = document.querySelector('input[name=sub]'); it.value = 'gil'; it.form.submit()")
     site.browser.expect("body", '"x-user": "gil"')
     passed("a provider that is built on Authlib works too")
+    cookie = site.cookie()
+    # This must precede the first refresh, whose token lasts an hour.
+    request(f"{SECOND_ISSUER}/users/gil/revoke-tokens", "POST")
+    eventually("a user whom it removes loses the session", lambda: site.statuses(cookie) == {401}, 90)
+
+
+def check_wrong_secret(site: Site, issuer: str) -> None:
+    """Both providers check the client before the code."""
+    agent = site.agent
+    start = request(f"https://{agent.ip}/", host=HOST, headers={"accept": "text/html"}, tls=site.tls)
+    state = parse_qs(urlsplit(start.headers["location"]).query)["state"][0]
+    site.get(agent, start.headers["set-cookie"].partition(";")[0], f"/oauth2/callback?code=unused&state={state}")
+    eventually(
+        f"the agent logs that {issuer} refuses the secret",
+        lambda: any(issuer in it and "invalid_client" in it for it in agent.process.log().splitlines()),
+    )
+    confirm(re.search(r'result="failed".*} [1-9]', agent.admin("/metrics").text), "the login counts as failed")
+    doctor = site.first.host.attempt("skein", "doctor", *site.first.connection_flags()).stdout
+    confirm("invalid_client" in doctor, "doctor quotes the provider")
+    confirm(OLD_SECRET not in doctor + agent.process.log(), "neither shows the secret")
 
 
 def check_rollouts(site: Site, issuer: str, client_id: str, client_secret: str) -> None:
@@ -198,7 +223,9 @@ def check_rollouts(site: Site, issuer: str, client_id: str, client_secret: str) 
         return f"{{kind: Secret, name: login, values: {{client: '{client}', cookie: '{cookie}'}}}}"
 
     host = virtual_host(issuer).replace("client_id: app", f"client_id: '{client_id}'")
-    node.apply("\n---\n".join(["{kind: RolloutPolicy, bake: 1s, min_requests: 0}", secret("old"), host]), "--wait")
+    policy = "{kind: RolloutPolicy, bake: 1s, min_requests: 0}"
+    node.apply("\n---\n".join([policy, secret(OLD_SECRET), host]), "--wait")
+    check_wrong_secret(site, issuer)
     node.apply(secret(client_secret), "--rollout")
     detail = node.json("rollout", "status")["rollout"]["stages"][0]["detail"]
     confirm("1 provider responds" in detail, f"{issuer} confirms the right client secret")
@@ -210,7 +237,7 @@ def check_rollouts(site: Site, issuer: str, client_id: str, client_secret: str) 
 def main() -> None:
     with sandbox(isolated=True) as box:
         Upstream(port=9000, handler=Application)
-        box.start("second-provider", "oidc-provider-mock", "--host=127.0.0.1", "--port=9401")
+        box.start("second-provider", "oidc-provider-mock", "--host=127.0.0.1", "--port=9401", "--token-max-age=20")
         start_provider(box, ISSUER, APP, CLIENT_SECRET)
         site = Site(box)
         check_refresh(site, check_login(site))

@@ -4,7 +4,7 @@ import { createServer } from "node:http";
 import Provider from "oidc-provider";
 
 const [issuer, app, secret] = process.argv.slice(2);
-const state = { visits: 0, refreshes: 0, errors: 0, domain: "example.com", disabled: "", down: "" };
+const state = { visits: 0, refreshes: 0, errors: 0, revoked: 0, domain: "example.com", disabled: "", down: "" };
 // Enough for several cookies.
 const teams = Array.from({ length: 200 }, () => crypto.randomUUID());
 
@@ -16,6 +16,7 @@ const provider = new Provider(issuer, {
     grant_types: ["authorization_code", "refresh_token"],
   }],
   claims: { email: ["email"], groups: ["groups"] },
+  features: { revocation: { enabled: true } },
   pkce: { required: () => true },
   issueRefreshToken: () => true,
   rotateRefreshToken: true,
@@ -26,6 +27,7 @@ const provider = new Provider(issuer, {
   },
 });
 provider.on("grant.success", (context) => state.refreshes += context.oidc.params.grant_type === "refresh_token");
+provider.on("refresh_token.destroyed", () => state.revoked++);
 provider.on("grant.error", () => state.errors++);
 
 const serve = provider.callback();
