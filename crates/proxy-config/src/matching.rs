@@ -2,7 +2,7 @@
 //! matching route.
 //!
 //! The cost of a lookup depends on the request, not on the number of routes. The exceptions are
-//! routes that the index cannot distinguish: those that differ only in inverted conditions or
+//! routes that the index cannot distinguish: those that differ only in inverted conditions, parts or
 //! client addresses, or share eight requirements (`bucket`), and expressions without a distinct
 //! literal (`bucket::patterns`).
 //! For a gRPC-Web call, the router also tries the routes with `match.grpc` one by one.
@@ -10,6 +10,7 @@
 mod bucket;
 pub(crate) mod conditions;
 pub(crate) mod headers;
+pub(crate) mod parts;
 pub(crate) mod spec;
 pub(crate) mod table;
 pub(crate) mod value;

@@ -22,6 +22,7 @@ pub use crate::kind::virtual_host::expect::Expectation;
 pub use crate::kind::virtual_host::mirror::MirrorSpec;
 pub use crate::kind::virtual_host::route::RouteSpec;
 pub use crate::kind::{Kind, ParseKindError, Spec};
+pub use crate::matching::parts::PartSpec;
 pub use crate::matching::spec::{HeaderSpec, MatchSpec, QuerySpec};
 pub use crate::policy::access_log::condition::{FlagCode, LogConditionSpec, LogConditions};
 pub use crate::policy::access_log::fields::LogFields;

@@ -89,7 +89,12 @@ pub(crate) fn route_config(listener: &Listener, host: &VirtualHost, cx: &mut Con
     for (conditions, route) in host.routes() {
         // A call is a POST without a query.
         let methods = &conditions.methods;
-        if conditions.query.is_empty() && (methods.is_empty() || methods.contains(&"POST".into())) {
+        let mut parts = conditions.parts.iter().filter(|it| it.name == ":method");
+        let takes_post = parts.all(|part| part.regexes.iter().any(|it| it.matches("POST")));
+        if takes_post
+            && conditions.query.is_empty()
+            && (methods.is_empty() || methods.contains(&"POST".into()))
+        {
             let at = at.field(format_args!("routes[{}]", route.index));
             routes.push(translate_route(listener, conditions, route, &at, cx));
         }
@@ -136,6 +141,9 @@ fn translate_route(
             "match.client_ips",
             "gRPC cannot match the client's address",
         )),
+        _ if conditions.parts.iter().any(|it| it.name != ":method") => {
+            Err(Refusal::new("match.parts", "gRPC cannot match these"))
+        }
         _ if !is_unprotected(listener, route, cx) => Ok(refusing()),
         (.., Action::Forward(split)) => forward(route, split, at, cx),
         (.., Action::Files(_)) => Err(Refusal::new("files", "gRPC does not serve files")),

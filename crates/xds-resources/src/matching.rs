@@ -87,10 +87,22 @@ pub(crate) fn header_matchers(conditions: &Conditions) -> Result<Vec<Value>, Ref
         query: _,
         grpc,
         client_ips: _,
+        parts,
     } = conditions;
     let mut matchers = Vec::new();
     if !methods.is_empty() {
         matchers.push(method_matcher(methods));
+    }
+    for part in parts {
+        let (":method", [pattern]) = (part.name.as_str(), part.regexes.as_slice()) else {
+            let reason = "Envoy's routes do not see the request as it was received";
+            return Err(Refusal::new("match.parts", reason));
+        };
+        matchers.push(header_matcher(&HeaderCondition {
+            name: ":method".into(),
+            value: ValueCondition::Regex(pattern.clone()),
+            invert: false,
+        })?);
     }
     if *grpc {
         matchers.push(grpc_matcher());

@@ -8,7 +8,8 @@ use crate::kind::filter::authorize::{IdentityPattern, Rule};
 use crate::matching::RequestView;
 use crate::matching::conditions::Conditions;
 use crate::matching::headers::{Headers, TextHeaders};
-use crate::matching::value::encoded;
+use crate::matching::parts::PartSpec;
+use crate::matching::value::{ValueCondition, encoded};
 
 /// Up to this many sets of attributes are also tried in pairs.
 const PAIRED_MAX: usize = 16;
@@ -83,6 +84,7 @@ fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
         query,
         grpc,
         client_ips: _,
+        parts,
     } = conditions;
     let mut all: Vec<Vec<Attribute>> = Vec::new();
     for header in headers {
@@ -117,6 +119,7 @@ fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
                 .collect(),
         );
     }
+    all.extend(parts.iter().map(part_choice).filter(|it| !it.is_empty()));
     if *grpc {
         all.push(vec![Attribute::Header(
             "content-type".into(),
@@ -124,6 +127,26 @@ fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
         )]);
     }
     all
+}
+
+fn part_choice(part: &PartSpec) -> Vec<Attribute> {
+    let attribute = |value: String| {
+        Some(match part.name.as_str() {
+            ":method" | ":path" => return None,
+            ":host" => Attribute::Header("host".to_owned(), value),
+            ":query" => Attribute::Query(value),
+            ":target" => Attribute::Query(value.split_once('?')?.1.to_owned()),
+            name => match name.strip_prefix('?') {
+                Some(name) => Attribute::Query(format!("{name}={value}")),
+                None => Attribute::Header(name.to_owned(), value),
+            },
+        })
+    };
+    let regexes = part.regexes.iter().cloned();
+    regexes
+        .flat_map(|it| values(&ValueCondition::Regex(it)))
+        .filter_map(attribute)
+        .collect()
 }
 
 /// The listed methods, and one that is not listed.

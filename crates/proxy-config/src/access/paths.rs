@@ -20,11 +20,21 @@ pub(super) fn paths(
     conditions: &[&Conditions],
     findings: &mut Findings,
 ) -> Option<BTreeSet<String>> {
+    let parts = conditions
+        .iter()
+        .flat_map(|it| &it.parts)
+        .filter(|it| matches!(&*it.name, ":path" | ":target"));
+    let further = Vec::from_iter(
+        parts
+            .flat_map(|it| &it.regexes)
+            .map(|it| PathCondition::Regex(Box::new(it.clone()))),
+    );
+    let conditions = || conditions.iter().map(|it| &it.path).chain(&further);
     let mut bases = BTreeSet::from_iter(paths_of(&PathCondition::Any));
-    bases.extend(conditions.iter().flat_map(|it| paths_of(&it.path)));
+    bases.extend(conditions().flat_map(paths_of));
     let mut all = bases.clone();
     let mut seen = BTreeSet::new();
-    for condition in conditions.iter().map(|it| &it.path) {
+    for condition in conditions() {
         let head = head(condition);
         let is_pattern = matches!(
             condition,

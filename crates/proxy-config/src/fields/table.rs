@@ -17,7 +17,8 @@ const INHERITED: &str = "
     EnvFromSpec: secret
     HeaderSecretSpec: secret key prefix
     CertificateFiles: certificate_chain private_key
-    MatchSpec: path_prefix path path_template path_regex grpc methods headers query client_ips
+    MatchSpec: path_prefix path path_template path_regex grpc methods headers query client_ips parts
+    PartSpec: name regexes repeated
     HeaderSpec: name exact prefix suffix contains regex present invert
     QuerySpec: name exact prefix regex present
     AuthorizeRuleSpec: name client_ips identities claims methods path path_prefix path_template

@@ -24,6 +24,7 @@ use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::route::Route;
 use crate::kind::virtual_host::router::VirtualHost;
 use crate::matching::RequestView;
+use crate::matching::headers::TextHeaders;
 use crate::matching::headers::{Headers as _, first_scheme};
 use crate::pipeline::compile::CompiledConfig;
 use crate::policy::hash::HashOn;
@@ -95,8 +96,10 @@ impl Explanation {
         let path = read_path(path, request, rules)?;
         self.path = path.normalized.to_string();
         let forwarding = http.clients.forwarding(&config.defaults, config.edition());
+        let received =
+            TextHeaders::from_iter(request.headers.iter().cloned()).with_target(&request.path);
         let request = &request.without_untrusted_headers(forwarding);
-        let headers = request.routed_headers(forwarding);
+        let headers = request.routed_headers(forwarding).edited_from(received);
         let keeps_scheme = forwarding.trusts_any() || http.clients.is_transparent();
         let headers = headers.with_implicit_headers(&host_header, scheme, keeps_scheme);
         let view = RequestView {

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use super::RequestView;
+use crate::matching::parts::PartSpec;
 use crate::matching::value::{HeaderCondition, QueryCondition};
 use crate::value::network::NetworkSet;
 use crate::value::pattern::{PathTemplate, Pattern};
@@ -25,6 +26,8 @@ pub struct Conditions {
     pub grpc: bool,
     /// The ranges of the client's address; `None` matches all.
     pub client_ips: Option<NetworkSet>,
+    /// The conditions on the request as it was received.
+    pub parts: Box<[PartSpec]>,
 }
 
 /// A condition on the path.
@@ -55,6 +58,8 @@ pub enum Mismatch<'a> {
     Header(&'a HeaderCondition),
     /// This query parameter is missing or has another value.
     Query(&'a QueryCondition),
+    /// This part of the request has another value.
+    Part(&'a PartSpec),
     /// The request is not a gRPC call.
     Grpc,
     /// The client's address is unknown, or in none of these ranges.
@@ -97,6 +102,9 @@ impl Conditions {
         {
             return Err(Mismatch::Client(request.client, ranges));
         }
+        if let Some(part) = self.parts.iter().find(|it| !it.matches(request)) {
+            return Err(Mismatch::Part(part));
+        }
         let fails = |header: &&HeaderCondition| {
             !header.matches(request.headers.value(&header.name).as_deref())
         };
@@ -135,6 +143,7 @@ impl Conditions {
             .is_none_or(|ours| other.client_ips.as_ref().is_some_and(|it| ours.covers(it)));
         self.path.covers(&other.path)
             && clients
+            && self.parts.iter().all(|it| other.parts.contains(it))
             && methods
             && headers
             && query
@@ -148,6 +157,7 @@ impl Conditions {
             && self.query.is_empty()
             && !self.grpc
             && self.client_ips.is_none()
+            && self.parts.is_empty()
     }
 }
 
@@ -225,6 +235,9 @@ impl fmt::Display for Conditions {
             f.write_str(", client in ")?;
             ranges.fmt(f)?;
         }
+        self.parts
+            .iter()
+            .try_for_each(|part| write!(f, ", {part}"))?;
         self.headers
             .iter()
             .try_for_each(|header| write!(f, ", {header}"))?;
@@ -241,6 +254,7 @@ impl fmt::Display for Mismatch<'_> {
             Self::Method(methods) => write!(f, "the method is not {}", methods.join(" or ")),
             Self::Header(header) => header.fmt_mismatch(f),
             Self::Query(query) => query.fmt_mismatch(f),
+            Self::Part(part) => write!(f, "the request does not match {part}"),
             Self::Grpc => f.write_str("the content type is not application/grpc"),
             Self::Client(Some(client), ranges) => {
                 write!(f, "the client {client} is not in {ranges}")

@@ -13,6 +13,16 @@ pub trait Headers {
 
     /// Calls `visit` once with each name that has a value.
     fn names(&self, visit: &mut dyn FnMut(&str));
+
+    /// Each value of a header as it was received, before the proxy added or removed any.
+    fn received(&self, name: &str) -> Vec<Cow<'_, str>> {
+        Vec::from_iter(self.value(name))
+    }
+
+    /// The request target as it was received, if that is known.
+    fn target(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// The scheme that the client used at the first proxy, according to this `x-forwarded-proto` value.
@@ -27,9 +37,26 @@ pub fn first_scheme(header: &str) -> &'static str {
 /// The headers of a simulated request, for `explain` and `expect`. Names may be collected in any
 /// case.
 #[derive(Debug, Clone, Default)]
-pub struct TextHeaders(BTreeMap<String, String>);
+pub struct TextHeaders {
+    lists: BTreeMap<String, String>,
+    received: Vec<(String, String)>,
+    target: Option<String>,
+}
 
 impl TextHeaders {
+    pub(crate) fn with_target(mut self, target: &str) -> Self {
+        self.target = Some(target.to_owned());
+        self
+    }
+
+    /// These headers, as the result of editing `original`.
+    pub(crate) fn edited_from(self, original: Self) -> Self {
+        Self {
+            lists: self.lists,
+            ..original
+        }
+    }
+
     /// Adds the headers that every request has: `host`, and `x-forwarded-proto` unless a trusted
     /// proxy has set it.
     pub(crate) fn with_implicit_headers(
@@ -38,9 +65,9 @@ impl TextHeaders {
         scheme: &str,
         is_trusted: bool,
     ) -> Self {
-        self.0.insert("host".to_owned(), host.to_owned());
-        let forwarded = self.0.remove(PROTO).filter(|_| is_trusted);
-        self.0.insert(
+        self.lists.insert("host".to_owned(), host.to_owned());
+        let forwarded = self.lists.remove(PROTO).filter(|_| is_trusted);
+        self.lists.insert(
             PROTO.to_owned(),
             forwarded.unwrap_or_else(|| scheme.to_owned()),
         );
@@ -51,23 +78,41 @@ impl TextHeaders {
 impl<N: AsRef<str>, V: AsRef<str>> FromIterator<(N, V)> for TextHeaders {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(headers: I) -> Self {
         let mut lists = BTreeMap::<_, String>::new();
+        let mut received = Vec::new();
         for (name, value) in headers {
             let value = value.as_ref();
+            received.push((name.as_ref().to_owned(), value.to_owned()));
             lists
                 .entry(name.as_ref().to_ascii_lowercase())
                 .and_modify(|list| list.extend([", ", value]))
                 .or_insert_with(|| value.to_owned());
         }
-        Self(lists)
+        Self {
+            lists,
+            received,
+            target: None,
+        }
     }
 }
 
 impl Headers for TextHeaders {
     fn value(&self, name: &str) -> Option<Cow<'_, str>> {
-        self.0.get(name).map(Cow::from)
+        self.lists.get(name).map(Cow::from)
     }
 
     fn names(&self, visit: &mut dyn FnMut(&str)) {
-        self.0.keys().for_each(|name| visit(name));
+        self.lists.keys().for_each(|name| visit(name));
+    }
+
+    fn received(&self, name: &str) -> Vec<Cow<'_, str>> {
+        let named = self
+            .received
+            .iter()
+            .filter(|it| it.0.eq_ignore_ascii_case(name));
+        named.map(|it| Cow::from(&it.1)).collect()
+    }
+
+    fn target(&self) -> Option<&str> {
+        self.target.as_deref()
     }
 }

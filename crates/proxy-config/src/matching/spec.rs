@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::matching::conditions::{Conditions, PathCondition};
+use crate::matching::parts::PartSpec;
 use crate::matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::{GrpcName, HeaderName, Method, PathText};
@@ -70,6 +71,13 @@ pub struct MatchSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub client_ips: Option<Box<[Network]>>,
+    /// Conditions on the request as it was received, which `skein import nginx` writes. They see the
+    /// forwarded headers of any client, so prefer `client_ips` and `headers`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub parts: Box<[PartSpec]>,
 }
 
 /// A condition on one header: exactly one of `exact`, `prefix`, `suffix`, `contains`, `regex` and
@@ -158,6 +166,7 @@ impl MatchSpec {
             headers,
             query,
             client_ips,
+            parts,
         } = self;
         at.at_most_one(&[
             ("path", path.is_some()),
@@ -172,6 +181,9 @@ impl MatchSpec {
             "no client can match an empty list; add a range such as 10.0.0.0/8, or remove it",
         );
         at.field("methods").unique(methods);
+        for (index, part) in parts.iter().enumerate() {
+            part.validate(at.field("parts").item(index));
+        }
         for (index, header) in headers.iter().enumerate() {
             let at = at.field("headers").item(index);
             header.validate(at);
@@ -229,6 +241,7 @@ impl MatchSpec {
             headers,
             query,
             client_ips,
+            parts,
         } = self;
         let path = if let Some(path) = path {
             PathCondition::Exact(path.as_str().into())
@@ -252,6 +265,7 @@ impl MatchSpec {
             query: query.iter().map(QuerySpec::compile).collect(),
             grpc: grpc.is_some(),
             client_ips: client_ips.as_deref().map(NetworkSet::new),
+            parts: parts.clone(),
         }
     }
 }

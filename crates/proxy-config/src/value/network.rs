@@ -85,7 +85,8 @@ impl NetworkSet {
         &self.0
     }
 
-    pub(crate) fn new(networks: &[Network]) -> Self {
+    /// The union of these ranges.
+    pub fn new(networks: &[Network]) -> Self {
         let mut sorted = networks.to_vec();
         sorted.sort_by_key(|range| (range.0.network(), range.0.prefix_len()));
         // Two ranges are either disjoint or nested.
@@ -94,7 +95,7 @@ impl NetworkSet {
     }
 
     /// Whether each range of `other` lies within one of these.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub fn covers(&self, other: &Self) -> bool {
         other.0.iter().all(|theirs| {
             self.find(theirs.first_address())
                 .is_some_and(|ours| ours.0.contains(&theirs.0))
@@ -106,7 +107,8 @@ impl NetworkSet {
         self.find(address).is_some()
     }
 
-    pub(crate) fn find(&self, address: IpAddr) -> Option<&Network> {
+    /// The range that contains an address.
+    pub fn find(&self, address: IpAddr) -> Option<&Network> {
         let address = address.to_canonical();
         let after = self.0.partition_point(|range| range.0.network() <= address);
         self.0[..after].last().filter(|it| it.contains(address))

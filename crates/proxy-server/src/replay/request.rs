@@ -75,6 +75,10 @@ impl ReplayedRequest<'_> {
     pub(super) fn is_complete_for(&self, conditions: &Conditions) -> bool {
         conditions.query.is_empty()
             && conditions
+                .parts
+                .iter()
+                .all(|it| matches!(&*it.name, ":method" | ":host"))
+            && conditions
                 .headers
                 .iter()
                 .all(|it| self.has_header(&it.name))
@@ -102,7 +106,17 @@ impl ReplayedRequest<'_> {
                 .meets(Field::Query(&it.name), &it.value);
             (result, "query parameter", &*it.name)
         });
-        let mut results = headers.chain(query).chain([
+        // A sample keeps neither the target nor the headers as they were received.
+        let parts = conditions.parts.iter().map(|it| {
+            let is_known = matches!(&*it.name, ":method" | ":host")
+                || (it.name == ":path" && !self.sampled.is_path_cut);
+            (
+                is_known.then(|| it.matches(&self.view)),
+                "the received",
+                &*it.name,
+            )
+        });
+        let mut results = headers.chain(query).chain(parts).chain([
             (has_path.then_some(true), "the full", "path"),
             (self.is_from(conditions), "the client's", "address"),
         ]);

@@ -377,6 +377,7 @@ matching:
               - { name: x-d, regex: d }
               - { name: x-e, present: true, invert: true }
             query: [{ name: a, exact: a }, { name: b, prefix: b }, { name: c, regex: c }]
+            parts: [{ name: x-d, regexes: [d], repeated: false }]
           to: app
         - { match: { grpc: shop.Cart }, to: app }
         - { match: { path_regex: "/v[0-9]" }, respond: { status: 200, body: ok, headers: { x-version: a } } }

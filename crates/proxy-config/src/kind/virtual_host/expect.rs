@@ -155,6 +155,7 @@ impl Expectation {
             query,
         };
         let headers = headers.with_implicit_headers(request_url.host, request_url.scheme, true);
+        let headers = headers.with_target(&self.get);
         let request = RequestView {
             host: request_url.host,
             path: &path.normalized,

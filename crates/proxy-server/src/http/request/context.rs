@@ -48,6 +48,7 @@ impl<'a> IncomingRequest<'a, '_> {
     #[inline(always)]
     pub(crate) fn trusted_headers(&self, target: &Target<'a>) -> TrustedHeaders<'a> {
         TrustedHeaders {
+            head: Some(self.head),
             headers: &self.head.headers,
             host: target.host,
             dialled_host: self.connection.dialled_host(),

@@ -13,6 +13,7 @@ use proxy_config::{Headers, RequestView, RouteMatch, first_scheme};
 
 use super::forwarded::X_FORWARDED_PROTO;
 use super::target::Target;
+use crate::protocol::message::RequestHead;
 
 /// The headers of a request, with the host of its target.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +25,8 @@ pub(crate) struct TrustedHeaders<'a> {
     pub(super) dialled_host: Option<&'a str>,
     /// The client's address, behind any trusted proxies.
     pub(super) client: Option<IpAddr>,
+    /// The head, for its target as it was received.
+    pub(super) head: Option<&'a RequestHead>,
 }
 
 impl<'a> TrustedHeaders<'a> {
@@ -75,6 +78,7 @@ impl<'a> TrustedHeaders<'a> {
             // They matter only for routing, which precedes the filters.
             dialled_host: None,
             client: None,
+            head: None,
         }
     }
 
@@ -96,6 +100,20 @@ impl Headers for TrustedHeaders<'_> {
         let names = self.headers.distinct_names().map(Name::as_str);
         let others = names.filter(|name| *name != "host");
         others.chain(["host"]).for_each(visit);
+    }
+
+    fn received(&self, name: &str) -> Vec<Cow<'_, str>> {
+        let named = self
+            .headers
+            .received()
+            .filter(|it| it.name().as_str() == name);
+        named
+            .map(|it| String::from_utf8_lossy(it.value().as_bytes()))
+            .collect()
+    }
+
+    fn target(&self) -> Option<&str> {
+        self.head.map(|it| it.target.as_str())
     }
 }
 

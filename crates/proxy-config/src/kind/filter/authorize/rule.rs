@@ -175,6 +175,7 @@ impl RuleSpec {
             query: self.query.as_deref().unwrap_or_default().into(),
             // A rule checks them itself, because it also applies to connections.
             client_ips: None,
+            parts: Box::default(),
         }
     }
 }

@@ -87,6 +87,7 @@ fn may_match(conditions: &Conditions, request: &RequestView<'_>, names: &BTreeSe
         query,
         grpc,
         client_ips,
+        parts,
     } = conditions;
     (*grpc || !headers.is_empty())
         && (methods.is_empty() || methods.iter().any(|method| **method == *request.method))
@@ -95,6 +96,7 @@ fn may_match(conditions: &Conditions, request: &RequestView<'_>, names: &BTreeSe
                 || header.matches(request.headers.value(&header.name).as_deref())
         })
         && path.matches(request.path)
+        && parts.iter().all(|part| part.matches(request))
         && client_ips
             .as_ref()
             .is_none_or(|ranges| request.client.is_some_and(|it| ranges.contains(it)))

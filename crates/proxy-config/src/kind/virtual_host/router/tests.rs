@@ -457,6 +457,7 @@ fn conditions() -> impl Strategy<Value = Conditions> {
     all.prop_map(
         |(path, methods, headers, query, grpc, clients)| Conditions {
             client_ips: clients.as_deref().map(crate::NetworkSet::new),
+            parts: Box::default(),
             path,
             methods: methods.into_iter().map(Into::into).collect(),
             headers: headers.into(),
