@@ -8,6 +8,7 @@ mod access;
 mod condition;
 mod context;
 mod directives;
+mod grading;
 mod http;
 mod input;
 mod listen;
@@ -16,6 +17,7 @@ mod pattern;
 mod request;
 mod stream;
 mod syntax;
+mod tables;
 mod template;
 mod upstream;
 

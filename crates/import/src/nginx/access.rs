@@ -1,8 +1,9 @@
 //! `allow` and `deny`, of which the first that matches decides.
 
 use std::net::IpAddr;
+use std::rc::Rc;
 
-use proxy_config::Network;
+use proxy_config::{Network, NetworkSet};
 use serde_json::{Value, json};
 
 use super::syntax::{ACCESS, Scope};
@@ -25,6 +26,13 @@ pub(super) fn network(text: &str) -> Result<Network, String> {
         .unwrap_or(text)
         .parse()
         .map_err(|_| format!("{text} is not an address or a range"))
+}
+
+pub(super) fn clients<'a>(
+    ranges: impl IntoIterator<Item = &'a str>,
+) -> Result<Rc<NetworkSet>, String> {
+    let ranges: Result<Vec<_>, _> = ranges.into_iter().map(network).collect();
+    Ok(NetworkSet::new(&ranges?).into())
 }
 
 pub(super) fn deny_all() -> Value {

@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use proxy_config::{Network, PathText};
+use proxy_config::{Network, NetworkSet, PathText};
 use serde_json::{Value, json};
 
-use super::pattern::{Regex, is_unreserved, path_byte};
+use super::pattern::{Regex, is_unreserved, packed, path_byte};
 use crate::value::without_defaults;
 
 /// A set of decoded paths.
@@ -31,6 +31,16 @@ impl Paths {
             Self::Exact(text) => Ok(**text == *path),
             Self::Prefix(text) => Ok(path.starts_with(&**text)),
             Self::Regex(regex) => regex.matches(path),
+        }
+    }
+
+    /// The expression for the same paths, normalized.
+    fn to_regex(&self) -> String {
+        let literal = |text: &str| String::from_iter(text.bytes().map(path_byte));
+        match self {
+            Self::Exact(path) => literal(path),
+            Self::Prefix(text) => literal(text) + ".*",
+            Self::Regex(regex) => regex.for_paths(),
         }
     }
 
@@ -98,9 +108,31 @@ impl Paths {
 pub(super) enum Test {
     Path(Paths),
     Methods(Vec<String>),
-    Header(Value),
-    Query(Value),
-    Client(Network),
+    /// A name of `match.parts`, and the expressions of which one must match. There is at least one.
+    Part(String, Rc<[Rc<Regex>]>),
+    Client(Rc<NetworkSet>),
+}
+
+/// Whether one of `regexes` matches the only value that `known` allows; `None` if in doubt.
+fn outcome_for(known: &[Rc<Regex>], regexes: &[Rc<Regex>]) -> Option<bool> {
+    let [only] = known else { return None };
+    any_matches(regexes, only.as_literal()?).ok()
+}
+
+pub(super) fn any_matches(regexes: &[Rc<Regex>], value: &str) -> Result<bool, String> {
+    regexes
+        .iter()
+        .try_fold(false, |found, it| Ok(found || it.matches(value)?))
+}
+
+/// The ranges of `inner` that lie within `outer`.
+fn within(inner: &NetworkSet, outer: &NetworkSet) -> Vec<Network> {
+    let is_within = |range: &Network| {
+        outer
+            .find(range.first_address())
+            .is_some_and(|it| it.prefix_len() <= range.prefix_len())
+    };
+    inner.networks().iter().copied().filter(is_within).collect()
 }
 
 /// The requests that pass some tests.
@@ -119,13 +151,16 @@ impl Region {
     }
 
     fn implies(&self, test: &Test) -> bool {
-        if let Test::Path(paths) = test {
-            return paths.covers(&self.paths);
+        if let Test::Path(paths) = test
+            && paths.covers(&self.paths)
+        {
+            return true;
         }
         self.others.iter().any(|own| match (own, test) {
             (Test::Methods(own), Test::Methods(all)) => own.iter().all(|it| all.contains(it)),
-            (Test::Client(own), Test::Client(all)) => {
-                all.prefix_len() <= own.prefix_len() && all.contains(own.first_address())
+            (Test::Client(own), Test::Client(all)) => all.covers(own),
+            (Test::Part(one, own), Test::Part(two, all)) => {
+                one == two && (own == all || outcome_for(own, all) == Some(true))
             }
             _ => own == test,
         })
@@ -136,13 +171,13 @@ impl Region {
     }
 
     /// `None` if no request remains. The test is not implied.
-    fn narrowed(&self, test: &Test) -> Result<Option<Self>, String> {
+    fn narrowed(&self, test: &Test) -> Option<Self> {
         let (mut others, mut test) = (self.others.clone(), test.clone());
-        if let Test::Path(paths) = &test {
-            return Ok(self
-                .paths
-                .intersection(paths)?
-                .map(|paths| Self { paths, others }));
+        // Paths that cannot be combined into one condition remain two.
+        if let Test::Path(paths) = &test
+            && let Ok(both) = self.paths.intersection(paths)
+        {
+            return both.map(|paths| Self { paths, others });
         }
         for own in &self.others {
             let is_disjoint = match (own, &mut test) {
@@ -150,51 +185,64 @@ impl Region {
                     new.retain(|it| own.contains(it));
                     new.is_empty()
                 }
-                (Test::Client(own), Test::Client(new)) => !own.contains(new.first_address()),
-                (Test::Header(own), Test::Header(new)) | (Test::Query(own), Test::Query(new)) => {
-                    own["name"] == new["name"]
-                        && own["exact"].is_string()
-                        && new["exact"].is_string()
+                (Test::Client(own), Test::Client(new)) => {
+                    *new = NetworkSet::new(&[within(own, new), within(new, own)].concat()).into();
+                    new.networks().is_empty()
+                }
+                (Test::Part(one, own), Test::Part(two, new)) => {
+                    *one == *two
+                        && outcome_for(own, new).or_else(|| outcome_for(new, own)) == Some(false)
                 }
                 _ => false,
             };
             if is_disjoint {
-                return Ok(None);
+                return None;
             }
         }
         others.push(test);
-        Ok(Some(Self {
+        Some(Self {
             paths: self.paths.clone(),
             others,
-        }))
+        })
     }
 
     /// A route's `match`. `is_taken` reports whether earlier routes leave no request for a path.
     pub(super) fn to_match(&self, is_taken: impl Fn(&str) -> bool) -> Value {
         let is_plain =
             |text: &str| text.bytes().all(is_unreserved) && text.parse::<PathText>().is_ok();
-        let literal = |text: &str| String::from_iter(text.bytes().map(path_byte));
         let mut fields = match &self.paths {
             Paths::Exact(path) if is_plain(path) => json!({"path": &**path}),
-            Paths::Exact(path) => json!({"path_regex": literal(path)}),
             Paths::Prefix(text) => match text.strip_suffix('/') {
                 Some("") => json!({}),
                 Some(bare) if is_plain(text) && is_taken(bare) => json!({"path_prefix": bare}),
-                _ => json!({"path_regex": literal(text) + ".*"}),
+                _ => json!({"path_regex": self.paths.to_regex()}),
             },
-            Paths::Regex(regex) => json!({"path_regex": regex.for_paths()}),
+            paths => json!({"path_regex": paths.to_regex()}),
         };
-        let (mut headers, mut query) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
         for test in &self.others {
             match test {
-                Test::Path(_) => {}
+                Test::Path(paths) => {
+                    parts.push(json!({"name": ":path", "regexes": [paths.to_regex()]}))
+                }
                 Test::Methods(methods) => fields["methods"] = json!(methods),
-                Test::Client(network) => fields["client_ips"] = json!([network.to_string()]),
-                Test::Header(condition) => headers.push(condition),
-                Test::Query(condition) => query.push(condition),
+                Test::Client(ranges) => {
+                    fields["client_ips"] =
+                        ranges.networks().iter().map(Network::to_string).collect()
+                }
+                Test::Part(name, regexes) => {
+                    let texts = regexes.iter().map(|it| {
+                        if name == ":path" {
+                            it.for_paths()
+                        } else {
+                            it.text.clone()
+                        }
+                    });
+                    parts.push(json!({"name": name, "regexes": packed(texts)}));
+                }
             }
         }
-        (fields["headers"], fields["query"]) = (json!(headers), json!(query));
+        fields["parts"] = parts.into();
         without_defaults(fields)
     }
 }
@@ -202,7 +250,7 @@ impl Region {
 #[derive(Debug)]
 enum Step {
     /// Earlier outcomes decide the test.
-    Known(Result<bool, String>),
+    Known(bool),
     Passed(Test, Region),
     Failed(Test),
 }
@@ -230,24 +278,24 @@ impl Search {
         self.position < self.steps.len()
     }
 
-    pub(super) fn test(&mut self, test: &Test) -> Result<bool, String> {
+    pub(super) fn test(&mut self, test: &Test) -> bool {
         if !self.is_repeating() {
             self.steps.push(self.decide(test));
         }
         self.position += 1;
         match &self.steps[self.position - 1] {
-            Step::Known(outcome) => outcome.clone(),
-            Step::Failed(_) => Ok(false),
+            Step::Known(outcome) => *outcome,
+            Step::Failed(_) => false,
             Step::Passed(_, region) => {
                 self.region = region.clone();
-                Ok(true)
+                true
             }
         }
     }
 
     fn decide(&self, test: &Test) -> Step {
         if self.region.implies(test) {
-            return Step::Known(Ok(true));
+            return Step::Known(true);
         }
         let failed = || {
             self.steps.iter().filter_map(|it| {
@@ -259,12 +307,11 @@ impl Search {
             })
         };
         match self.region.narrowed(test) {
-            Ok(None) => Step::Known(Ok(false)),
-            _ if failed().any(|it| it == test) => Step::Known(Ok(false)),
-            Ok(Some(region)) if failed().any(|it| region.implies(it)) => Step::Known(Ok(false)),
-            Ok(Some(region)) if region == self.region => Step::Known(Ok(true)),
-            Ok(Some(region)) => Step::Passed(test.clone(), region),
-            Err(error) => Step::Known(Err(error)),
+            None => Step::Known(false),
+            _ if failed().any(|it| it == test) => Step::Known(false),
+            Some(region) if failed().any(|it| region.implies(it)) => Step::Known(false),
+            Some(region) if region == self.region => Step::Known(true),
+            Some(region) => Step::Passed(test.clone(), region),
         }
     }
 

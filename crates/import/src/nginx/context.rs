@@ -7,10 +7,12 @@ use proxy_config::Location;
 use serde_json::Value;
 
 use super::directives::finding;
+use super::grading::Grading;
 use super::input::Loader;
 use super::locations::Entry;
 use super::pattern::Regex;
 use super::syntax::Directive;
+use super::tables::{self, Group};
 use crate::finding::{Finding, Impact};
 use crate::options::Options;
 use crate::output::Output;
@@ -18,6 +20,8 @@ use crate::output::Output;
 /// Bounds the work, because each independent `if` doubles the routes. A unit is about one
 /// comparison, or one byte that is produced.
 const WORK_MAX: usize = 60_000_000;
+
+type Groups<'a> = Result<Rc<[Group<'a>]>, String>;
 
 pub(super) struct Context<'a> {
     pub(super) loader: &'a Loader<'a>,
@@ -33,6 +37,8 @@ pub(super) struct Context<'a> {
     pub(super) internal: HashMap<&'a Location, (&'a Directive, bool)>,
     /// The first server that uses each limit zone, with its burst.
     pub(super) zones: HashMap<&'a str, (&'a Location, u64)>,
+    pub(super) grading: Grading<'a>,
+    tables: HashMap<*const Directive, Groups<'a>>,
     regexes: HashMap<(String, bool), Result<Rc<Regex>, String>>,
     work: usize,
 }
@@ -49,6 +55,8 @@ impl<'a> Context<'a> {
             locations: HashMap::new(),
             internal: HashMap::new(),
             zones: HashMap::new(),
+            grading: Grading::default(),
+            tables: HashMap::new(),
             regexes: HashMap::new(),
             work: 0,
         }
@@ -69,6 +77,13 @@ impl<'a> Context<'a> {
             true => Err("the locations and conditions have too many combinations".to_owned()),
             false => Ok(()),
         }
+    }
+
+    pub(super) fn groups(&mut self, table: &'a Directive) -> Groups<'a> {
+        let entry = self.tables.entry(std::ptr::from_ref(table));
+        entry
+            .or_insert_with(|| tables::groups(table).map(Rc::from))
+            .clone()
     }
 
     pub(super) fn regex(&mut self, source: &str, ignores_case: bool) -> Result<Rc<Regex>, String> {

@@ -38,7 +38,8 @@ pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(
                 },
                 cx,
             )?;
-            let host = host(&domains, routes);
+            let mut host = host(&domains, routes);
+            std::mem::take(&mut cx.grading).finish(&mut host, &mut cx.findings);
             let position = *positions.entry(host.to_string()).or_insert(hosts.len());
             if position == hosts.len() {
                 hosts.push((server, host, Vec::new()));

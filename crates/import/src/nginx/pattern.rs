@@ -1,6 +1,9 @@
 //! nginx's regular expressions in Skein's syntax, and what remains of one after a prefix.
 
+mod escapes;
+
 use regex_syntax::ParserBuilder;
+use regex_syntax::ast::{self, Ast, ClassSetBinaryOp, ClassSetItem};
 use regex_syntax::hir::{Class, Hir, HirKind, Look, Repetition};
 
 /// The longest expression that Skein accepts.
@@ -29,9 +32,11 @@ impl Regex {
         let source = without_lookahead(source).unwrap_or_else(|| source.to_owned());
         let source = source.replace(r"\<", "<").replace(r"\>", ">");
         parse(&source)?;
-        let ast = regex_syntax::ast::parse::Parser::new().parse(&source);
-        let body = match ast {
-            Ok(regex_syntax::ast::Ast::Alternation(_)) => format!("(?:{source})"),
+        let body = match &ast::parse::Parser::new().parse(&source) {
+            Ok(tree) if ast::visit(tree, SameInPcre).is_err() => {
+                return Err(format!("{source} has another meaning in RE2"));
+            }
+            Ok(Ast::Alternation(_)) => format!("(?:{source})"),
             _ => source,
         };
         let mut text = body
@@ -79,17 +84,15 @@ impl Regex {
 
     /// nginx matches decoded paths, whereas Skein keeps the escapes of all but unreserved bytes.
     pub(super) fn for_paths(&self) -> String {
-        let mut is_plain = true;
-        visit(&self.hir, &mut |it| {
-            if let HirKind::Literal(text) = it {
-                is_plain &= text.0.iter().copied().all(is_unreserved);
-            }
-        });
-        if is_plain {
-            self.text.clone()
-        } else {
-            print(&self.hir, &path_byte)
+        match escapes::with_escapes(&self.hir, false) {
+            same if same == self.hir => self.text.clone(),
+            other => print(&other),
         }
+    }
+
+    /// The only value that matches, if that is plain to see.
+    pub(super) fn as_literal(&self) -> Option<&str> {
+        (self.text == escape(&self.start)).then_some(self.start.as_str())
     }
 
     /// What may follow `prefix` in a match: the Antimirov derivative.
@@ -125,7 +128,7 @@ impl Regex {
     /// Whether some path matches only this, only `other`, and both; `None` if that takes too long.
     pub(super) fn compare(&self, other: &Self) -> Option<[bool; 3]> {
         let (mut signatures, mut bytes) = (Vec::new(), Vec::new());
-        for byte in b' '..=u8::MAX {
+        for byte in line_bytes() {
             let mut signature = Vec::new();
             for regex in [self, other] {
                 visit(&regex.hir, &mut |it| match it {
@@ -196,8 +199,56 @@ impl Remainder {
             Hir::literal(prefix.as_bytes()),
             Hir::alternation(self.0),
         ]);
-        Regex::whole(&print(&hir, &literal_byte))
+        Regex::whole(&print(&hir))
     }
+}
+
+/// Rejects possessive repetitions, and classes in which RE2 sees sets where PCRE sees characters.
+struct SameInPcre;
+
+impl ast::Visitor for SameInPcre {
+    type Output = ();
+    type Err = ();
+
+    fn finish(self) -> Result<(), ()> {
+        Ok(())
+    }
+
+    fn visit_pre(&mut self, tree: &Ast) -> Result<(), ()> {
+        match tree {
+            Ast::Repetition(it) if matches!(*it.ast, Ast::Repetition(_)) => Err(()),
+            _ => Ok(()),
+        }
+    }
+
+    fn visit_class_set_item_pre(&mut self, item: &ClassSetItem) -> Result<(), ()> {
+        match item {
+            ClassSetItem::Bracketed(_) => Err(()),
+            _ => Ok(()),
+        }
+    }
+
+    fn visit_class_set_binary_op_pre(&mut self, _: &ClassSetBinaryOp) -> Result<(), ()> {
+        Err(())
+    }
+}
+
+/// Joins expressions into as few as the limit on their length allows.
+pub(super) fn packed(texts: impl Iterator<Item = String>) -> Vec<String> {
+    let mut all = Vec::<String>::new();
+    for text in texts {
+        // A flag would also apply to the alternatives after it.
+        let text = if text.is_empty() || text.contains("(?") {
+            format!("(?:{text})")
+        } else {
+            text
+        };
+        match all.last_mut() {
+            Some(last) if last.len() + text.len() < BYTES_MAX => last.extend(["|", text.as_str()]),
+            _ => all.push(text),
+        }
+    }
+    all
 }
 
 fn parse(text: &str) -> Result<Hir, String> {
@@ -269,8 +320,12 @@ fn contains(class: &Class, byte: u8) -> bool {
     }
 }
 
+fn line_bytes() -> impl Iterator<Item = u8> {
+    (1..=u8::MAX).filter(|it| *it != b'\n')
+}
+
 fn is_dot(hir: &Hir) -> bool {
-    matches!(hir.kind(), HirKind::Class(class) if (b' '..=u8::MAX).all(|it| contains(class, it)))
+    matches!(hir.kind(), HirKind::Class(class) if line_bytes().all(|it| contains(class, it)))
 }
 
 fn is_anything(hir: &Hir) -> bool {
@@ -358,10 +413,10 @@ pub(super) fn path_byte(byte: u8) -> String {
     }
 }
 
-fn print(hir: &Hir, spell: &dyn Fn(u8) -> String) -> String {
-    let subs = Vec::from_iter(hir.kind().subs().iter().map(|it| print(it, spell)));
+fn print(hir: &Hir) -> String {
+    let subs = Vec::from_iter(hir.kind().subs().iter().map(print));
     match hir.kind() {
-        HirKind::Literal(it) => it.0.iter().copied().map(spell).collect(),
+        HirKind::Literal(it) => it.0.iter().copied().map(literal_byte).collect(),
         HirKind::Class(_) if is_dot(hir) => ".".to_owned(),
         HirKind::Class(_) | HirKind::Look(_) => {
             let text = hir.to_string();

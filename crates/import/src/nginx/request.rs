@@ -3,6 +3,7 @@
 //! The code reads as if the request were known: [`Request::test`] returns the outcome that the
 //! search assumes in this run. An error is the reason why the route cannot be converted.
 
+mod differences;
 mod error_pages;
 mod files;
 mod filters;
@@ -18,6 +19,7 @@ use serde_json::{Value, json};
 use super::access::deny_all;
 use super::condition::{Paths, Search, Test};
 use super::context::Context;
+use super::grading::Approximation;
 use super::listen::Socket;
 use super::locations::{self, Role};
 use super::syntax::{Directive, Scope};
@@ -59,6 +61,8 @@ struct State<'a> {
     redirects: usize,
     is_internal: bool,
     is_error_page: bool,
+    /// A value was built as `$uri$is_args$args`, which has the template of `$request_uri`.
+    has_rebuilt_target: bool,
     /// `rewrite` has changed the path since the location was chosen.
     is_rewritten: bool,
     /// An `if` that applies when the request names no file.
@@ -100,6 +104,7 @@ impl<'s, 'a> Request<'s, 'a> {
             redirects: 0,
             is_internal: false,
             is_error_page: false,
+            has_rebuilt_target: false,
             is_rewritten: false,
             if_missing: None,
         };
@@ -110,7 +115,7 @@ impl<'s, 'a> Request<'s, 'a> {
             at: site.server,
             state,
         };
-        request.enter_server().unwrap_or_else(|reason| {
+        let route = request.enter_server().unwrap_or_else(|reason| {
             let protects = ["auth_", "limit_", "ssl_", "allow", "deny"]
                 .iter()
                 .any(|it| request.at.name.starts_with(it));
@@ -119,11 +124,33 @@ impl<'s, 'a> Request<'s, 'a> {
                 &format!("{reason}; these requests get a 503"),
             );
             respond(503)
-        })
+        });
+        request.cx.grading.end_run(&request.search.region, &route);
+        route
     }
 
     fn report(&mut self, impact: Impact, consequence: &str) {
         self.cx.report(self.at, impact, consequence);
+    }
+
+    /// Records an inexact comparison with `operand`, which is graded by what it turns out to decide.
+    fn approximate(&mut self, kind: Approximation, operand: &str, outcome: bool) {
+        self.cx.grading.record(self.at, kind, operand, outcome);
+    }
+
+    /// Records how a test that the config makes of the path differs from nginx's.
+    fn grade_path_test(&mut self, paths: &Paths, outcome: bool) {
+        if let Paths::Regex(regex) = paths {
+            self.approximate(Approximation::LineFeed, &regex.text, outcome);
+        }
+        let scope = self.site.socket.scope(self.site.socket.default);
+        if [&scope, &self.state.scope]
+            .iter()
+            .any(|it| it.text("merge_slashes") == Some("off"))
+            && *paths != Paths::Prefix("/".into())
+        {
+            self.approximate(Approximation::MergedSlashes, "", outcome);
+        }
     }
 
     fn test(&mut self, test: &Test) -> Result<bool, String> {
@@ -135,11 +162,13 @@ impl<'s, 'a> Request<'s, 'a> {
             (Test::Path(Paths::Regex(regex)), paths) => {
                 100 + regex.text.len() * paths.start().len()
             }
+            (Test::Part(_, regexes), _) => 20 * regexes.len(),
+            (Test::Client(ranges), _) => 20 + ranges.networks().len(),
             (_, Paths::Regex(regex)) => 100 + 10 * regex.text.len(),
             _ => 20,
         };
         self.cx.spend(cost)?;
-        self.search.test(test)
+        Ok(self.search.test(test))
     }
 
     /// Tests a path that may have been rewritten.
@@ -212,6 +241,10 @@ impl<'s, 'a> Request<'s, 'a> {
         if self.state.scope.is_closed() {
             return Ok(respond(503));
         }
+        self.run_server()
+    }
+
+    fn run_server(&mut self) -> Result<Value, String> {
         match self.script(self.server())? {
             Flow::Reply(route) => self.finish(route, Vec::new()),
             _ => self.dispatch(),
@@ -285,9 +318,14 @@ impl<'s, 'a> Request<'s, 'a> {
             if !self.state.is_internal {
                 self.at = entry.location;
             }
-            if (has_prefix && !matches!(entry.role, Role::Regex(_)))
-                || !self.test_path(&uri, &entry.paths)?
-            {
+            if has_prefix && !matches!(entry.role, Role::Regex(_)) {
+                continue;
+            }
+            let is_match = self.test_path(&uri, &entry.paths)?;
+            if uri.as_text().is_none() {
+                self.grade_path_test(&entry.paths, is_match);
+            }
+            if !is_match {
                 continue;
             }
             self.state.scope.0.truncate(depth);
@@ -326,7 +364,8 @@ impl<'s, 'a> Request<'s, 'a> {
         (self.state.is_internal, self.state.if_missing) = (true, None);
         let Some(name) = target.as_text().filter(|it| it.starts_with('@')) else {
             (self.state.uri, self.state.query) = target.split_before('?');
-            return self.dispatch();
+            self.state.scope.0.truncate(2);
+            return self.run_server();
         };
         self.leave_location()?;
         let location = self.server().all("location").find(|it| it.arg(0) == name);
@@ -406,6 +445,7 @@ impl<'s, 'a> Request<'s, 'a> {
         self.response_headers(&mut route);
         filters.extend(self.compression());
         route["filters"] = filters.into();
+        self.report_differences(&route);
         if matches!(
             self.state.scope.text("access_log"),
             Some("off" | "/dev/null")

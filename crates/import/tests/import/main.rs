@@ -14,4 +14,5 @@ mod istio_authorization;
 mod istio_routing;
 mod kubernetes;
 mod nginx;
+mod nginx_rules;
 mod support;

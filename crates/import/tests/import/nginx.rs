@@ -1,6 +1,8 @@
 //! nginx's precedence, inputs and limits, and what must fail closed. The system check
 //! `import-beside-nginx` compares the responses with those of nginx itself.
 
+use std::collections::BTreeSet;
+
 use import::{Conversion, Environment, Options, convert_nginx};
 use proptest::prelude::*;
 use proxy_config::{ConfigSet, Pattern, parse_documents, validate_config};
@@ -104,7 +106,7 @@ fn protection_that_is_not_converted_closes_its_location() {
         "auth_basic a; auth_basic_user_file missing;",
         "include missing.conf;",
         "include rules/*.conf;",
-        "if ($request_uri ~* union.*select) { return 403; }",
+        "if ($request_body ~* union.*select) { return 403; }",
         "access_by_lua_block { check({}) }",
         "auth_request /missing;",
         "limit_req zone=missing;",
@@ -145,8 +147,11 @@ fn differences_that_clients_see_block_the_import() {
 
 #[test]
 fn every_form_of_input_gives_the_same_config() {
-    let body = "listen 8080; location / { return 200 'a;#b'; }";
-    let expected = attempt(body).unwrap().yaml;
+    let body = "listen 8080; location = / { return 200 'a;#b'; }";
+    let expected = attempt(body).unwrap();
+    let texts =
+        |it: &Conversion| BTreeSet::from_iter(it.findings.iter().map(|it| it.consequence.clone()));
+    assert!(is_complete(&expected));
     for text in [
         format!("events {{}} http {{ server {{ {body} }} }}"),
         format!("\u{feff}server {{#it's\r\n{body}#}}\r\n}}"),
@@ -158,8 +163,8 @@ fn every_form_of_input_gives_the_same_config() {
     ] {
         let conversion = attempt(&text).unwrap();
         assert_eq!(
-            (&conversion.yaml, findings(&conversion)),
-            (&expected, vec![]),
+            (&conversion.yaml, texts(&conversion)),
+            (&expected.yaml, texts(&expected)),
             "{text}"
         );
     }

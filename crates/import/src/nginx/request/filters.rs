@@ -42,9 +42,14 @@ impl<'a> Request<'_, 'a> {
     }
 
     fn is_allowed(&mut self) -> Result<bool, String> {
-        for rule in self.state.scope.all(ACCESS) {
-            if rule.arg(0) == "all" || self.test(&Test::Client(access::network(rule.arg(0))?))? {
-                return Ok(rule.name == "allow");
+        let rules = self.state.scope.all(ACCESS);
+        for run in rules.chunk_by(|one, next| one.name == next.name) {
+            if run.iter().any(|it| it.arg(0) == "all")
+                || self.test(&Test::Client(access::clients(
+                    run.iter().map(|it| it.arg(0)),
+                )?))?
+            {
+                return Ok(run[0].name == "allow");
             }
         }
         Ok(false)

@@ -35,7 +35,14 @@ impl<'a> Request<'_, 'a> {
         let (upstream, target) = self.upstream(pass)?;
         let (path, query) = target.split_before('?');
         if query.parts().is_empty() {
-            self.report(Behavior, "the query is forwarded, which nginx drops here");
+            // A config that strips the query, or fixes the whole URL, keeps clients from choosing it.
+            let is_deliberate = self.state.query.parts().is_empty() || path.as_text().is_some();
+            let impact = if is_deliberate && !self.state.is_error_page {
+                Security
+            } else {
+                Behavior
+            };
+            self.report(impact, "the query is forwarded, which nginx drops here");
         } else if !query.is_own_query() {
             return Err("Skein cannot change the query of a request".to_owned());
         }

@@ -1,23 +1,31 @@
 //! The rewrite module: `set`, `if`, `rewrite`, `return` and `break`.
 
+use std::collections::BTreeMap;
+
 use proxy_config::{HostPort, PathText};
 use serde_json::{Value, json};
 
 use super::{Flow, Request, respond};
 use crate::finding::Impact::Behavior;
+use crate::nginx::condition::Paths;
+use crate::nginx::pattern::escape;
 use crate::nginx::syntax::{Directive, SCRIPT};
 use crate::nginx::template::Template;
 use crate::value::without_defaults;
 
-/// The content types that nginx gives a `return` by the extension of the path.
-const TYPES: [(&str, &str); 6] = [
-    (".txt", "text/plain"),
-    (".html", "text/html"),
-    (".json", "application/json"),
-    (".xml", "text/xml"),
-    (".js", "application/javascript"),
-    (".css", "text/css"),
+/// nginx's `types` if the config has none, and then the usual types of texts in `mime.types`.
+const TYPES: [(&str, &str); 8] = [
+    ("html", "text/html"),
+    ("gif", "image/gif"),
+    ("jpg", "image/jpeg"),
+    ("txt", "text/plain"),
+    ("json", "application/json"),
+    ("xml", "text/xml"),
+    ("js", "application/javascript"),
+    ("css", "text/css"),
 ];
+/// The most extensions that each get a route for one `return`.
+const EXTENSIONS_MAX: usize = 16;
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn script(&mut self, block: &'a Directive) -> Result<Flow, String> {
@@ -52,9 +60,11 @@ impl<'a> Request<'_, 'a> {
             .to_ascii_lowercase();
         let value = self.value(directive.arg(1))?;
         if name == "args" {
-            self.state.query = Template::from("?").then(&value);
+            self.state.query =
+                Template::from(if value.parts().is_empty() { "" } else { "?" }).then(&value);
+        } else {
+            self.state.variables.insert(name, value);
         }
-        self.state.variables.insert(name, value);
         Ok(())
     }
 
@@ -108,10 +118,17 @@ impl<'a> Request<'_, 'a> {
         let (path, mut query) = self
             .value(text.strip_suffix('?').unwrap_or(text))?
             .split_before('?');
-        if !text.ends_with('?') && !query.is_own_query() {
+        if !text.ends_with('?') && !self.state.query.parts().is_empty() {
             query = match query.parts() {
                 [] => self.state.query.clone(),
-                _ => query.then(&"&".into()).then(&Template::variable("args")),
+                _ if query.is_own_query() => {
+                    self.report(
+                        Behavior,
+                        "the query is sent once, where nginx appends it a second time",
+                    );
+                    query
+                }
+                _ => query.then(&"&".into()).then(&self.value("$args")?),
             };
         }
         if matches!(flag, "permanent" | "redirect")
@@ -121,6 +138,12 @@ impl<'a> Request<'_, 'a> {
         {
             let status = if flag == "permanent" { 301 } else { 302 };
             return self.redirect(status, &path.then(&query)).map(Flow::Reply);
+        }
+        // nginx takes these for a part of the path, and escapes them.
+        if directive.arg(1).contains("$request_uri")
+            || path.parts().iter().any(|it| it.describe().contains('%'))
+        {
+            return Err("a rewritten path cannot contain $request_uri or `%`".to_owned());
         }
         (self.state.uri, self.state.query) = (path, query);
         (self.state.is_rewritten, self.state.is_internal) = (true, true);
@@ -144,17 +167,65 @@ impl<'a> Request<'_, 'a> {
         }
         let (mut route, body) = (respond(status), self.text(text)?);
         if !body.is_empty() && !matches!(status, 204 | 205 | 304) {
-            let path = self
-                .state
-                .uri
-                .as_text()
-                .unwrap_or_else(|| self.search.region.paths.start());
-            let by_extension = TYPES.iter().find(|it| path.ends_with(it.0)).map(|it| it.1);
-            let content_type = by_extension.or_else(|| self.state.scope.text("default_type"));
+            let content_type = self.reply_type()?;
             route["respond"]["body"] = json!(body);
-            route["respond"]["headers"] = json!(content_type.map(|it| json!({"content-type": it})));
+            route["respond"]["headers"] = json!({"content-type": content_type});
         }
         Ok(route)
+    }
+
+    /// nginx chooses the type of a fixed text by the path's extension, as for a file.
+    fn reply_type(&mut self) -> Result<&'a str, String> {
+        let (scope, uri) = (self.state.scope.clone(), self.state.uri.clone());
+        let (blocks, mut types) = (scope.all("types"), BTreeMap::<&'a str, &'a str>::new());
+        let default = scope.text("default_type").unwrap_or("text/plain");
+        let mut is_complete = true;
+        types.extend(
+            TYPES
+                .into_iter()
+                .take(if blocks.is_empty() { 3 } else { 0 }),
+        );
+        for entry in blocks.into_iter().flat_map(Directive::children) {
+            types.extend(
+                entry
+                    .args
+                    .iter()
+                    .map(|it| (it.as_str(), entry.name.as_str())),
+            );
+            // This stands for a `mime.types` that is not in the input.
+            if entry.args.is_empty() {
+                is_complete = false;
+                types = TYPES.into_iter().chain(types).collect();
+            }
+        }
+        types.retain(|_, it| *it != default);
+        let is_fixed =
+            uri.as_text().is_some() || matches!(self.search.region.paths, Paths::Exact(_));
+        if !is_fixed
+            && (!is_complete
+                || types.len() > EXTENSIONS_MAX
+                || self.state.is_error_page
+                || uri.as_prefix_change().is_none())
+        {
+            let path = self
+                .location()
+                .and_then(|it| it.args.last())
+                .map_or("", String::as_str);
+            types.retain(|extension, _| path.contains('.') && path.contains(*extension));
+            self.report(
+                Behavior,
+                "the text has the default type, unless the location names the path's extension",
+            );
+        }
+        for (extension, content_type) in types {
+            let regex = self
+                .cx
+                .regex(&format!(r"[^/]\.{}$", escape(extension)), true)?;
+            if self.test_path(&uri, &Paths::Regex(regex))? {
+                return Ok(content_type);
+            }
+        }
+        Ok(default)
     }
 
     pub(super) fn redirect(&self, status: u16, url: &Template) -> Result<Value, String> {

@@ -1,24 +1,19 @@
 //! Evaluates variables and maps, and turns comparisons into the tests of routes.
 
-use std::cmp::Reverse;
 use std::rc::Rc;
 
-use serde_json::json;
-
 use super::Request;
-use crate::finding::Impact::{Behavior, Routing};
-use crate::nginx::access::network;
-use crate::nginx::condition::{Paths, Test};
+use crate::nginx::access::clients;
+use crate::nginx::condition::{Paths, Test, any_matches};
+use crate::nginx::grading::Approximation;
 use crate::nginx::pattern::{Regex, escape};
 use crate::nginx::syntax::{DEPTH_MAX, Directive, SCRIPT, pieces};
+use crate::nginx::tables::{Keys, host_source, is_address};
 use crate::nginx::template::{Part, Template};
 use crate::value::unique;
 
-const METHODS: &str = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE";
 /// `set $a $a$a` doubles a value.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// What `$host` leaves out of the header.
-const HOST_END: &str = r"\.?(?::\d*)?";
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn value(&mut self, text: &str) -> Result<Template, String> {
@@ -36,7 +31,10 @@ impl<'a> Request<'_, 'a> {
             if bytes > VALUE_BYTES_MAX {
                 return Err(format!("a value is longer than {VALUE_BYTES_MAX} bytes"));
             }
+            let is_continued = !parts.is_empty() && !value.parts().is_empty();
             parts.extend_from_slice(value.parts());
+            self.state.has_rebuilt_target |=
+                is_continued && parts == Template::request_uri().parts();
         }
         self.cx.spend(10 + bytes)?;
         Ok(Template::from_iter(parts))
@@ -63,7 +61,12 @@ impl<'a> Request<'_, 'a> {
         Ok(match name {
             "uri" | "document_uri" => self.state.uri.clone(),
             "request_uri" => Template::request_uri(),
-            "query_string" => Template::variable("args"),
+            "query_string" => self.variable("args")?,
+            _ if (matches!(name, "args" | "is_args") || name.starts_with("arg_"))
+                && !self.state.query.is_own_query() =>
+            {
+                self.changed_query(name)?
+            }
             "content_type" | "content_length" => Template::variable(&format!("http_{name}")),
             "proxy_protocol_addr" => Template::variable("realip_remote_addr"),
             "scheme" => socket.scheme().into(),
@@ -78,9 +81,7 @@ impl<'a> Request<'_, 'a> {
                 .trim_start_matches('.')
                 .into(),
             _ if name.parse::<u8>().is_ok() => Template::default(),
-            _ if name.starts_with("http_") || ["host", "remote_addr"].contains(&name) => {
-                Template::variable(name)
-            }
+            "host" | "remote_addr" => Template::variable(name),
             _ => {
                 let tables = socket.parent.all("map").chain(socket.parent.all("geo"));
                 match tables
@@ -88,13 +89,31 @@ impl<'a> Request<'_, 'a> {
                     .last()
                 {
                     Some(table) => self.look_up(name, table)?,
-                    None if self.state.scope.0.iter().any(|it| sets(it, &is_named)) => {
+                    None if !name.starts_with("http_")
+                        && !name.starts_with("arg_")
+                        && name != "args"
+                        && self.state.scope.0.iter().any(|it| sets(it, &is_named)) =>
+                    {
                         Template::default()
                     }
                     None => Template::variable(name),
                 }
             }
         })
+    }
+
+    /// `$args`, `$is_args` or `$arg_name` after a rewrite of the query.
+    fn changed_query(&self, name: &str) -> Result<Template, String> {
+        let args = self
+            .state
+            .query
+            .strip_prefix("?")
+            .unwrap_or_else(|| self.state.query.clone());
+        match name {
+            _ if name == "args" || args.parts().is_empty() => Ok(args),
+            "is_args" if !args.start().is_empty() => Ok("?".into()),
+            _ => Err(format!("${name} is not known after the query has changed")),
+        }
     }
 
     fn look_up(&mut self, name: &str, table: &'a Directive) -> Result<Template, String> {
@@ -107,94 +126,66 @@ impl<'a> Request<'_, 'a> {
             ));
         }
         self.state.maps.push(name.to_owned());
-        let entry = if table.name == "map" {
-            self.map_entry(table)
-        } else {
-            self.geo_entry(table)
-        };
-        let value = entry.and_then(|it| {
-            self.value(
-                it.or_else(|| table.get("default"))
-                    .map_or("", |it| it.arg(0)),
-            )
-        });
+        let value = self.table_entry(table).and_then(|it| self.value(it));
         self.state.maps.pop();
-        self.state.variables.insert(name.to_owned(), value.clone()?);
+        if table.get("volatile").is_none() {
+            self.state.variables.insert(name.to_owned(), value.clone()?);
+        }
         value
     }
 
-    fn map_entry(&mut self, map: &'a Directive) -> Result<Option<&'a Directive>, String> {
-        let (source, has_hosts) = (self.value(map.arg(0))?, map.get("hostnames").is_some());
-        let mut entries = Vec::from_iter(
-            map.children()
-                .iter()
-                .filter(|it| !it.args.is_empty() && it.name != "default"),
-        );
-        self.cx.spend(5 * entries.len())?;
-        entries.sort_by_key(|it| match &it.name {
-            key if key.starts_with('~') => (3, Reverse(0)),
-            key if has_hosts && key.ends_with('*') => (2, Reverse(key.len())),
-            key if has_hosts && key.starts_with(['*', '.']) => (1, Reverse(key.len())),
-            _ => (0, Reverse(0)),
-        });
-        for entry in entries {
-            let key = entry.name.strip_prefix('\\').unwrap_or(&entry.name);
-            let is_match = match entry.name.strip_prefix('~') {
-                Some(regex) => self.is_match(
-                    &source,
-                    regex.trim_start_matches('*'),
-                    regex.starts_with('*'),
-                )?,
-                None if has_hosts => self.is_host(&source, key)?,
-                None if !key.contains(char::is_alphabetic) => self.is_equal(&source, key)?,
-                None => self.is_match(&source, &format!("^{}$", escape(key)), true)?,
+    fn table_entry(&mut self, table: &'a Directive) -> Result<&'a str, String> {
+        let source = self.value(if table.name == "map" {
+            table.arg(0)
+        } else {
+            ""
+        })?;
+        let groups = self.cx.groups(table)?;
+        for group in groups.iter() {
+            let is_match = match &group.keys {
+                Keys::Clients(ranges) => self.test(&Test::Client(ranges.clone()))?,
+                Keys::Regexes(_, true) if self.is_equal(&source, "")? => false,
+                Keys::Names(all) | Keys::Regexes(all, _) => self.matches_any(&source, all)?,
             };
-            if is_match {
-                return Ok(Some(entry));
+            if !is_match {
+                continue;
             }
-        }
-        Ok(None)
-    }
-
-    fn geo_entry(&mut self, geo: &'a Directive) -> Result<Option<&'a Directive>, String> {
-        if geo.args.len() == 2 && geo.arg(0) != "$remote_addr" {
-            return Err("`geo` is converted only for the client's address".to_owned());
-        }
-        let entries = geo.children().iter().filter(|it| it.name != "default");
-        let mut entries = entries
-            .map(|it| Ok((network(&it.name)?, it)))
-            .collect::<Result<Vec<_>, String>>()?;
-        self.cx.spend(10 * entries.len())?;
-        entries.sort_by_key(|it| it.0.prefix_len());
-        for (network, entry) in entries.into_iter().rev() {
-            if self.test(&Test::Client(network))? {
-                return Ok(Some(entry));
+            match &group.keys {
+                Keys::Regexes(all, _) if all.len() == 1 => self.capture(&source, &all[0]),
+                // Which of them matched is not known, and so neither are the groups.
+                Keys::Regexes(..) => self.state.variables.extend(
+                    ('1'..='9').map(|it| (it.to_string(), Template::variable(&it.to_string()))),
+                ),
+                _ => {}
             }
+            return Ok(group.value);
         }
-        Ok(None)
+        Ok(table.all("default").last().map_or("", |it| it.arg(0)))
     }
 
     /// Compares with a name that may have a wildcard.
     pub(super) fn is_host(&mut self, value: &Template, name: &str) -> Result<bool, String> {
-        let source = match name.strip_prefix('.') {
-            Some(bare) => format!(r"^(?:.+\.)?{}$", escape(bare)),
-            None => format!("^{}$", escape(name).replace(r"\*", ".+")),
-        };
-        self.is_match(value, &source, true)
+        let regex = self.cx.regex(&host_source(name), true)?;
+        self.matches_any(value, &Rc::from([regex]))
     }
 
     pub(super) fn is_equal(&mut self, value: &Template, text: &str) -> Result<bool, String> {
         match value.parts() {
             [] | [Part::Text(_)] => Ok(value.start() == text),
-            [Part::Path] => self.test_path(value, &Paths::Exact(text.into())),
+            [Part::Path, ..] if !text.starts_with('/') => Ok(false),
+            [Part::Path] => self.path_matches(value, &Paths::Exact(text.into())),
             [Part::Variable(name)] if name == "remote_addr" => {
-                self.test(&Test::Client(network(text)?))
+                Ok(is_address(text) && self.test(&Test::Client(clients([text])?))?)
             }
             _ if !text.starts_with(value.start()) => Ok(false),
-            _ => self.is_match(value, &format!("^{}$", escape(text)), false),
+            _ => {
+                let regex = self.cx.regex(&format!("^{}$", escape(text)), false)?;
+                self.matches_any(value, &Rc::from([regex]))
+            }
         }
     }
 
+    /// Also sets the groups, or clears them.
     pub(super) fn is_match(
         &mut self,
         value: &Template,
@@ -202,87 +193,115 @@ impl<'a> Request<'_, 'a> {
         ignores_case: bool,
     ) -> Result<bool, String> {
         let regex = self.cx.regex(source, ignores_case)?;
-        self.cx.spend(5)?;
         let is_match = match value.as_variable() {
-            Some("host") => self.host_matches(source, &regex)?,
             // The file's name ends like the path.
             Some("request_filename") if source.ends_with('$') && !source.contains('/') => {
-                self.test_path(&self.state.uri.clone(), &Paths::Regex(regex.clone()))?
-            }
-            Some(name) => self.variable_matches(name, &regex)?,
-            None if *value == Template::request_uri() && is_about_path(source) => {
-                if !source.starts_with('^') || source.ends_with('$') {
-                    self.report(Behavior, "$request_uri is compared without its query");
+                let is_match =
+                    self.path_matches(&self.state.uri.clone(), &Paths::Regex(regex.clone()))?;
+                if self.state.scope.get("alias").is_some() || !is_about_extension(source) {
+                    self.approximate(Approximation::FileName, &regex.text, is_match);
                 }
-                self.test(&Test::Path(Paths::Regex(regex.clone())))?
+                is_match
             }
-            None if value.as_text().is_some() || *value == self.state.uri => {
-                self.test_path(value, &Paths::Regex(regex.clone()))?
-            }
-            None => {
-                return Err(format!(
-                    "a route cannot test {}",
-                    String::from_iter(value.parts().iter().map(Part::describe))
-                ));
-            }
+            _ => self.matches_any(value, &Rc::from([regex.clone()]))?,
         };
-        if is_match {
-            self.capture(value, &regex);
+        match is_match {
+            true => self.capture(value, &regex),
+            false => self.clear_groups(),
         }
         Ok(is_match)
     }
 
-    /// The server's names often decide it, as for the tests that certbot writes.
-    fn host_matches(&mut self, source: &str, regex: &Regex) -> Result<bool, String> {
-        let domains = self.site.domains;
-        self.cx.spend(50 * domains.len())?;
-        let outcomes = domains
-            .iter()
-            .map(|it| regex.matches(it).ok().filter(|_| !it.contains('*')));
-        if let [Some(outcome)] = unique(outcomes)[..] {
-            return Ok(outcome);
-        }
-        let regex = self
-            .cx
-            .regex(&source.replace('$', &format!("{HOST_END}$")), true)?;
-        self.test(&Test::Header(json!({"name": "host", "regex": regex.text})))
+    fn path_matches(&mut self, path: &Template, paths: &Paths) -> Result<bool, String> {
+        let is_match = self.test_path(path, paths)?;
+        self.grade_path_test(paths, is_match);
+        Ok(is_match)
     }
 
-    fn variable_matches(&mut self, name: &str, regex: &Regex) -> Result<bool, String> {
-        if name == "request_method" {
-            let named = regex
-                .text
-                .split(|c: char| !c.is_ascii_alphabetic())
-                .filter(|it| it.len() > 2);
-            let all = METHODS.split(' ').chain(named).map(str::to_ascii_uppercase);
-            let methods = unique(all.filter(|it| regex.matches(it) == Ok(true)));
-            return Ok(!methods.is_empty() && self.test(&Test::Methods(methods))?);
+    fn matches_any(&mut self, value: &Template, regexes: &Rc<[Rc<Regex>]>) -> Result<bool, String> {
+        self.cx
+            .spend(regexes.len() * (5 + 20 * value.start().len()))?;
+        let part = |name: &str| Test::Part(name.to_owned(), regexes.clone());
+        match value.parts() {
+            [] | [Part::Text(_)] => any_matches(regexes, value.start()),
+            [Part::Variable(name)] => self.variable_matches(name, regexes),
+            [Part::Path] if regexes.len() > 1 => {
+                let is_match = self.test(&part(":path"))?;
+                self.grade_path_test(&Paths::Regex(regexes[0].clone()), is_match);
+                Ok(is_match)
+            }
+            _ if *value == Template::request_uri() && !self.state.has_rebuilt_target => {
+                let is_match = self.test(&part(":target"))?;
+                self.approximate(Approximation::DotSegments, &regexes[0].text, is_match);
+                Ok(is_match)
+            }
+            parts if parts == [Part::Path] || *value == self.state.uri => {
+                regexes.iter().try_fold(false, |found, it| {
+                    Ok(found || self.path_matches(value, &Paths::Regex(it.clone()))?)
+                })
+            }
+            parts => Err(format!(
+                "a route cannot test {}",
+                String::from_iter(parts.iter().map(Part::describe))
+            )),
         }
-        if name == "http_x_forwarded_proto" && self.site.listener["trusted_proxies"].is_null() {
-            self.report(Routing, super::UNTRUSTED_PROTO);
-        }
-        let (name, kind): (_, fn(_) -> _) = match name.split_once('_') {
-            Some(("http", header)) => (header.replace('_', "-"), Test::Header),
-            Some(("arg", parameter)) => (parameter.to_owned(), Test::Query),
+    }
+
+    fn variable_matches(&mut self, name: &str, regexes: &Rc<[Rc<Regex>]>) -> Result<bool, String> {
+        let part = match name.split_once('_').unwrap_or((name, "")) {
+            ("host", "") => {
+                // The server's names often decide it, as for the tests that certbot writes.
+                let domains = self.site.domains;
+                self.cx.spend(50 * domains.len() * regexes.len())?;
+                let outcomes = domains
+                    .iter()
+                    .map(|it| any_matches(regexes, it).ok().filter(|_| !it.contains('*')));
+                if let [Some(outcome)] = unique(outcomes)[..] {
+                    return Ok(outcome);
+                }
+                ":host".to_owned()
+            }
+            ("request", "method") => match listed_methods(regexes) {
+                Some(methods) => {
+                    return Ok(!methods.is_empty() && self.test(&Test::Methods(methods))?);
+                }
+                None => ":method".to_owned(),
+            },
+            ("args", "") => ":query".to_owned(),
+            ("arg", parameter) => format!("?{parameter}"),
+            ("http", header) => return self.header_matches(header.replace('_', "-"), regexes),
             _ => return Err(format!("a route cannot test ${name}")),
         };
-        // A missing value counts as empty.
-        if regex.matches("") == Ok(true)
-            && !self.test(&kind(json!({"name": name, "regex": ".+"})))?
+        self.test(&Test::Part(part, regexes.clone()))
+    }
+
+    fn header_matches(&mut self, name: String, regexes: &Rc<[Rc<Regex>]>) -> Result<bool, String> {
+        let is_match = self.test(&Test::Part(name.clone(), regexes.clone()))?;
+        let scope = self.site.socket.scope(self.site.socket.default);
+        let reads_underscores = [&scope, &self.state.scope].iter().any(|it| {
+            it.is_on("underscores_in_headers") || it.text("ignore_invalid_headers") == Some("off")
+        });
+        if reads_underscores
+            && name.contains('-')
+            && !matches!(&*name, "user-agent" | "x-forwarded-for")
         {
-            return Ok(true);
+            self.approximate(Approximation::Underscores, &regexes[0].text, is_match);
         }
-        match &regex.text {
-            text if text.is_empty() => Ok(false),
-            text if *text == escape(&regex.start) => {
-                self.test(&kind(json!({"name": name, "exact": regex.start})))
-            }
-            text => self.test(&kind(json!({"name": name, "regex": text}))),
+        if !matches!(&*name, "cookie" | "host" | "x-forwarded-for") {
+            self.approximate(Approximation::Repeated(name), &regexes[0].text, is_match);
         }
+        Ok(is_match)
+    }
+
+    fn clear_groups(&mut self) {
+        self.state
+            .variables
+            .retain(|name, _| name.parse::<u8>().is_err());
     }
 
     /// Sets `$1` and the named groups.
     pub(super) fn capture(&mut self, subject: &Template, regex: &Rc<Regex>) {
+        self.clear_groups();
         for (index, name) in regex.groups.iter().enumerate() {
             let group = Template::from(Part::Group(regex.clone(), index + 1));
             let value = match subject
@@ -309,10 +328,36 @@ fn sets(block: &Directive, is_named: &dyn Fn(&str) -> bool) -> bool {
         .any(|it| (it.name == "set" && is_named(it.arg(0))) || sets(it, is_named))
 }
 
-/// Whether an expression for `$request_uri` is about the path, unlike a search for attacks.
-fn is_about_path(source: &str) -> bool {
-    let start = source.trim_start_matches(['^', '(', '\\']);
-    (start.starts_with('/') || (source.ends_with('$') && !source.ends_with(".*$")))
-        && !source.contains(['=', '&', '%'])
-        && !source.contains(r"\?")
+/// The words of `a|b` or `(a|b)`.
+fn words(text: &str) -> Option<Vec<&str>> {
+    let inner = text.strip_prefix("(?:").or_else(|| text.strip_prefix('('));
+    let list = inner.and_then(|it| it.strip_suffix(')')).unwrap_or(text);
+    let is_word = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric());
+    list.split('|')
+        .map(|it| is_word(it).then_some(it))
+        .collect()
+}
+
+/// The methods that match, if the expressions only list some.
+fn listed_methods(regexes: &[Rc<Regex>]) -> Option<Vec<String>> {
+    let mut methods = Vec::new();
+    for regex in regexes {
+        let named = words(regex.text.trim_start_matches("(?i)"))?
+            .into_iter()
+            .map(str::to_ascii_uppercase);
+        methods.extend(named.filter(|it| regex.matches(it) == Ok(true)));
+    }
+    Some(unique(methods))
+}
+
+/// Whether an expression is like `\.(a|b)$`, for which the directory makes no difference.
+fn is_about_extension(source: &str) -> bool {
+    source
+        .trim_end_matches('$')
+        .split_once(r"\.")
+        .is_some_and(|(start, list)| {
+            matches!(start, "" | ".*" | "^.*" | "^.*?")
+                && (list.starts_with('(') || !list.contains('|'))
+                && words(list).is_some()
+        })
 }
