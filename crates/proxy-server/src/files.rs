@@ -5,6 +5,7 @@
 //!
 //! - [`error`], [`name`]: why no file is served; the file name for a request's path.
 //! - [`roots`]: confines a name to the directories that the node allows.
+//! - [`keys`], [`watch`]: the files that are private keys; whether a file was written.
 //! - [`pool`]: the threads.
 //! - [`open_file`], [`digest`]: reading one version of a file; its entity tag.
 //! - [`node`]: runs the above for a request.
@@ -14,9 +15,11 @@
 pub(crate) mod cache;
 mod digest;
 pub(crate) mod error;
+mod keys;
 pub(crate) mod name;
 pub(crate) mod node;
 pub(crate) mod open_file;
 mod pool;
 pub(crate) mod roots;
 pub(crate) mod status;
+mod watch;

@@ -256,11 +256,14 @@ pub(super) fn directory(route: &RouteSpec) -> Option<String> {
     // No setting serves hidden files or lists a directory.
     let FilesSpec {
         root,
+        candidates: _,
         extensions: _,
         index: _,
         fallback: _,
         precompressed: _,
         content_types: _,
+        builtin_types: _,
+        default_type: _,
     } = route.files.as_deref()?;
     let start = route
         .matches

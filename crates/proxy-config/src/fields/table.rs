@@ -118,7 +118,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         RetrySpec: per_try_timeout hedge
         RewriteSpec: host host_from_header host_from_endpoint strip_port
         RedirectSpec: strip_query
-        FilesSpec: extensions index precompressed
+        FilesSpec: candidates extensions index precompressed
+        CandidateSpec: file
         HashSpec: header cookie source_ip query_parameter terminal
         CookieSpec: name ttl path domain secure same_site
         HeadersSpec: request
@@ -247,7 +248,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         CompressSpec: encodings min_size content_types levels
         CompressLevelsSpec: gzip br zstd
         RewriteSpec: response
-        FilesSpec: content_types
+        FilesSpec: content_types builtin_types default_type
+        CandidateSpec: headers
         HeadersSpec: response response_on_success",
     ),
     (

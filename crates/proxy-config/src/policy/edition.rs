@@ -35,6 +35,8 @@ pub enum Edition {
     /// failure that only Skein 0.4 predicts. A completed roll-out is reverted if it does harm
     /// within the policy's `watch` time.
     /// An outage extends an OIDC session by at most an hour, unless the filter sets `max_stale`.
+    /// Static files follow links anywhere within `--files-root`, and their built-in content types
+    /// have no charset.
     #[serde(rename = "v0.4")]
     #[schemars(extend("x-since" = "0.4"))]
     V0_4,

@@ -182,8 +182,7 @@ pub struct ErrorPage {
 impl fmt::Display for ErrorPage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let statuses = Vec::from_iter(self.statuses.iter().map(ToString::to_string)).join(", ");
-        let path =
-            |it: &Files| format!("{}{}", it.root, it.fallback.as_deref().unwrap_or_default());
+        let path = |it: &Files| format!("{}{}", it.root, it.fallback().unwrap_or_default());
         let mut forms = Vec::from_iter(self.file.as_deref().map(path));
         forms.extend(self.html.as_ref().map(|_| "HTML".to_owned()));
         forms.extend(self.json.as_ref().map(|_| "JSON".to_owned()));

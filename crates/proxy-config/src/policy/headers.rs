@@ -186,7 +186,7 @@ impl HeaderEditsSpec {
         [("set", set), ("add", add), ("add_if_absent", add_if_absent)]
     }
 
-    fn validate(&self, at: Validator<'_>) {
+    pub(super) fn validate(&self, at: Validator<'_>) {
         at.field("remove")
             .unique(self.remove.iter().map(HeaderName::as_str));
         for (index, name) in self.remove.iter().enumerate() {
@@ -205,7 +205,7 @@ impl HeaderEditsSpec {
         );
     }
 
-    fn secrets(&self, path: impl fmt::Display) -> Vec<(String, &HeaderSecretSpec)> {
+    pub(super) fn secrets(&self, path: impl fmt::Display) -> Vec<(String, &HeaderSecretSpec)> {
         let mut all = Vec::new();
         for (field, values) in self.writes() {
             for (name, value) in values {
@@ -248,7 +248,7 @@ impl HeaderEditsSpec {
     }
 
     /// Removals come first, so that a header can be removed and then added again.
-    fn compile(&self, secrets: &dyn SecretLookup) -> Option<Box<[HeaderChange]>> {
+    pub(super) fn compile(&self, secrets: &dyn SecretLookup) -> Option<Box<[HeaderChange]>> {
         let Self {
             remove,
             set,

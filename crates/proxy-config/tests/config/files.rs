@@ -8,6 +8,22 @@ use crate::texts;
 fn invalid_files_name_their_field() {
     for (route, part) in [
         ("files: {root: www}", "files.root: invalid directory"),
+        (
+            "files: {root: /a, candidates: [file: '{path}/../b']}",
+            "candidates[0].file: invalid",
+        ),
+        (
+            "files: {root: /a, candidates: [file: '/b{path}']}",
+            "must come first",
+        ),
+        (
+            "files: {root: /a, candidates: [file: /b], extensions: [c]}",
+            "lists all files",
+        ),
+        (
+            "files: {root: /a, default_type: text}",
+            "invalid content type",
+        ),
         ("files: {root: /}", "files.root: invalid directory"),
         ("files: {root: /a/../b}", "files.root: invalid directory"),
         (

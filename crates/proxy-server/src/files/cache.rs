@@ -85,7 +85,7 @@ impl WorkerFiles {
             && cache.bytes < BYTES_MAX
             && !cache.entries.contains_key(&key)
         {
-            cache.bytes += ENTRY_BYTES + key.1.name.as_bytes().len() + content.len();
+            cache.bytes += ENTRY_BYTES + key.1.name.path().map_or(0, <[u8]>::len) + content.len();
             cache.entries.insert(
                 key,
                 Entry {
@@ -108,7 +108,7 @@ impl WorkerFiles {
         };
         if self.next_warning.get() <= Some(now) {
             self.next_warning.set(Some(now + WARNING_INTERVAL));
-            let path = files.fallback.as_deref();
+            let path = files.fallback();
             tracing::warn!(root = %files.root, path, %error, "failed to read an error page");
         }
         None
@@ -121,7 +121,7 @@ impl WorkerFiles {
         now: Instant,
     ) -> Result<Option<(Bytes, HeaderValue)>, FileError> {
         let request = FileRequest {
-            name: FileName::ROOT,
+            name: FileName::NONE,
             encodings: Default::default(),
         };
         let file = self.open(files, request, now).await?;

@@ -13,11 +13,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use super::error::FileError;
-use super::open_file::{CHUNK_BYTES, OpenFile, Version};
+use super::open_file::{CHUNK_BYTES, OpenFile, Version, read_chunk};
 use super::pool;
 
 /// The largest file whose first request waits for its tag.
-const FOREGROUND_BYTES_MAX: u64 = 64 << 20;
+const FOREGROUND_BYTES_MAX: u64 = 1 << 20;
 /// The most files being hashed in the background. For further ones, a later request tries again.
 const BACKGROUND_MAX: usize = 2;
 /// At this many tags, those of the smaller half of the files are dropped.
@@ -39,30 +39,28 @@ impl Digests {
         })
     }
 
-    /// Blocks. Concurrent requests for one version share the work.
-    pub(super) fn tag(&self, file: &File, version: Version) -> Result<HeaderValue, FileError> {
+    /// Blocks. Concurrent requests for one version share the work. `None` if the file changes
+    /// meanwhile, or cannot be read.
+    pub(super) fn tag(&self, file: &File, version: Version) -> Option<HeaderValue> {
         if !version.is_settled {
-            return hash(file, version);
+            return hash(file, version).ok();
         }
         let tag = self
             .slot(version)
             .get_or_init(|| hash(file, version))
             .clone();
-        tag.inspect_err(|_| drop(self.tags().remove(&version)))
+        tag.inspect_err(|_| drop(self.tags().remove(&version))).ok()
     }
 
     /// The same, or `None` if it would take long.
-    pub(super) fn tag_if_quick(
-        self: &Arc<Self>,
-        file: &Arc<OpenFile>,
-    ) -> Result<Option<HeaderValue>, FileError> {
+    pub(super) fn tag_if_quick(self: &Arc<Self>, file: &Arc<OpenFile>) -> Option<HeaderValue> {
         let version = file.version;
         if version.size <= FOREGROUND_BYTES_MAX {
-            return self.tag(file.file(), version).map(Some);
+            return self.tag(file.file(), version);
         }
         let known = self.tags().get(&version).cloned();
         if let Some(slot) = known {
-            return slot.get().cloned().transpose();
+            return slot.get()?.clone().ok();
         }
         if version.is_settled
             && let Ok(permit) = self.background.clone().try_acquire_owned()
@@ -70,7 +68,7 @@ impl Digests {
             let (this, file) = (self.clone(), file.clone());
             pool::spawn(move || drop((this.tag(file.file(), version), permit)));
         }
-        Ok(None)
+        None
     }
 
     fn slot(&self, version: Version) -> Slot {
@@ -91,7 +89,10 @@ impl Digests {
 fn hash(file: &File, version: Version) -> Result<HeaderValue, FileError> {
     let mut context = Context::new(&SHA256);
     for start in (0..version.size).step_by(CHUNK_BYTES as usize) {
-        context.update(&version.read(file, &(start..version.size))?);
+        context.update(&read_chunk(file, &(start..version.size))?);
+        if !version.is_current(file)? {
+            return Err(FileError::Changed);
+        }
     }
     let half = *context
         .finish()

@@ -7,9 +7,12 @@ use rustix::io::Errno;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FileError {
-    /// Also a hidden name, a link that leaves the root, and anything but a regular file.
+    /// Also a hidden name, a link that leaves the allowed directories, a private key,
+    /// and anything but a regular file.
     #[error("no such file")]
     NotFound,
+    #[error("the directory has no index file")]
+    Directory,
     #[error("files allow only GET and HEAD")]
     Method,
     #[error("the file is not readable")]
@@ -37,7 +40,7 @@ impl FileError {
         match self {
             Self::NotFound => StatusCode::NOT_FOUND,
             Self::Method => StatusCode::METHOD_NOT_ALLOWED,
-            Self::Unreadable | Self::Protected => StatusCode::FORBIDDEN,
+            Self::Directory | Self::Unreadable | Self::Protected => StatusCode::FORBIDDEN,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
             Self::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
             Self::RootMissing

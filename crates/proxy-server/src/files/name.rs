@@ -2,46 +2,44 @@
 
 use http::{HeaderValue, Method};
 use percent_encoding::percent_decode_str;
-use proxy_config::compiled::Files;
+use proxy_config::compiled::{Edition, Files};
 use proxy_config::filter::compress::Encoding;
 
 use super::error::FileError;
 
-/// A decoded path below a root. It is relative, and has no `..`, hidden name or NUL.
+/// A decoded path below a root. It starts with a slash, and has no `..`, hidden name or NUL.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct FileName(Vec<u8>);
+pub(crate) struct FileName(Option<Vec<u8>>);
 
 impl FileName {
-    pub(super) const ROOT: Self = Self(Vec::new());
+    /// That of a path which may name no file, so that only a fallback applies.
+    pub(super) const NONE: Self = Self(None);
 
     /// `path` is the request's, after any rewrite.
     pub(crate) fn of_request(method: &Method, path: &str) -> Result<Self, FileError> {
         if !matches!(*method, Method::GET | Method::HEAD) {
             return Err(FileError::Method);
         }
-        let mut name = Vec::with_capacity(path.len());
+        let mut name = Vec::with_capacity(path.len() + 1);
+        name.push(b'/');
         for segment in path.split('/').filter(|it| !it.is_empty()) {
             let start = name.len();
             name.extend(percent_decode_str(segment));
             let decoded = &name[start..];
             // Routing did not take an escaped slash for a separator.
             if Files::hides(decoded) || decoded.iter().any(|byte| b"/\\\0".contains(byte)) {
-                return Err(FileError::NotFound);
+                return Ok(Self::NONE);
             }
             name.push(b'/');
         }
-        if !path.ends_with('/') {
+        if !path.ends_with('/') && name.len() > 1 {
             name.pop();
         }
-        Ok(Self(name))
+        Ok(Self(Some(name)))
     }
 
-    pub(super) fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    pub(super) fn is_directory(&self) -> bool {
-        matches!(self.0.last(), None | Some(b'/'))
+    pub(super) fn path(&self) -> Option<&[u8]> {
+        self.0.as_deref()
     }
 }
 
@@ -54,26 +52,45 @@ pub(crate) fn variant_suffix(encoding: Encoding) -> &'static str {
     }
 }
 
-pub(super) fn content_type(files: &Files, name: &[u8]) -> HeaderValue {
+pub(super) fn content_type(files: &Files, name: &[u8], edition: Edition) -> HeaderValue {
     const UNKNOWN: &str = "application/octet-stream";
     let name = String::from_utf8_lossy(name).to_ascii_lowercase();
     let extension = name.rsplit_once('.').unwrap_or_default().1;
-    let built_in = || match mime_guess::from_ext(extension)
-        .first_raw()
-        .unwrap_or(UNKNOWN)
-    {
-        // XML declares its own encoding.
-        text if text.starts_with("text/") && text != "text/xml" => format!("{text}; charset=utf-8"),
-        other => other.to_owned(),
+    let built_in = || {
+        Some(
+            match built_in_type(extension).filter(|_| files.builtin_types)? {
+                // XML declares its own encoding.
+                text if edition < Edition::V0_4
+                    && text.starts_with("text/")
+                    && text != "text/xml" =>
+                {
+                    format!("{text}; charset=utf-8")
+                }
+                other => other.to_owned(),
+            },
+        )
     };
-    let value = files
-        .content_types
-        .get(extension)
-        .cloned()
-        .unwrap_or_else(built_in);
-    value
+    let listed = files.content_types.get(extension).cloned();
+    listed
+        .or_else(built_in)
+        .as_deref()
+        .or(files.default_type.as_deref())
+        .unwrap_or(UNKNOWN)
         .try_into()
         .unwrap_or_else(|_| HeaderValue::from_static(UNKNOWN))
+}
+
+fn built_in_type(extension: &str) -> Option<&'static str> {
+    match extension {
+        // For these, `mime_guess` prefers a type that is no longer in use.
+        "m3u8" => Some("application/vnd.apple.mpegurl"),
+        "rpm" => Some("application/x-redhat-package-manager"),
+        "ts" | "m2ts" => Some("video/mp2t"),
+        "m4a" => Some("audio/mp4"),
+        "otf" => Some("font/otf"),
+        "woff" => Some("font/woff"),
+        _ => mime_guess::from_ext(extension).first_raw(),
+    }
 }
 
 #[cfg(test)]
@@ -85,8 +102,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_name_stays_below_its_root(path in r"/(/|a|\.|%2[eEfF5]|%00|%){0,10}") {
-            if let Ok(FileName(name)) = FileName::of_request(&Method::GET, &path) {
-                prop_assert!(!name.starts_with(b"/") && !name.contains(&0));
+            if let Ok(FileName(Some(name))) = FileName::of_request(&Method::GET, &path) {
+                prop_assert!(!name.starts_with(b"//") && !name.contains(&0));
                 prop_assert!(name.split(|byte| *byte == b'/').all(|it| !it.starts_with(b".")));
             }
         }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use http::HeaderValue;
+use http::{HeaderValue, Method};
 use parking_lot::Mutex;
-use proxy_config::compiled::Files;
+use proxy_config::compiled::{CompiledConfig, Edition, Files, Via};
 use proxy_config::filter::compress::Encoding;
 use smallvec::SmallVec;
 use tokio::sync::Semaphore;
@@ -17,10 +17,11 @@ use tokio::time::timeout;
 
 use super::digest::Digests;
 use super::error::FileError;
+use super::keys::KeyFiles;
 use super::name::{FileName, content_type, variant_suffix};
-use super::open_file::{CHUNK_BYTES, OpenFile, Version};
+use super::open_file::{CHUNK_BYTES, OpenFile, Version, read_chunk};
 use super::pool::Queue;
-use super::roots::{AllowedRoots, Found, Root, Via};
+use super::roots::{AllowedRoots, Found, Root};
 
 /// How long a request waits for its file to be opened.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,7 +43,8 @@ pub(crate) struct FileRequest {
 /// A file, or its precompressed variant (RFC 9110, 3.2).
 #[derive(Debug)]
 pub(crate) struct Representation {
-    pub(crate) via: Via,
+    /// Its position in [`Files::candidates`].
+    pub(crate) candidate: usize,
     pub(crate) size: u64,
     pub(crate) content_type: HeaderValue,
     pub(crate) encoding: Option<Encoding>,
@@ -63,6 +65,8 @@ pub(crate) enum Content {
 #[derive(Debug)]
 pub(crate) struct NodeFiles {
     allowed: AllowedRoots,
+    edition: Mutex<Edition>,
+    keys: Mutex<Arc<KeyFiles>>,
     /// By root.
     queues: Mutex<HashMap<Arc<str>, Queue>>,
     digests: Arc<Digests>,
@@ -81,10 +85,18 @@ impl NodeFiles {
                 directories,
                 data_dir,
             },
+            edition: Mutex::default(),
+            keys: Mutex::default(),
             queues: Mutex::default(),
             digests: Digests::new(),
             descriptors: Arc::new(Semaphore::new(connections.min(OPEN_FILES_MAX))),
         })
+    }
+
+    /// Must precede the first request under `config`.
+    pub(crate) fn apply(&self, config: &CompiledConfig) {
+        *self.keys.lock() = Arc::new(KeyFiles::new(config));
+        *self.edition.lock() = config.edition();
     }
 
     pub(super) async fn open(
@@ -110,7 +122,10 @@ impl NodeFiles {
         let settings = files.clone();
         let find = move |root: Root| {
             let found = root.find(&files, &name)?;
-            found.file.open().map(|_| found.via)
+            found
+                .file
+                .open()
+                .map(|_| files.candidates[found.candidate].via)
         };
         self.with_root(&settings, CHECK_TIMEOUT, find).await
     }
@@ -122,7 +137,10 @@ impl NodeFiles {
     ) -> Result<String, FileError> {
         let settings = files.clone();
         let read = move |root: Root| -> Result<String, FileError> {
-            let (found, mut page) = (root.find(&files, &FileName::ROOT)?, Vec::new());
+            let (found, mut page) = (
+                root.find(&files, &FileName::of_request(&Method::GET, "/")?)?,
+                Vec::new(),
+            );
             found
                 .file
                 .open()?
@@ -137,15 +155,16 @@ impl NodeFiles {
         self.with_root(files, CHECK_TIMEOUT, |_| Ok(())).await
     }
 
-    /// Checks that the root and the fallback can be served.
+    /// Checks that the root and one of the fallbacks can be served.
     pub(crate) async fn check(self: &Arc<Self>, files: &Files) -> Result<(), FileError> {
-        let fallback = files.fallback.clone();
-        let open = move |root: Root| match fallback {
-            Some(path) => root
-                .file(path.trim_start_matches('/').as_bytes())?
-                .open()
-                .map(drop),
-            None => Ok(()),
+        let fixed = files.candidates.iter().filter_map(|it| it.name(None));
+        let (names, is_required) = (Vec::from_iter(fixed), files.fallback().is_some());
+        let open = move |root: Root| {
+            let opened = names.iter().map(|it| root.file(it)?.open().map(drop));
+            opened
+                .reduce(Result::or)
+                .filter(|_| is_required)
+                .unwrap_or(Ok(()))
         };
         self.with_root(files, CHECK_TIMEOUT, open).await
     }
@@ -161,7 +180,8 @@ impl NodeFiles {
         }
         let (root, namespace) = (files.root.clone(), files.namespace.clone());
         let (this, queue) = (self.clone(), self.queue(&root));
-        let running = queue.run(move || job(this.allowed.open(&root, &namespace)?));
+        let edition = *self.edition.lock();
+        let running = queue.run(move || job(this.allowed.open(&root, &namespace, edition)?));
         timeout(limit, running)
             .await
             .map_err(|_| FileError::Timeout)?
@@ -181,31 +201,41 @@ impl NodeFiles {
         files: &Files,
         request: &FileRequest,
     ) -> Result<Representation, FileError> {
-        let Found { file, name, via } = root.find(files, &request.name)?;
+        let Found {
+            file,
+            name,
+            candidate,
+        } = root.find(files, &request.name)?;
         let original = file.open()?;
         let variant = request.encodings.iter().find_map(|encoding| {
             let name = [&name, variant_suffix(*encoding).as_bytes()].concat();
             Some((root.file(&name).ok()?.open().ok()?, Some(*encoding)))
         });
         let (file, encoding) = variant.unwrap_or((original, None));
-        let version = Version::new(&file.metadata()?);
+        let (metadata, keys) = (file.metadata()?, self.keys.lock().clone());
+        if keys.contains(&file, &metadata)? {
+            return Err(FileError::NotFound);
+        }
+        let (version, edition) = (Version::new(&metadata), *self.edition.lock());
         let (etag, content) = if version.size <= CHUNK_BYTES {
-            let etag = self.digests.tag(&file, version)?;
-            (
-                Some(etag),
-                Content::Read(version.read(&file, &(0..version.size))?),
-            )
+            let content = read_chunk(&file, &(0..version.size))?;
+            let etag = match version.is_current(&file)? {
+                true => self.digests.tag(&file, version),
+                false if read_chunk(&file, &(0..version.size))? == content => None,
+                false => return Err(FileError::Changed),
+            };
+            (etag, Content::Read(content))
         } else {
             let permit = self.descriptors.clone().try_acquire_owned();
             let permit = permit.map_err(|_| FileError::Overload)?;
-            let file = OpenFile::new(file, permit, version, self.queue(&files.root));
-            (self.digests.tag_if_quick(&file)?, Content::Open(file))
+            let file = OpenFile::new(file, permit, version, self.queue(&files.root))?;
+            (self.digests.tag_if_quick(&file), Content::Open(file))
         };
         let modified = version.modified();
         Ok(Representation {
-            via,
+            candidate,
             size: version.size,
-            content_type: content_type(files, &name),
+            content_type: content_type(files, &name, edition),
             encoding,
             etag,
             modified,

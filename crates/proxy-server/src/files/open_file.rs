@@ -1,4 +1,5 @@
-//! Reads one version of a file, and fails if the file is overwritten meanwhile.
+//! Reads one version of a file, and fails if the file is overwritten meanwhile. Appends and
+//! changes of its metadata do no harm.
 
 use std::fs::{File, Metadata};
 use std::io::IoSliceMut;
@@ -15,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::FileError;
 use super::pool::{self, Queue};
+use super::watch::Watch;
 
 /// The most that a response holds in memory.
 pub(crate) const CHUNK_BYTES: u64 = 64 * 1024;
@@ -26,6 +28,8 @@ const FAST_CLIENT_WAIT: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 20_000_000,
 };
+/// This much of each end of a file is compared to distinguish an append from a longer version.
+const END_BYTES: u64 = 1024;
 /// Two writes within this time may get the same timestamp, on the coarsest file systems.
 const TIMESTAMP_RESOLUTION_SECS: u64 = 2;
 
@@ -34,7 +38,6 @@ const TIMESTAMP_RESOLUTION_SECS: u64 = 2;
 pub(super) struct Version {
     device: u64,
     inode: u64,
-    links: u64,
     pub(super) size: u64,
     mtime: (i64, i64),
     ctime: (i64, i64),
@@ -48,7 +51,6 @@ impl Version {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
-            links: metadata.nlink(),
             size: metadata.len(),
             mtime: (metadata.mtime(), metadata.mtime_nsec()),
             ctime: (metadata.ctime(), metadata.ctime_nsec()),
@@ -63,21 +65,22 @@ impl Version {
         time.filter(|it| *it <= SystemTime::now())
     }
 
-    /// Reads the first chunk of `range`. Blocks.
-    pub(super) fn read(&self, file: &File, range: &Range<u64>) -> Result<Bytes, FileError> {
-        let mut chunk = vec![0; (range.end - range.start).min(CHUNK_BYTES) as usize];
-        file.read_exact_at(&mut chunk, range.start)?;
-        self.verify(file)?;
-        Ok(chunk.into())
+    pub(super) fn is_current(&self, file: &File) -> Result<bool, FileError> {
+        let now = Self::new(&file.metadata()?);
+        Ok((now.size, now.mtime, now.ctime) == (self.size, self.mtime, self.ctime))
     }
 
-    fn verify(&self, file: &File) -> Result<(), FileError> {
-        let now = Self::new(&file.metadata()?);
-        // Replacing or deleting the file changes its ctime too, but not what is open here.
-        let is_intact = (now.size, now.mtime) == (self.size, self.mtime)
-            && (now.ctime == self.ctime || now.links != self.links);
-        is_intact.then_some(()).ok_or(FileError::Changed)
+    fn read_ends(&self, file: &File) -> Result<[Bytes; 2], FileError> {
+        let last = self.size - END_BYTES..self.size;
+        Ok([read_chunk(file, &(0..END_BYTES))?, read_chunk(file, &last)?])
     }
+}
+
+/// Reads the first chunk of `range`. Blocks.
+pub(super) fn read_chunk(file: &File, range: &Range<u64>) -> Result<Bytes, FileError> {
+    let mut chunk = vec![0; (range.end - range.start).min(CHUNK_BYTES) as usize];
+    file.read_exact_at(&mut chunk, range.start)?;
+    Ok(chunk.into())
 }
 
 /// A file that is too large to be read at once.
@@ -86,22 +89,47 @@ pub(crate) struct OpenFile {
     /// With the permit for its descriptor.
     open: Option<(File, OwnedSemaphorePermit)>,
     pub(super) version: Version,
+    ends: [Bytes; 2],
+    watch: Option<Watch>,
     queue: Queue,
 }
 
 impl OpenFile {
+    /// Blocks.
     pub(super) fn new(
         file: File,
         permit: OwnedSemaphorePermit,
         version: Version,
         queue: Queue,
-    ) -> Arc<Self> {
-        let open = Some((file, permit));
-        Arc::new(Self {
-            open,
+    ) -> Result<Arc<Self>, FileError> {
+        Ok(Arc::new(Self {
+            watch: Watch::new(&file).filter(|_| version.is_current(&file) == Ok(true)),
+            ends: version.read_ends(&file)?,
+            open: Some((file, permit)),
             version,
             queue,
-        })
+        }))
+    }
+
+    /// Checks that the file still starts with the version that was opened.
+    fn verify(&self) -> Result<(), FileError> {
+        let (file, version) = (self.file(), self.version);
+        if version.is_current(file)? {
+            return Ok(());
+        }
+        let is_unwritten = match self.watch {
+            Some(_) => Watch::new(file) == self.watch,
+            None => Version::new(&file.metadata()?).mtime == version.mtime,
+        };
+        // The size is read second, so that it includes the append that ended the watch.
+        let is_intact = (is_unwritten || file.metadata()?.len() > version.size)
+            && version.read_ends(file)? == self.ends;
+        is_intact.then_some(()).ok_or(FileError::Changed)
+    }
+
+    fn read_verified(&self, range: &Range<u64>) -> Result<Bytes, FileError> {
+        let chunk = read_chunk(self.file(), range)?;
+        self.verify().map(|()| chunk)
     }
 
     pub(super) fn file(&self) -> &File {
@@ -122,9 +150,7 @@ impl OpenFile {
             }
         }
         let this = self.clone();
-        self.queue
-            .run(move || this.version.read(this.file(), &range))
-            .await
+        self.queue.run(move || this.read_verified(&range)).await
     }
 
     /// Sends as much of `range` as the socket takes, without copying it, and returns that count. The
@@ -147,7 +173,7 @@ impl OpenFile {
             while offset < end && this.wait_for_fast_client(&socket, count) {
                 count = this.send_once(&socket, &mut offset, end).unwrap_or(0);
             }
-            let rest = (offset == last).then(|| this.version.read(this.file(), &(last..range.end)));
+            let rest = (offset == last).then(|| this.read_verified(&(last..range.end)));
             let rest = rest.and_then(Result::ok).unwrap_or_default();
             Ok((offset - range.start, rest))
         });
@@ -155,7 +181,7 @@ impl OpenFile {
     }
 
     fn send_once(&self, socket: &OwnedFd, offset: &mut u64, end: u64) -> Result<usize, FileError> {
-        self.version.verify(self.file())?;
+        self.verify()?;
         let count = (end - *offset) as usize;
         match rustix::fs::sendfile(socket, self.file(), Some(offset), count) {
             Ok(0) => Err(FileError::Changed),
@@ -177,7 +203,7 @@ impl OpenFile {
 impl Drop for OpenFile {
     /// Closing blocks on a network file system, and when it frees a deleted file.
     fn drop(&mut self) {
-        let open = self.open.take();
+        let open = (self.watch.take(), self.open.take());
         pool::spawn(move || drop(open));
     }
 }

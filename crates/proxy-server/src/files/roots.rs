@@ -7,10 +7,10 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use proxy_config::compiled::{Files, PathChange};
+use proxy_config::compiled::{Edition, Files, PathChange, Via};
 use rustix::fs::{CWD, FileType, Mode, OFlags, fstat, openat};
 use rustix::io::Errno;
 
@@ -27,6 +27,8 @@ pub(super) struct AllowedRoots {
 /// A route's root, which the node allows.
 pub(super) struct Root {
     directory: Located,
+    /// Where else a link may end: the directories that the node allows the namespace.
+    shared: Vec<PathBuf>,
     data_dir: Option<PathBuf>,
 }
 
@@ -41,29 +43,24 @@ pub(super) struct Located {
 pub(super) struct Found {
     pub(super) file: Located,
     pub(super) name: Vec<u8>,
-    pub(super) via: Via,
+    /// Its position in [`Files::candidates`].
+    pub(super) candidate: usize,
 }
 
-/// The setting that led to a file, with the position in its list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Via {
-    Path,
-    Extension(usize),
-    Index(usize),
-    Fallback,
-}
-
-impl Via {
-    /// Whether the client must add a slash to `path`, so that relative links work.
-    pub(crate) fn needs_slash(self, path: &str, rewrite: &PathChange) -> bool {
-        matches!(self, Self::Index(_))
-            && !path.ends_with('/')
-            && !matches!(rewrite, PathChange::Whole(_))
-    }
+/// Whether the client must add a slash to `path`, so that relative links work.
+pub(crate) fn needs_slash(via: Via, path: &str, rewrite: &PathChange) -> bool {
+    matches!(via, Via::Index | Via::Directory)
+        && !path.ends_with('/')
+        && !matches!(rewrite, PathChange::Whole(_))
 }
 
 impl AllowedRoots {
-    pub(super) fn open(&self, root: &str, namespace: &str) -> Result<Root, FileError> {
+    pub(super) fn open(
+        &self,
+        root: &str,
+        namespace: &str,
+        edition: Edition,
+    ) -> Result<Root, FileError> {
         let directories = self.directories.iter().map(|directory| {
             let names = directory
                 .iter()
@@ -73,70 +70,82 @@ impl AllowedRoots {
                 });
             names.collect::<PathBuf>()
         });
-        let allows = |path: &Path| {
-            let mut resolved = directories.clone().flat_map(fs::canonicalize);
-            directories.clone().any(|it| path.starts_with(it))
-                || resolved.any(|it| path.starts_with(it))
-        };
+        let mut shared = Vec::from_iter(directories);
         // The final dot requires a directory, and permission to search it.
         let directory =
             Located::new(CWD, format!("{root}/.").as_bytes()).map_err(|error| match error {
                 // A config writer must not learn what exists elsewhere.
-                _ if !allows(Path::new(root)) => FileError::RootForbidden,
+                _ if !is_below(Path::new(root), &shared) => FileError::RootForbidden,
                 FileError::NotFound => FileError::RootMissing,
                 FileError::Unreadable => FileError::RootUnreadable,
                 error => error,
             })?;
         let data_dir = self.data_dir.as_ref().map(fs::canonicalize).transpose();
         let data_dir = data_dir.map_err(|_| FileError::RootForbidden)?;
+        let is_allowed = is_below(&directory.path, &shared);
+        if edition < Edition::V0_4 {
+            shared.clear();
+        }
         let root = Root {
             directory,
+            shared,
             data_dir,
         };
-        let is_allowed = allows(&root.directory.path) && root.contains(&root.directory);
-        is_allowed.then_some(root).ok_or(FileError::RootForbidden)
+        (is_allowed && root.contains(&root.directory))
+            .then_some(root)
+            .ok_or(FileError::RootForbidden)
     }
+}
+
+fn is_below(path: &Path, directories: &[PathBuf]) -> bool {
+    let mut resolved = directories.iter().flat_map(fs::canonicalize);
+    directories.iter().any(|it| path.starts_with(it)) || resolved.any(|it| path.starts_with(it))
 }
 
 impl Root {
     /// The first candidate for `name` that exists.
     pub(super) fn find(&self, files: &Files, name: &FileName) -> Result<Found, FileError> {
-        let join =
-            |slash: &str, rest: &str| [name.as_bytes(), slash.as_bytes(), rest.as_bytes()].concat();
-        let slash = if name.is_directory() { "" } else { "/" };
-        let extended = files.suffixes.iter().enumerate();
-        let index = files.index.iter().enumerate();
-        let candidates = std::iter::once((Via::Path, join("", "")))
-            .chain(extended.map(|(at, it)| (Via::Extension(at), join("", it))))
-            .filter(|_| !name.is_directory())
-            .chain(index.map(|(at, it)| (Via::Index(at), join(slash, it))))
-            .chain(
-                files
-                    .fallback
-                    .iter()
-                    .map(|it| (Via::Fallback, it.trim_start_matches('/').into())),
-            );
-        for (via, name) in candidates {
-            match self.file(&name) {
+        for (candidate, tried) in files.candidates.iter().enumerate() {
+            let Some(name) = tried.name(name.path()) else {
+                continue;
+            };
+            let found = match tried.via {
+                Via::Directory => self
+                    .locate(&name, FileType::Directory)
+                    .and(Err(FileError::Directory)),
+                _ => self.file(&name),
+            };
+            match found {
                 Err(FileError::NotFound) => {}
-                result => return result.map(|file| Found { file, name, via }),
+                result => {
+                    return result.map(|file| Found {
+                        file,
+                        name,
+                        candidate,
+                    });
+                }
             }
         }
         Err(FileError::NotFound)
     }
 
-    /// The regular file of this name.
+    /// The regular file of this name, which starts with a slash.
     pub(super) fn file(&self, name: &[u8]) -> Result<Located, FileError> {
-        let file = Located::new(&self.directory.handle, name)?;
+        self.locate(name, FileType::RegularFile)
+    }
+
+    fn locate(&self, name: &[u8], kind: FileType) -> Result<Located, FileError> {
+        let file = Located::new(&self.directory.handle, &[b".".as_slice(), name].concat())?;
         let is_served =
-            self.contains(&file) && FileType::from_raw_mode(fstat(&file.handle)?.st_mode).is_file();
+            self.contains(&file) && FileType::from_raw_mode(fstat(&file.handle)?.st_mode) == kind;
         is_served.then_some(file).ok_or(FileError::NotFound)
     }
 
     fn contains(&self, file: &Located) -> bool {
         let kernel = ["/proc", "/sys"].map(Path::new);
         let mut excluded = kernel.into_iter().chain(self.data_dir.as_deref());
-        file.path.starts_with(&self.directory.path) && !excluded.any(|it| file.path.starts_with(it))
+        (file.path.starts_with(&self.directory.path) || is_below(&file.path, &self.shared))
+            && !excluded.any(|it| file.path.starts_with(it))
     }
 }
 
@@ -158,6 +167,6 @@ impl Located {
     }
 }
 
-fn link_to(handle: &OwnedFd) -> String {
+pub(super) fn link_to(handle: &impl AsRawFd) -> String {
     format!("/proc/self/fd/{}", handle.as_raw_fd())
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use http::header;
 use http_head::HeaderList;
 use percent_encoding::{CONTROLS, utf8_percent_encode};
-use proxy_config::compiled::Files;
+use proxy_config::compiled::{Files, Via};
 use proxy_config::filter::compress::Encoding;
 use proxy_filters::{choose_encoding, list_items};
 use smallvec::SmallVec;
@@ -33,6 +33,7 @@ use super::request::target::Target;
 use crate::files::error::FileError;
 use crate::files::name::FileName;
 use crate::files::node::{FileRequest, Representation};
+use crate::files::roots::needs_slash;
 use crate::protocol::fields::FieldSink as _;
 use crate::protocol::io::{RequestBody, ResponseWriter};
 use crate::stats::flags::ResponseFlag;
@@ -64,18 +65,20 @@ pub(super) async fn serve<W: ResponseWriter>(
             Some(Ok(found)) => found,
         }
     };
+    let redirects = |via| needs_slash(via, &original.path.normalized, &route.rewrite.path);
     let file = match found {
+        Err(FileError::Directory) if redirects(Via::Directory) => {
+            return Some(Outcome::Reply(add_slash(original)));
+        }
         Ok(file) => file,
         Err(error) if error.falls_back() && route.action.split().is_some() => return None,
         Err(error) => return Some(Outcome::Reply(error_reply(error))),
     };
-    if file
-        .via
-        .needs_slash(&original.path.normalized, &route.rewrite.path)
-    {
+    let candidate = &files.candidates[file.candidate];
+    if redirects(candidate.via) {
         return Some(Outcome::Reply(add_slash(original)));
     }
-    if aliases::is_protected(context, files, file.via) {
+    if aliases::is_protected(context, files, candidate) {
         return Some(Outcome::Reply(error_reply(FileError::Protected)));
     }
     let mut sending = pin!(response::send(

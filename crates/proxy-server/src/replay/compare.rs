@@ -6,14 +6,13 @@
 use std::sync::Arc;
 
 use mesh_report::report::{Effect, Outcome};
-use proxy_config::compiled::{Cluster, Labels, Protocol, Split, SplitTarget};
+use proxy_config::compiled::{Cluster, Labels, Protocol, Split, SplitTarget, Via};
 
 use super::doubts::{connections_max, forwarding_doubt, handshake_doubt, timeouts};
 use super::redirect::{self, ServedUrls, Target};
 use super::trace::{Certificate, End, Failure, Scope, Trace};
 use super::upstream::{Served, Upstreams, resource, untested_port, untested_service};
 use super::{files, filters};
-use crate::files::roots::Via;
 
 /// Smaller shares are rounding errors.
 const SHARE_MIN: f64 = 1e-9;

@@ -1,14 +1,13 @@
 //! Tells a path that loses its content from one that is retired on purpose.
 
 use mesh_report::report::Outcome;
-use proxy_config::compiled::Action;
+use proxy_config::compiled::{Action, Via};
 use proxy_config::filter::FilterKind;
 use proxy_filters::predict::Step;
 
 use super::trace::{End, Trace};
 use crate::files::error::FileError;
 use crate::files::name::FileName;
-use crate::files::roots::Via;
 use crate::sample::redacted::Field;
 
 /// Whether a fallback page would be the wrong response to what `old` serves.
@@ -19,7 +18,7 @@ pub(super) fn has_own_content(old: &Trace<'_>) -> bool {
             .router()?
             .virtual_host(&old.shape.request()?.host)?;
         let mut actions = host.routes().map(|(_, route)| &route.action);
-        Some(actions.any(|it| matches!(it, Action::Files(it) if it.files.fallback.is_some())))
+        Some(actions.any(|it| matches!(it, Action::Files(it) if it.files.fallback().is_some())))
     };
     match &old.end {
         End::File {

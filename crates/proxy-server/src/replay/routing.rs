@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Method;
 use mesh_report::report::Outcome;
 use proxy_config::compiled::{
-    Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router,
+    Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router, Via,
 };
 use proxy_config::filter::FilterConfig;
 use proxy_config::{Domain, ExplainRequest, PathCondition, RequestView, split_host};
@@ -15,6 +15,7 @@ use super::request::{ReplayedRequest, rebuild_head};
 use super::trace::{Certificate, End, Failure, Landing, Scope, Trace, UndecidedRoute};
 use crate::files::error::FileError;
 use crate::files::name::FileName;
+use crate::files::roots::needs_slash;
 use crate::http::forward::upgrade;
 use crate::http::reply::ReplyReason;
 use crate::http::request::forwarded::X_FORWARDED_PROTO;
@@ -197,12 +198,16 @@ fn act<'a>(
             let (path, rewrite) = (&target.path, &route.rewrite.path);
             trace.upstream_path = rewrite.apply(path).map_err(invalid)?.into();
             Ok(match find_file(trace, action, sampled)? {
-                End::File { via: Some(via), .. } if via.needs_slash(&path.normalized, rewrite) => {
+                End::File { via: Some(via), .. } if needs_slash(via, &path.normalized, rewrite) => {
                     End::Redirect {
                         status: 301,
                         location: format!("{scheme}://{}{}/", target.host, path.normalized),
                     }
                 }
+                End::File {
+                    via: Some(Via::Directory),
+                    ..
+                } => return Err(Failure::status(403, &FileError::Directory.to_string())),
                 end => end,
             })
         }
@@ -243,6 +248,7 @@ fn find_file<'a>(
         &action.to,
     ) {
         (Ok(via), _) => Some(via),
+        (Err(FileError::Directory), _) => Some(Via::Directory),
         (Err(error), Some(split)) if error.falls_back() => return Ok(End::Forward(split.clone())),
         (Err(FileError::NotFound), _) if sampled.is_path_cut => None,
         (Err(FileError::Timeout), _) => None,

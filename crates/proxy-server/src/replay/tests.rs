@@ -8,14 +8,13 @@ use mesh_report::impact::Replays;
 use mesh_report::report::{Arrivals, Effect};
 use model::ConfigRevision;
 use proptest::prelude::*;
-use proxy_config::compiled::Files;
 use proxy_config::compiled::{Cluster, Listener, TargetNode};
+use proxy_config::compiled::{Files, Via};
 use proxy_config::{compile, parse_documents};
 
 use super::*;
 use crate::files::error::FileError;
 use crate::files::name::FileName;
-use crate::files::roots::Via;
 use crate::sample::Group;
 use crate::sample::shape::{Payload, Request, Tls};
 

@@ -6,14 +6,13 @@ use std::time::SystemTime;
 
 use mesh_report::report::{FlowKey, Outcome};
 use proxy_config::compiled::{
-    Cluster, CompiledConfig, Files, Listener, Route, Service, ServicePort, Split,
+    Cluster, CompiledConfig, Files, Listener, Route, Service, ServicePort, Split, Via,
 };
 use proxy_config::filter::FilterConfig;
 use proxy_filters::predict::Prediction;
 
 use crate::files::error::FileError;
 use crate::files::name::FileName;
-use crate::files::roots::Via;
 use crate::sample::shape::Shape;
 use crate::stats::flows::FlowParts;
 

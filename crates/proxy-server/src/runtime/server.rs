@@ -171,6 +171,7 @@ impl ProxyServer {
         let mut plan = ListenerPlan::new(&bound.declared, &config, tls, shared, workers);
         let mut opened = std::mem::take(&mut plan.opened);
         self.local_dialer.set_edition(config.edition());
+        self.files.apply(&config);
         self.metrics.stats.routes.apply(&config);
         let header_errors = self.open_secret_headers(&config).await;
         self.span_exporter.apply(config.defaults.tracing.as_deref());

@@ -1,6 +1,8 @@
 //! Static files. `tests/system/gateway/static_files.py` compares them with nginx and Caddy.
 
-use std::fs::{self, File};
+mod deployed;
+
+use std::fs::{self, File, FileTimes};
 use std::io::Read as _;
 use std::os::unix::fs::{FileExt as _, symlink};
 use std::path::PathBuf;
@@ -115,7 +117,8 @@ async fn a_path_leads_to_a_file_an_index_or_a_fallback() {
     )
     .await;
     site.create("index.html d/index.html e.html e/index.html app/a.md é%.css");
-    site.expect("/ /index.html /spa/x/y", "index.html").await;
+    site.expect("/ /index.html /spa/x/y /spa/.env", "index.html")
+        .await;
     site.expect("/d/ /alias/ /alias/index.html", "d/index.html")
         .await;
     site.expect("/d?a=b //d?a=b", "/d/?a=b").await;
@@ -124,8 +127,7 @@ async fn a_path_leads_to_a_file_an_index_or_a_fallback() {
     site.expect("/%c3%a9%25.css", "é%.css").await;
     site.expect("/app/a.md", "app/a.md").await;
     site.expect("/app /app/b", "upstream").await;
-    site.expect("/none /e.html/ /spa/.env /alias../e.html", "404")
-        .await;
+    site.expect("/none /e.html/ /alias../e.html", "404").await;
     assert_eq!(site.ask("PUT /app/a.md", &[]).await.text(), "upstream");
     assert_eq!(site.ask("PUT /", &[]).await.header("allow"), ["GET, HEAD"]);
     site.write("empty.md", "");
@@ -391,7 +393,11 @@ async fn large_files_stream_over_both_protocols_and_through_filters() {
 async fn a_download_survives_a_replacement_but_not_an_overwrite() {
     const SIZE: u64 = 65 << 20;
     let site = Site::start("{files: {root: ~/www}}").await;
-    for change in ["replace", "overwrite", "truncate"] {
+    let harmless = ["replace", "append", "touch", "chmod"];
+    for change in harmless
+        .into_iter()
+        .chain(["overwrite", "longer", "truncate"])
+    {
         let file = site.write("big", "");
         file.set_len(SIZE).unwrap();
         file.set_modified(UNIX_EPOCH).unwrap();
@@ -400,6 +406,16 @@ async fn a_download_survives_a_replacement_but_not_an_overwrite() {
         site.create("new");
         match change {
             "replace" => fs::rename(site.path("new"), site.path("big")).unwrap(),
+            "append" => file.write_all_at(b"x", SIZE).unwrap(),
+            "touch" => {
+                let time = UNIX_EPOCH + Duration::from_secs(5);
+                file.set_times(FileTimes::new().set_accessed(time).set_modified(time))
+                    .unwrap();
+            }
+            "chmod" => file
+                .set_permissions(file.metadata().unwrap().permissions())
+                .unwrap(),
+            "longer" => file.write_all_at(b"xx", SIZE - 1).unwrap(),
             "overwrite" => file.write_all_at(b"x", SIZE / 2).unwrap(),
             _ => file.set_len(SIZE / 2).unwrap(),
         }
@@ -407,7 +423,11 @@ async fn a_download_survives_a_replacement_but_not_an_overwrite() {
         while let Ok(count @ 1..) = client.stream.read(&mut buffer).await {
             received += count;
         }
-        assert_eq!(received as u64 == SIZE, change == "replace", "{change}");
+        assert_eq!(
+            received as u64 == SIZE,
+            harmless.contains(&change),
+            "{change}"
+        );
     }
 }
 
@@ -420,6 +440,7 @@ async fn a_node_can_confine_each_namespace_to_its_own_directory() {
     }
     symlink("../shop2", home.path().join("shop/link")).unwrap();
     let config = "{kind: Listener, name: edge, bind: 'ADDRESS', protocol: http}\n---\n\
+        {kind: Defaults, edition: v0.4}\n---\n\
         {kind: VirtualHost, namespace: shop, name: site, domains: [a],
          error_pages: [{statuses: [503], file: {root: ~/shop2, path: /f}}],
          routes: [{match: {path: /other}, files: {root: ~/shop2, fallback: /f}},
@@ -434,6 +455,7 @@ async fn a_node_can_confine_each_namespace_to_its_own_directory() {
     };
     let proxy = TestProxy::start_with(options, &config).await;
     assert_eq!(proxy.get("/f").await.text(), "shop");
+    assert_eq!(proxy.get("/link/f").await.status, 404);
     for path in ["/other", "/link", "/shop2/f"] {
         assert!(
             proxy.get(path).await.text().contains("not allowed"),

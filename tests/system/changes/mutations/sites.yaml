@@ -257,6 +257,18 @@ files:
     - { path: /docs/ }
     - { path: /deep/link }
 
+candidates:
+  config:
+    VirtualHost/site:
+      <<: *site
+      routes:
+        - files:
+            root: $root
+            candidates: [{ file: "{path}.html", headers: { set: { x-page: about } } }, { file: "{path}" }]
+            builtin_types: false
+            default_type: text/plain
+  requests: [{ path: /app.js }, { path: /about }]
+
 errors:
   config:
     Listener/web: { <<: *web, error_pages: [{ statuses: [4xx], upstream: true, html: <p>Sorry</p>, json: '"sorry"' }] }

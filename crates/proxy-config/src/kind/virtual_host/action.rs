@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::kind::split::Split;
 use crate::policy::direct_response::DirectResponse;
-use crate::policy::files::{Files, FilesSpec};
+use crate::policy::files::Files;
 use crate::policy::redirect::{Redirect, RequestUrl};
 
 /// What a route does with a request.
@@ -31,8 +31,8 @@ pub struct FilesAction {
 }
 
 impl FilesAction {
-    pub(super) fn new(spec: &FilesSpec, namespace: &Arc<str>, to: Option<Split>) -> Box<Self> {
-        let files = Arc::new(spec.compile(namespace));
+    pub(super) fn new(files: Files, to: Option<Split>) -> Box<Self> {
+        let files = Arc::new(files);
         Box::new(Self { files, to })
     }
 

@@ -107,7 +107,10 @@ impl<'a> RouteCompiler<'a> {
         let action = match (redirect, respond, files) {
             (Some(redirect), ..) => Action::Redirect(Box::new(redirect.compile(matches))),
             (_, Some(respond), _) => Action::Respond(respond.compile()),
-            (.., Some(files)) => Action::Files(FilesAction::new(files, namespace, to)),
+            (.., Some(files)) => Action::Files(FilesAction::new(
+                files.compile(namespace, self.context)?,
+                to,
+            )),
             (None, None, None) => Action::Forward(to?),
         };
         let service = self.called_service(&action);

@@ -9,14 +9,13 @@ use std::borrow::Cow;
 
 use percent_encoding::{percent_decode_str, percent_encode_byte};
 use proxy_config::RequestView;
-use proxy_config::compiled::{Action, Files, PathChange, Route};
+use proxy_config::compiled::{Action, Candidate, Files, PathChange, Route, Via};
 use proxy_config::filter::FilterKind;
 use proxy_config::filter::authorize::Rule;
 use proxy_config::filter::compress::Encoding;
 use smallvec::{SmallVec, smallvec};
 
 use crate::files::name::variant_suffix;
-use crate::files::roots::Via;
 use crate::http::request::context::RequestContext;
 
 /// This many different characters are tried escaped and unescaped in every combination. Further
@@ -25,18 +24,21 @@ const VARIED_MAX: usize = 5;
 /// The most parts of an extension, as in `en.html`. A rewrite can make any long path name a file.
 const DOTS_MAX: usize = 2;
 
-pub(super) fn is_protected(context: &RequestContext<'_>, files: &Files, via: Via) -> bool {
+pub(super) fn is_protected(
+    context: &RequestContext<'_>,
+    files: &Files,
+    candidate: &Candidate,
+) -> bool {
     let (route, path) = (context.route, &*context.target.path.normalized);
     if route.index == 0 && route.filters.is_empty() && context.listener.filters.is_empty() {
         return false;
     }
-    let full: Cow<'_, str> = match via {
+    let full: Cow<'_, str> = match candidate.via {
         // The config names this file, whatever the path.
         Via::Fallback => return false,
         _ if matches!(route.rewrite.path, PathChange::Whole(_)) => return false,
         Via::Path => path.into(),
-        Via::Extension(at) => format!("{path}{}", files.suffixes[at]).into(),
-        Via::Index(at) => format!("{}/{}", path.trim_end_matches('/'), files.index[at]).into(),
+        _ => format!("{}{}", path.trim_end_matches('/'), candidate.text).into(),
     };
     spellings(&full).iter().any(|full| {
         let mut suffixes = Encoding::ALL.into_iter().map(variant_suffix);
@@ -49,7 +51,12 @@ pub(super) fn is_protected(context: &RequestContext<'_>, files: &Files, via: Via
             .take(DOTS_MAX)
             .map(|(at, _)| name + at);
         let shortened = dots.chain([name]).map(|at| plain.split_at(at));
-        let mut aliases = shortened.chain([(&**full, ""), (plain, "")]);
+        // A candidate such as `{path}/index.html` serves the file without a redirect.
+        let appended = files.candidates.iter().filter(|it| it.via == Via::Suffix);
+        let bare = appended.filter_map(|it| Some((plain.strip_suffix(&*it.text)?, &*it.text)));
+        let mut aliases = shortened
+            .chain(bare.filter(|it| !it.0.is_empty()))
+            .chain([(&**full, ""), (plain, "")]);
         aliases.any(|(alias, omitted)| alias != path && protects(context, files, alias, omitted))
     })
 }
@@ -59,11 +66,10 @@ fn protects(context: &RequestContext<'_>, files: &Files, alias: &str, omitted: &
     let (listener, route, target) = (context.listener, context.route, context.target);
     let appends = |files: &Files| {
         omitted.is_empty()
-            || files
-                .index
-                .iter()
-                .chain(&files.suffixes)
-                .any(|it| it == omitted)
+            || files.candidates.iter().any(|it| {
+                (it.via == Via::Suffix && it.text == omitted)
+                    || (it.via != Via::Fallback && it.text.strip_prefix('/') == Some(omitted))
+            })
     };
     let other = listener.router.route_with_filters(
         &listener.filters,

@@ -14,6 +14,7 @@ use super::conditional;
 use crate::files::node::Representation;
 use crate::http::filter::body::{BodyFilters, FilteredBody};
 use crate::http::filter::chain::FilterChain;
+use crate::http::filter::header_edits::Variables;
 use crate::http::filter::hold::EarlyBody;
 use crate::http::forward::outcome::Outcome;
 use crate::http::forward::{RelayError, describe_body_timeout, relay};
@@ -72,6 +73,12 @@ pub(super) async fn send<W: ResponseWriter>(
         Ok(body_filters) => body_filters,
         Err(reply) => return Outcome::Reply(reply),
     };
+    for edit in &files.candidates[file.candidate].headers {
+        let variables = Variables::for_response(context, response.status.as_u16(), "");
+        edit.apply(response.headers, &|variable, out| {
+            variables.write(variable, out)
+        });
+    }
     head.status = response.status;
     head.reason = None;
     head.raw = None;

@@ -29,7 +29,7 @@ fn served(config: &CompiledConfig) -> BTreeMap<String, Arc<Files>> {
     let routers = config.listeners.values().filter_map(|it| it.router());
     let mut served = BTreeMap::new();
     let mut add = |files: &Arc<Files>, owner: String| {
-        let fallback = files.fallback.as_deref().unwrap_or_default();
+        let fallback = files.fallback().unwrap_or_default();
         served.insert(
             format!("{}{fallback} of {owner}", files.root),
             files.clone(),

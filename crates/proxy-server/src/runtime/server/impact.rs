@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use mesh_report::report::NodeImpact;
-use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Files, Listener};
+use proxy_config::compiled::{CertificateSource, Cluster, CompiledConfig, Files, Listener, Via};
 use tls::{Leaf, PemSource};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -19,7 +19,6 @@ use crate::cluster::SharedClusters;
 use crate::files::error::FileError;
 use crate::files::name::FileName;
 use crate::files::node::NodeFiles;
-use crate::files::roots::Via;
 use crate::replay::{Certificate, NodeState, replay};
 use crate::runtime::command::Command;
 use crate::sample::merge;

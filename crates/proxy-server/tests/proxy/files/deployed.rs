@@ -1,0 +1,92 @@
+//! Sites as they are deployed: candidates, content types, links and keys.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use super::Site;
+use crate::harness::compiled;
+
+/// Switches to edition v0.4, and adds `resources`.
+async fn upgrade(site: &Site, resources: &str) {
+    let config = site.config.replace("Defaults,", "Defaults, edition: v0.4,");
+    site.proxy
+        .server
+        .apply(compiled(&(config + resources)))
+        .await;
+}
+
+#[tokio::test]
+async fn only_the_candidates_are_tried_and_in_their_order() {
+    let site = Site::start(
+        "{match: {path: /closed}, respond: {status: 403}},
+         {headers: {response: {set: {x-a: route}}}, files: {root: ~/www, candidates: [
+            {file: '{path}.html'}, {file: '{path}/page'}, {file: '{path}/'},
+            {file: /app, headers: {set: {x-a: own}}}]}}",
+    )
+    .await;
+    site.create("a.html a/page b/page c/index.html d/x.sql closed/page .env.html app");
+    site.expect("/a", "a.html").await;
+    site.expect("/b /b/", "b/page").await;
+    site.expect("/c/", "c/index.html").await;
+    site.expect("/d", "/d/").await;
+    site.expect("/d/ /closed/", "403").await;
+    site.expect("/d/x.sql /a.html /.env /a%2Fb", "app").await;
+    for (path, value) in [("/a", "route"), ("/none", "own")] {
+        assert_eq!(site.proxy.get(path).await.header("x-a"), [value]);
+    }
+}
+
+#[tokio::test]
+async fn a_default_type_can_replace_the_built_in_ones() {
+    let site = Site::start(
+        "{match: {path_prefix: /up}, files: {root: ~/www, builtin_types: false}},
+         {files: {root: ~/www, default_type: a/b}}",
+    )
+    .await;
+    upgrade(&site, "").await;
+    for (name, kind) in [
+        ("up/a.html", "application/octet-stream"),
+        ("a.html", "text/html"),
+        ("a.ts", "video/mp2t"),
+        ("b.html/c", "a/b"),
+    ] {
+        site.create(name);
+        assert_eq!(
+            site.proxy
+                .get(&format!("/{name}"))
+                .await
+                .header("content-type"),
+            [kind]
+        );
+    }
+}
+
+#[tokio::test]
+async fn links_stay_within_the_allowed_directories_and_reach_no_key() {
+    let site = Site::start("{files: {root: ~/www/public}}").await;
+    site.create("public/page shared/a data/a ../outside/a");
+    site.write("shared/key", "-----BEGIN PRIVATE KEY-----");
+    for (link, to) in [("up", "shared"), ("state", "data"), ("out", "../outside")] {
+        symlink(site.path(to), site.path("public").join(link)).unwrap();
+    }
+    fs::hard_link(site.path("shared/key"), site.path("public/hard")).unwrap();
+    site.expect("/up/a", "404").await;
+    let cluster = |(name, key): (&str, &str)| {
+        let key = site.path(key).display().to_string();
+        format!(
+            "\n---\n{{kind: Cluster, name: {name}, endpoints: ['{}'], tls: {{sni: a.test, \
+                 certificate: {{certificate_chain: {key}, private_key: {key}}}}}}}",
+            site._backend.address
+        )
+    };
+    upgrade(
+        &site,
+        &[("a", "shared/key"), ("b", "public/page")]
+            .map(cluster)
+            .concat(),
+    )
+    .await;
+    site.expect("/up/a", "shared/a").await;
+    site.expect("/page", "public/page").await;
+    site.expect("/up/key /hard /state/a /out/a", "404").await;
+}
