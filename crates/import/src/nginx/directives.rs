@@ -43,7 +43,7 @@ const TABLE: &[(Treatment, &str)] = &[
     ),
     (
         Converted(1, 1),
-        "upstream root alias default_type allow deny satisfy auth_basic auth_basic_user_file \
+        "upstream root alias charset default_type allow deny satisfy auth_basic auth_basic_user_file \
          auth_request proxy_pass grpc_pass proxy_hide_header grpc_hide_header \
          proxy_intercept_errors proxy_connect_timeout proxy_read_timeout proxy_timeout \
          grpc_connect_timeout grpc_read_timeout client_max_body_size client_header_timeout \
@@ -95,8 +95,8 @@ const TABLE: &[(Treatment, &str)] = &[
          gzip_* brotli_* ssl_session_* ssl_dhparam ssl_prefer_server_ciphers ssl_buffer_size \
          ssl_stapling_* limit_req_log_level limit_conn_log_level autoindex_* sub_filter_* \
          absolute_redirect port_in_redirect charset_types msie_padding preread_* ntlm \
-         charset=utf-8 charset=utf8 source_charset=utf-8 etag=on merge_slashes=on \
-         proxy_pass_request_headers=on proxy_pass_request_body=on charset=off autoindex=off \
+         source_charset=utf-8 etag=on merge_slashes=on \
+         proxy_pass_request_headers=on proxy_pass_request_body=on autoindex=off \
          proxy_cache=off proxy_store=off ssi=off ssl_stapling=off ssl_early_data=off mirror=off \
          modsecurity=off server_name_in_redirect=off disable_symlinks=off limit_rate=0 \
          recursive_error_pages=off proxy_ignore_client_abort=off",
@@ -166,11 +166,8 @@ const TABLE: &[(Treatment, &str)] = &[
         "autoindex",
     ),
     (
-        Differs(
-            Routing,
-            "bodies are sent unchanged, and text files are declared as UTF-8",
-        ),
-        "sub_filter subs_filter ssi add_before_body add_after_body charset source_charset",
+        Differs(Routing, "bodies are sent unchanged"),
+        "sub_filter subs_filter ssi add_before_body add_after_body source_charset",
     ),
     (
         Differs(Routing, "not converted"),

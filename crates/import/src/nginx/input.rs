@@ -14,8 +14,12 @@ const DIRECTIVES_MAX: usize = 200_000;
 /// Where nginx's packages keep its config.
 const CONFIG_DIRECTORY: &str = "/etc/nginx";
 const DUMP_MARKER: &str = "# configuration file ";
+/// An entry of `types` that stands for Skein's own table.
+pub(super) const BUILTIN_TYPES: &str = "builtin";
+const MIME_TYPES: &str = "types { builtin; }";
 /// The effect of the files that come with nginx and certbot, for use when they are not at hand.
-const STANDARD_FILES: [(&str, &str); 5] = [
+const STANDARD_FILES: [(&str, &str); 6] = [
+    ("mime.types", MIME_TYPES),
     ("options-ssl-nginx.conf", ""),
     ("fastcgi_params", ""),
     ("fastcgi.conf", ""),
@@ -106,6 +110,10 @@ impl<'a> Loader<'a> {
                 place(file, &mut main, &mut http);
             }
         }
+        // The main file, which has `events`, is missing. It usually includes the table.
+        if main.iter().all(|it| it.name != "events") {
+            http.extend(parse("mime.types", MIME_TYPES)?);
+        }
         main.push(Directive::new("http", Some(http), at.clone()));
         Ok((loader, Directive::new("main", Some(main), at)))
     }
@@ -185,10 +193,6 @@ impl<'a> Loader<'a> {
         depth: usize,
     ) -> Result<Option<Vec<Directive>>, Vec<Diagnostic>> {
         let name = pattern.rsplit('/').next().unwrap_or_default();
-        // Skein has its own table of content types.
-        if name == "mime.types" {
-            return Ok(Some(Vec::new()));
-        }
         let mut files = self
             .find(pattern, true)
             .map_err(|error| invalid(at, error, "import the output of `nginx -T` instead"))?;

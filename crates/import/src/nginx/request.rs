@@ -67,6 +67,8 @@ struct State<'a> {
     is_rewritten: bool,
     /// An `if` that applies when the request names no file.
     if_missing: Option<&'a Directive>,
+    /// The file that `index` has redirected to.
+    index: Option<files::index::Index>,
 }
 
 /// How the directives of the rewrite module ended.
@@ -107,6 +109,7 @@ impl<'s, 'a> Request<'s, 'a> {
             has_rebuilt_target: false,
             is_rewritten: false,
             if_missing: None,
+            index: None,
         };
         let mut request = Self {
             site,
@@ -183,6 +186,9 @@ impl<'s, 'a> Request<'s, 'a> {
         })?;
         if let Some(text) = path.as_text() {
             return paths.contains(text);
+        }
+        if let Some(index) = self.state.index.clone().filter(|it| it.path() == *path) {
+            return self.test_index(&index, paths);
         }
         let change = path.as_prefix_change();
         let start = Some(path.start())
@@ -438,10 +444,11 @@ impl<'s, 'a> Request<'s, 'a> {
             self.at = test;
             return Err("only a location that serves files can test whether one exists".to_owned());
         }
-        if let Some(mut replacement) = self.error_pages(&mut route)? {
+        if let Some(mut replacement) = self.error_pages(&mut route, &filters)? {
             prepend_filters(&mut replacement, filters);
             return Ok(replacement);
         }
+        self.declare_charset(&mut route);
         self.response_headers(&mut route);
         filters.extend(self.compression());
         route["filters"] = filters.into();

@@ -30,7 +30,9 @@ fn write_fields(text: &mut String, fields: &Map<String, Value>, indent: usize) {
         text.push_str(&start);
         let is_block = BLOCK_LISTS.contains(&key.as_str());
         let line = flow(value);
-        let fits = !is_block && indent + start.len() + 1 + line.len() <= COLUMNS_MAX;
+        // A line for each entry of mime.types would bury the routes.
+        let is_table = key == "content_types" && value.is_object();
+        let fits = is_table || (!is_block && indent + start.len() + 1 + line.len() <= COLUMNS_MAX);
         let inner = " ".repeat(indent + 2);
         match value {
             Value::Object(fields) if !fits && !fields.is_empty() => {

@@ -15,4 +15,5 @@ mod istio_routing;
 mod kubernetes;
 mod nginx;
 mod nginx_rules;
+mod nginx_files;
 mod support;

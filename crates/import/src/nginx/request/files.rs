@@ -1,18 +1,26 @@
 //! Static files: `root`, `alias`, `index` and `try_files`.
 
-use serde_json::{Map, Value, json};
+pub(super) mod index;
+pub(super) mod merge;
+pub(super) mod types;
+
+use serde_json::{Value, json};
 
 use super::{Request, prepend_filters, respond};
-use crate::finding::Impact::{Behavior, Routing};
-use crate::nginx::condition::{Paths, Test};
+use crate::finding::Impact::{Behavior, Routing, Security};
+use crate::nginx::condition::Paths;
 use crate::nginx::locations::{forwards, split};
 use crate::nginx::pattern::escape;
 use crate::nginx::syntax::Directive;
 use crate::nginx::template::{Part, Template};
-use crate::value::{unique, without_defaults};
+use crate::value::unique;
+use types::{FIELDS, extension, type_of};
 
 /// Where nginx's packages resolve a relative `root`.
 const PREFIX: &str = "/usr/share/nginx";
+/// The candidates for the request's own file and directory.
+const PATH: &str = "{path}";
+const DIRECTORY: &str = "{path}/";
 
 /// A path on the disk.
 struct File {
@@ -21,19 +29,19 @@ struct File {
 }
 
 /// What is tried for a request.
-#[derive(Default)]
 struct Candidates {
+    /// What [`PATH`] stands for.
     uri: Template,
-    extensions: Vec<String>,
-    index: Vec<String>,
-    /// A fixed file, which is served from the same location.
-    fallback: Option<Template>,
+    /// In Skein's syntax, but before any `alias`.
+    files: Vec<String>,
 }
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn serve_files(&mut self, guards: Vec<Value>) -> Result<Value, String> {
-        let scope = self.state.scope.clone();
-        let try_files = scope.0.last().copied().and_then(|it| it.get("try_files"));
+        if let Some(index) = self.state.index.clone() {
+            return self.serve_index(&index, guards);
+        }
+        let (scope, try_files) = (self.state.scope.clone(), self.try_files());
         let last = try_files.and_then(|it| it.args.last());
         if let Some(name) = last.filter(|it| it.starts_with('@'))
             && try_files.is_some_and(|it| {
@@ -58,22 +66,68 @@ impl<'a> Request<'_, 'a> {
             }
             return self.finish(respond(404), guards);
         }
-        let candidates = self.candidates(try_files)?;
+        let candidates = self.candidates()?;
         let Some(file) = self.file(&candidates.uri)? else {
             return self.finish(respond(404), guards);
         };
-        let route = json!({"files": self.settings(&file, &candidates), "rewrite": file.path.to_path_change()?});
+        let route = json!({"files": self.settings(&file, &candidates)?, "rewrite": file.path.to_path_change()?});
         let mut route = self.finish(route, guards)?;
-        // The fixed target of a fallback or an error page is taken to exist.
+        self.at = try_files
+            .or(self.state.if_missing)
+            .or_else(|| self.location())
+            .unwrap_or(self.at);
+        self.detour(|it| it.add_index(&candidates.uri, &mut route));
+        self.check_suffixes(&candidates, &route);
         if candidates.uri.as_text().is_some() && self.is_fixed_target(last) {
+            if last.is_some_and(|it| it != "=404") {
+                self.report(Behavior, "if the fixed target of an internal redirect is missing, no further fallback is tried");
+            }
             return Ok(route);
         }
-        self.at = try_files.or(self.state.if_missing).unwrap_or(self.at);
-        if let Some(next) = self.next_route(&candidates, last, &route)? {
-            route = self.fall_back(route, next, &file)?;
+        if candidates.uri.parts() != [Part::Path]
+            && candidates.files.iter().any(|it| it == DIRECTORY)
+        {
+            self.report(Behavior, "a directory's final slash is added to the client's path, instead of the rewritten one");
         }
-        self.use_index_location(&candidates, &mut route)?;
-        Ok(route)
+        Ok(match self.next_route(last)? {
+            Some(next) => self.fall_back(route, next),
+            None => route,
+        })
+    }
+
+    fn try_files(&self) -> Option<&'a Directive> {
+        self.state.scope.0.last().copied()?.get("try_files")
+    }
+
+    /// nginx serves `$uri.html` whatever protects that path, but the proxy refuses it.
+    fn check_suffixes(&mut self, candidates: &Candidates, route: &Value) {
+        let suffixes = candidates
+            .files
+            .iter()
+            .filter_map(|it| it.strip_prefix(PATH));
+        for suffix in suffixes.filter(|it| it.len() > 1 && candidates.uri.as_text().is_none()) {
+            let path = format!("{}-{suffix}", self.search.region.paths.start());
+            let is_protected = self.detour(|it| {
+                it.state.uri = path.as_str().into();
+                it.locate()?;
+                let other = json!({"filters": it.guards()?});
+                let scope = &it.state.scope;
+                let refuses = it.location().is_some_and(|it| {
+                    it.children()
+                        .iter()
+                        .any(|it| it.name == "return" && it.arg(0).starts_with(['4', '5']))
+                });
+                Ok::<_, String>(
+                    refuses
+                        || scope.get("internal").is_some()
+                        || !merge::further_guards(&other, merge::items(&route["filters"]))
+                            .is_empty(),
+                )
+            });
+            if is_protected == Ok(true) {
+                self.report(Routing, &format!("another location protects the files that end in {suffix}, so they get a 403 here"));
+            }
+        }
     }
 
     /// `last` is the last argument of `try_files`.
@@ -86,11 +140,19 @@ impl<'a> Request<'_, 'a> {
             && (self.state.is_error_page || !self.server().all("location").any(is_upstream))
     }
 
-    fn settings(&self, file: &File, candidates: &Candidates) -> Value {
-        let (scope, mut types) = (&self.state.scope, Map::new());
-        for entry in scope.all("types").into_iter().flat_map(Directive::children) {
-            types.extend(entry.args.iter().map(|it| (it.clone(), json!(entry.name))));
+    fn settings(&mut self, file: &File, candidates: &Candidates) -> Result<Value, String> {
+        let mut tried = Vec::new();
+        for name in &candidates.files {
+            if name.starts_with(PATH) {
+                tried.push(json!({"file": name}));
+            } else if let Some(fixed) = self.file(&name.as_str().into())? {
+                let whole = fixed.path.as_text().map(|it| format!("{}{it}", fixed.root));
+                let path = whole.as_ref().and_then(|it| it.strip_prefix(&file.root));
+                let path = path.filter(|it| it.starts_with('/') && !it.ends_with('/'));
+                tried.push(json!({"file": path.ok_or_else(|| format!("{name} is not a file below the root"))?}));
+            }
         }
+        let scope = &self.state.scope;
         let modules = [("brotli_static", "br"), ("gzip_static", "gzip")];
         let encodings = Vec::from_iter(
             modules
@@ -98,30 +160,76 @@ impl<'a> Request<'_, 'a> {
                 .filter(|it| scope.unless_off(it.0).is_some())
                 .map(|it| it.1),
         );
-        let mut files = without_defaults(
-            json!({"root": file.root, "extensions": candidates.extensions, "precompressed": encodings, "content_types": types}),
-        );
-        if candidates.index != ["index.html"] {
-            files["index"] = json!(unique(&candidates.index));
+        let mut files = json!({"root": file.root, "candidates": tried, "index": null, "precompressed": (!encodings.is_empty()).then_some(encodings)});
+        let mut types = self.type_fields()?;
+        if candidates.uri == self.state.uri && candidates.files.iter().any(|it| it == PATH) {
+            self.type_by_request(file, &mut types);
         }
-        files
+        for field in FIELDS {
+            files[field] = types[field].take();
+        }
+        Ok(files)
     }
 
-    fn candidates(&mut self, try_files: Option<&'a Directive>) -> Result<Candidates, String> {
-        let Some(directive) = try_files else {
-            return Ok(Candidates {
-                uri: self.state.uri.clone(),
-                index: self.index_names()?,
-                ..Candidates::default()
-            });
+    /// nginx takes the extension from the request's path, which an `alias` need not keep.
+    fn type_by_request(&mut self, file: &File, types: &mut Value) {
+        let Some((block, alias)) = self.root_directive().filter(|it| it.1.name == "alias") else {
+            return;
         };
-        let (mut all, mut pattern) = (Candidates::default(), None);
+        let ((modifier, pattern), (_, end)) = (split(block), file.path.split_end());
+        let requested = match self.state.uri.as_text() {
+            _ if end.ends_with('/') => return,
+            Some(path) => Some(path),
+            None if modifier.starts_with('~')
+                && end.is_empty()
+                && pattern.trim_end_matches('$').ends_with(')') =>
+            {
+                return;
+            }
+            None if modifier.starts_with('~') => pattern.strip_suffix('$').filter(|it| {
+                it.rsplit(['.', '/'])
+                    .next()
+                    .is_some_and(|it| it.chars().all(|c| c.is_alphanumeric() || c == '-'))
+            }),
+            None if end.is_empty() => return,
+            None => Some(match &self.search.region.paths {
+                Paths::Exact(path) => &**path,
+                _ => pattern,
+            }),
+        };
+        if requested.is_some_and(|it| extension(it) == extension(end)) {
+            return;
+        }
+        match requested
+            .and_then(|it| type_of(types, it))
+            .map(str::to_owned)
+        {
+            Some(only) => *types = json!({"builtin_types": false, "default_type": only}),
+            None => self.cx.report(
+                alias,
+                Security,
+                "the content type follows from the file's name, instead of the request's path",
+            ),
+        }
+    }
+
+    fn candidates(&mut self) -> Result<Candidates, String> {
+        let (uri, mut files, mut pattern) = (self.state.uri.clone(), Vec::new(), None);
+        let Some(directive) = self.try_files() else {
+            let needs_file = self
+                .state
+                .if_missing
+                .is_some_and(|it| it.args.iter().any(|it| it.ends_with("!-f")));
+            files.push(PATH.to_owned());
+            files.extend((!needs_file).then(|| DIRECTORY.to_owned()));
+            return Ok(Candidates { uri, files });
+        };
         self.at = directive;
         let names = directive.args.split_last().map_or(&[][..], |it| it.1);
         // Before the last argument, these are the names of files that do not exist.
         for text in names
             .iter()
-            .filter(|it| !it.starts_with(['=', '@']) && !it.contains('?'))
+            .filter(|it| !it.is_empty() && !it.starts_with(['=', '@']) && !it.contains('?'))
         {
             if text.contains("$uri$args") {
                 self.report(Behavior, "the query is not part of the file's name");
@@ -131,85 +239,40 @@ impl<'a> Request<'_, 'a> {
                 .replace("$uri$args", "$uri")
                 .replace("/$uri", "$uri");
             let Some(dollar) = text.rfind('$') else {
-                all.fallback = Some(format!("/{}", text.trim_start_matches('/')).as_str().into());
-                break;
+                files.push(format!("/{}", text.trim_start_matches('/')));
+                continue;
             };
             let (base, suffix) = text.split_at(
                 text[dollar..]
                     .find(['/', '.'])
                     .map_or(text.len(), |at| dollar + at),
             );
-            match suffix.split_at(suffix.len().min(1)) {
-                _ if *pattern.get_or_insert_with(|| base.to_owned()) != base => {
-                    return Err("the files to try must differ only in their endings".to_owned());
-                }
-                ("/", "") => all.index.extend(self.index_names()?),
-                ("/", name) => {
-                    self.report(
-                        Behavior,
-                        "a directory is first redirected to its path with a final slash",
-                    );
-                    all.index.push(name.to_owned());
-                }
-                (".", extension) => all.extensions.push(extension.to_owned()),
-                _ => {}
+            if *pattern.get_or_insert_with(|| base.to_owned()) != base
+                || (suffix.len() > 1 && suffix.ends_with('/'))
+            {
+                return Err("the files to try must differ only in their endings".to_owned());
             }
+            files.push(format!("{PATH}{suffix}"));
         }
-        all.uri = match pattern {
-            Some(pattern) => self.value(&pattern)?,
-            None => all
-                .fallback
-                .take()
-                .filter(|_| names.len() == 1)
-                .ok_or("a fixed file cannot be tried before others")?,
-        };
-        Ok(all)
+        if files.is_empty() {
+            return Err("there is no file to try".to_owned());
+        }
+        let uri = pattern.map_or(Ok(uri), |it| self.value(&it))?;
+        Ok(Candidates {
+            uri,
+            files: unique(files),
+        })
     }
 
-    /// Leaves out a name such as `index.php` that nginx forwards, whose source must not be served.
-    fn index_names(&mut self) -> Result<Vec<String>, String> {
-        let (directives, mut names) = (self.state.scope.all("index"), Vec::new());
-        for (directive, name) in directives
-            .iter()
-            .flat_map(|it| it.args.iter().map(move |name| (it, name)))
-        {
-            let is_forwarded = self.detour(|it| {
-                (it.state.uri, it.state.redirects) =
-                    (format!("{}{name}", it.directory()).as_str().into(), 0);
-                it.locate().map(|_| {
-                    it.location()
-                        .is_some_and(|it| forwards(it) && split(it).0.starts_with('~'))
-                })
-            })?;
-            match is_forwarded || name.contains('$') {
-                true => self.cx.report(
-                    directive,
-                    Routing,
-                    &format!("{name} is not a static file, and is not tried"),
-                ),
-                false => names.push(name.trim_start_matches('/').to_owned()),
-            }
-        }
-        names.extend(directives.is_empty().then(|| "index.html".to_owned()));
-        Ok(names)
-    }
-
-    /// The location's own directory, with a final slash.
-    fn directory(&self) -> String {
-        let prefix = self
-            .location()
-            .map(split)
-            .filter(|it| !it.0.starts_with(['~', '@']))
-            .map_or("", |it| it.1);
-        format!("{}/", prefix.trim_end_matches('/'))
+    /// The block with the `root` or `alias` that applies, and that directive.
+    fn root_directive(&self) -> Option<(&'a Directive, &'a Directive)> {
+        let mut blocks = self.state.scope.0.iter().copied().rev();
+        blocks.find_map(|it| Some((it, it.get("alias").or_else(|| it.get("root"))?)))
     }
 
     /// `None` if the path is outside the directory of an `alias`.
     fn file(&mut self, uri: &Template) -> Result<Option<File>, String> {
-        let mut blocks = self.state.scope.0.iter().copied().rev();
-        let Some((block, directive)) =
-            blocks.find_map(|it| Some((it, it.get("alias").or_else(|| it.get("root"))?)))
-        else {
+        let Some((block, directive)) = self.root_directive() else {
             return Ok(Some(File {
                 root: format!("{PREFIX}/html"),
                 path: uri.clone(),
@@ -258,6 +321,11 @@ impl<'a> Request<'_, 'a> {
                 "nodes need --files-root {root} or a directory above it, and serve no hidden files"
             ),
         );
+        self.report(Behavior, "a POST gets a 405 even if it names no file");
+        self.report(
+            Behavior,
+            "a path with an escaped slash or a backslash names no file",
+        );
         Ok(Some(File { root, path }))
     }
 
@@ -290,140 +358,23 @@ impl<'a> Request<'_, 'a> {
     }
 
     /// The route of the requests that name no file; `None` if they get a 404.
-    fn next_route(
-        &mut self,
-        candidates: &Candidates,
-        last: Option<&String>,
-        route: &Value,
-    ) -> Result<Option<Value>, String> {
+    fn next_route(&mut self, last: Option<&String>) -> Result<Option<Value>, String> {
         if let Some(block) = self.state.if_missing.take() {
             return self
                 .detour(|it| it.enter_if(block).and_then(|flow| it.after_script(flow)))
                 .map(Some);
         }
-        if let Some(uri) = &candidates.fallback
-            && let Some(file) = self.file(uri)?
-        {
-            let mut next = route.clone();
-            (next["files"]["root"], next["rewrite"]) =
-                (json!(file.root), file.path.to_path_change()?);
-            return Ok(Some(next));
-        }
         match last.map_or("=404", String::as_str) {
             "=404" => self.replacement(404),
-            status if status.starts_with('=') => {
-                self.report(Behavior, "a request that names no file gets a 404");
+            // With `$uri/`, nginx adds slashes until it gives up with a 500.
+            status if status.starts_with('=') || status == "$uri/" => {
+                self.report(Routing, "a request that names no file gets a 404");
                 Ok(None)
-            }
-            // nginx adds slashes until it finds an index or gives up.
-            "$uri/" => {
-                let mut next = route.clone();
-                next["files"]["index"] = json!(self.index_names()?);
-                Ok(Some(next))
             }
             target => {
                 let target = self.value(target)?;
                 self.detour(|it| it.go_to(&target)).map(Some)
             }
         }
-    }
-
-    /// Merges the route for missing files into that for the files.
-    fn fall_back(
-        &mut self,
-        mut route: Value,
-        mut next: Value,
-        file: &File,
-    ) -> Result<Value, String> {
-        let filters = route["filters"].as_array().cloned().unwrap_or_default();
-        let same_path = ["path", "path_regex"].iter().all(|it| {
-            route["rewrite"].get(it) == next.get("rewrite").and_then(|rewrite| rewrite.get(it))
-        });
-        let guards = |route: &Value| {
-            route["filters"].as_array().map_or(0, |it| {
-                it.iter().filter(|it| it.get("compress").is_none()).count()
-            })
-        };
-        prepend_filters(&mut next, filters);
-        if guards(&next) != guards(&route) {
-            self.report(
-                Routing,
-                "the limits and access rules of the fallback also apply to the files",
-            );
-        }
-        if next["respond"]["status"] == 404 {
-            return Ok(route);
-        } else if same_path && next["files"]["root"] == file.root {
-            return Ok(next);
-        } else if same_path && next["to"].is_string() && next["files"].is_null() {
-            if ["response", "response_on_success"]
-                .iter()
-                .any(|it| route["headers"][it] != next["headers"][it])
-            {
-                self.report(
-                    Behavior,
-                    "the files get the response headers of the upstream's location",
-                );
-            }
-            next["files"] = route["files"].take();
-            return Ok(next);
-        }
-        let fallback = next["files"]["root"]
-            .as_str()
-            .zip(next["rewrite"]["path"].as_str())
-            .map(|(root, path)| format!("{root}{path}"));
-        let Some(path) = fallback
-            .as_ref()
-            .and_then(|it| it.strip_prefix(&file.root))
-            .filter(|it| it.starts_with('/'))
-        else {
-            self.report(Routing, "the fallback must be a file below the same root, or an upstream with the same path; a request that names no file gets a 404");
-            return Ok(route);
-        };
-        let index = next["files"]["index"][0].as_str().unwrap_or("index.html");
-        route["files"]["fallback"] = json!(format!(
-            "{path}{}",
-            if path.ends_with('/') { index } else { "" }
-        ));
-        route["filters"] = next["filters"].take();
-        if route["headers"] != next["headers"] {
-            self.report(Behavior, "the headers of the fallback's location apply to the paths without an extension, whether or not they name a file");
-            let regex = self.cx.regex("/[^./]*$", false)?;
-            if self.test(&Test::Path(Paths::Regex(regex))) == Ok(true) {
-                route["headers"] = next["headers"].take();
-            }
-        }
-        Ok(route)
-    }
-
-    /// nginx serves `/` from the location of `/index.html`, which often has other headers.
-    fn use_index_location(
-        &mut self,
-        candidates: &Candidates,
-        route: &mut Value,
-    ) -> Result<(), String> {
-        let (directory, uri) = (self.directory(), self.state.uri.clone());
-        let Some(name) = candidates
-            .index
-            .first()
-            .filter(|_| !self.state.is_internal && route["to"].is_null())
-        else {
-            return Ok(());
-        };
-        if !self.test_path(&uri, &Paths::Exact(directory.as_str().into()))? {
-            return Ok(());
-        }
-        let mut index = self.detour(|it| {
-            it.go_to(&Template::from(&*format!("{directory}{name}")).then(&Template::query()))
-        })?;
-        let filters = route["filters"].as_array().cloned().unwrap_or_default();
-        prepend_filters(&mut index, filters);
-        if index["files"]["root"] != route["files"]["root"] {
-            *route = index;
-        } else {
-            (route["headers"], route["filters"]) =
-                (index["headers"].take(), index["filters"].take());
-        }
-        Ok(())
     }
 }
