@@ -14,7 +14,7 @@ import gzip
 import hashlib
 import os
 import signal
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 from harness.checks import check, check_equal, confirm, eventually, passed, until
@@ -28,11 +28,14 @@ SKEIN = """
 ---
 kind: VirtualHost
 name: site
+listeners: [edge]
 domains: ["*"]
 routes:
   - { match: { path_prefix: /alias }, rewrite: { path_prefix: / }, files: { root: WWW/docs } }
   - { match: { path_prefix: /spa }, files: { root: WWW, fallback: /index.html } }
   - { match: { path_prefix: /pages }, files: { root: WWW, extensions: [html] } }
+  - match: { path_prefix: /only }
+    files: { root: WWW, candidates: [file: "{path}.html", file: "{path}/index.html", file: /a.css] }
   - files: { root: WWW, precompressed: [gzip] }
 """
 NGINX = """
@@ -48,9 +51,29 @@ http {
     location /alias/ { alias WWW/docs/; }
     location /spa/ { try_files $uri $uri/ /index.html; }
     location /pages/ { try_files $uri $uri.html $uri/ =404; }
+    location /only/ { try_files $uri.html $uri/index.html /a.css; }
   }
+  include imported.conf;
 }
 """
+# nginx serves this itself, and Skein its import.
+IMPORTED = r"""
+server {
+  listen ADDRESS:8081;
+  root WWW;
+  types { text/html html; text/css css; }
+  charset iso-8859-1;
+  location / { try_files $uri $uri/ /index.html; add_header X-A root; }
+  location ~ \.html$ { add_header X-A page; }
+  location /only/ { try_files $uri.html $uri/index.html =404; }
+  location ^~ /up/ { alias WWW/pages/; types { } default_type application/octet-stream; }
+  location = /association { alias WWW/a.css; default_type application/json; }
+  location /spa/ { try_files $uri @app; add_header X-A file; }
+  location @app { proxy_pass http://127.0.0.4:8080; add_header X-A app; }
+}
+"""
+IMPORTED_PATHS = """/ /docs /docs/ /pages /pages/ /pages/a/ /a.css /none /none/ /none.html /a/.git /a%2Fb /only/a
+    /only/d /only/d/ /only/x.sql /up/a.html /up/a/ /association /spa/a.css /spa/none""".split()
 CADDY = """{
   admin off
   auto_https off
@@ -67,6 +90,9 @@ CADDY = """{
   handle /pages/* {
     try_files {path} {path}.html {path}/
   }
+  handle /only/* {
+    try_files {path}.html {path}/index.html /a.css
+  }
   file_server {
     precompressed gzip
   }
@@ -79,6 +105,7 @@ BOTH = [
     *(f"GET {path}" for path in "/%C3%A9%20+.css /empty.css /big.wasm /alias/ /alias/none /spa/a/b".split()),
     *(f"GET /pages/{name}" for name in ["a", "a.html", "a/", "none"]),
     *(f"GET /big.wasm|range: bytes={it}" for it in ["0-0", "5-", "-5", "70000-900000", "9-99999999", "99999999-"]),
+    *(f"GET {path}" for path in "/only/a /only/d /only/x.sql /alias/up/a.html /spa/a%2Fb /spa/.git".split()),
     "HEAD /big.wasm",
     "GET /a.css|if-none-match: TAG",
     'GET /a.css|if-none-match: "x", W/TAG',
@@ -98,9 +125,11 @@ ONLY = {
 
 
 def write_site(www: Path) -> None:
-    for name in ["index.html", "docs/index.html", "pages/a.html", "pages/a/index.html", "a.css", "é +.css"]:
+    names = "index.html docs/index.html pages/a.html pages/a/index.html only/a.html only/d/index.html only/x.sql"
+    for name in [*names.split(), "spa/a.css", "a.css", "é +.css"]:
         (www / name).parent.mkdir(parents=True, exist_ok=True)
         (www / name).write_text(name)
+    (www / "docs/up").symlink_to("../pages")
     (www / "empty.css").touch()
     (www / "a.css.gz").write_bytes(gzip.compress(b"a.css"))
     (www / "big.wasm").write_text(os.urandom(5_000_000).hex())
@@ -136,6 +165,28 @@ def compare() -> None:
                 differences.append(f"{case}: {found}")
     check(not differences, "\n".join(differences))
     passed(f"{len(BOTH)} requests get the same response from nginx and Caddy")
+
+
+def compare_import(box: Sandbox, server: LoopbackNode, site: str) -> None:
+    def observe(ip: str, path: str) -> tuple[object, ...]:
+        response = request(f"http://{ip}:8081{path}")
+        content = (response.headers["content-type"], response.text) if response.status == 200 else None
+        return response.status, response.headers.get_all("x-a"), content
+
+    server.apply(box.run("skein", "import", "nginx", box.write("site.conf", site.replace("ADDRESS:", ""))))
+    for path in IMPORTED_PATHS:
+        check_equal(f"{path} after an import", observe("127.0.0.1", path), observe("127.0.0.3", path))
+
+
+def check_growth(www: Path) -> None:
+    line = "0123456789\n"
+    with open(www / "log", "w", buffering=1) as log, ThreadPoolExecutor(1) as client:
+        log.write(line * 500_000)
+        for name, url in URLS.items():
+            download = client.submit(request, f"{url}/log")
+            while not wait([download], timeout=0.001).done:
+                log.write(line)
+            confirm(download.result().text.startswith(line * 500_000), f"{name} serves a file that grows")
 
 
 def has_tag_of_content(file: Path) -> bool:
@@ -184,6 +235,8 @@ def main(box: Sandbox) -> None:
     www = box.home / "www"
     write_site(www)
     config, nginx, caddy = (text.replace("WWW", str(www)) for text in [SKEIN, NGINX, CADDY])
+    site = IMPORTED.replace("WWW", str(www))
+    box.write("imported.conf", site.replace("ADDRESS", "127.0.0.3"))
     box.start("nginx", "nginx", "-p", box.home, "-e", "stderr", "-c", box.write("nginx.conf", nginx))
     box.start("caddy", "caddy", "run", "--adapter=caddyfile", "--config", box.write("Caddyfile", caddy))
     server = LoopbackNode(box, "n1", "127.0.0.1", "--workers=1", f"--files-root={www}")
@@ -199,6 +252,8 @@ def main(box: Sandbox) -> None:
     confirm(body == (www / "big.wasm").read_text(), "curl downloads over HTTP/2")
     check_tags(www)
     check_changes(box, server, config)
+    check_growth(www)
+    compare_import(box, server, site)
     check_stall(www)
     server.kill()
     agent.restart(signal.SIGKILL)
