@@ -171,6 +171,12 @@ fn forward(
         .mirror
         .iter()
         .filter_map(|it| mirror(it, split, at, cx));
+    if route.upgrades.allows_any() {
+        return Err(Refusal::new(
+            "upgrades",
+            "Envoy has no `*`; list the protocols",
+        ));
+    }
     let upgrades = route.upgrades.protocols();
     let policies = json!({
         "hash_policy": hash,

@@ -49,6 +49,15 @@ static ADDITIONS: LazyLock<Vec<Addition>> = LazyLock::new(|| {
         keyword: Some("false".to_owned()),
         since: Version { major: 0, minor: 3 },
     });
+    // Older nodes would take it for the name of a protocol.
+    for (kind, path) in [("VirtualHost", "routes.upgrades"), ("Service", "upgrades")] {
+        all.push(Addition {
+            kind: kind.to_owned(),
+            path: path.to_owned(),
+            keyword: Some("*".to_owned()),
+            since: Version { major: 0, minor: 4 },
+        });
+    }
     all
 });
 

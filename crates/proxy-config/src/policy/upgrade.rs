@@ -6,6 +6,9 @@ use crate::value::http::UpgradeName;
 
 /// The keyword for the CONNECT method, which is not a protocol.
 const CONNECT: &str = "connect";
+/// The keyword for every protocol that could be listed.
+const ANY: &str = "*";
+const WEBSOCKET: &str = "websocket";
 
 /// The upgrades that a route allows; none by default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -33,16 +36,32 @@ impl Upgrades {
     /// Only WebSocket.
     pub(crate) fn websocket() -> Self {
         Self {
-            protocols: ["websocket".into()].into(),
+            protocols: [WEBSOCKET.into()].into(),
             connect: false,
         }
     }
 
-    /// The lower-case name of the requested protocol, if it is allowed.
-    pub fn protocol(&self, requested: &str) -> Option<&str> {
-        let known = self.protocols.iter();
-        let mut known = known.filter(|name| name.eq_ignore_ascii_case(requested));
-        known.next().map(|name| &**name)
+    /// The name to forward, if the requested protocol is allowed. WebSocket and the listed names are
+    /// in lower case, and others keep the client's spelling.
+    pub fn protocol<'a>(&'a self, requested: &'a str) -> Option<&'a str> {
+        let listed = self
+            .protocols()
+            .find(|name| name.eq_ignore_ascii_case(requested));
+        if listed.is_some() || !self.allows_any() {
+            return listed;
+        }
+        // This excludes `h2c`, whose requests would bypass all routes and filters.
+        let name: UpgradeName = requested.parse().ok()?;
+        match name.as_str() {
+            CONNECT => None,
+            WEBSOCKET => Some(WEBSOCKET),
+            _ => Some(requested),
+        }
+    }
+
+    /// Whether protocols that are not listed are allowed too.
+    pub fn allows_any(&self) -> bool {
+        self.protocols().any(|name| name == ANY)
     }
 
     /// Whether CONNECT is allowed.

@@ -97,3 +97,19 @@ fn validates_upgrades() {
         );
     }
 }
+
+#[test]
+fn a_wildcard_allows_what_could_be_listed() {
+    let fields = "to: a, upgrades: ['*']";
+    let (any, _) = upgrades(fields);
+    assert_eq!(any.protocol("DERP"), Some("DERP"));
+    assert_eq!(any.protocol("WebSocket"), Some("websocket"));
+    for name in ["h2c", "H2C", "HTTP/2.0", "TLS/1.0", "connect", "a h2c", ""] {
+        assert_eq!(any.protocol(name), None, "{name}");
+    }
+    assert!(!any.connect());
+    let host = parse_documents("a", &host(fields)).unwrap().remove(0);
+    let errors =
+        proxy_config::newer_than("0.3".parse().unwrap(), &host.key(), &host.canonical_json());
+    assert_eq!(errors.len(), 1, "{errors:?}");
+}

@@ -26,7 +26,11 @@ impl<'a> Request<'_, 'a> {
             let (name, text) = (directive.arg(0).to_ascii_lowercase(), directive.arg(1));
             match &*name {
                 "host" => self.host(text, route)?,
-                "upgrade" if !text.is_empty() => route["upgrades"] = json!(["websocket"]),
+                "upgrade" => {
+                    let value = self.value(text)?;
+                    let protocol = value.as_text().unwrap_or("*");
+                    route["upgrades"] = json!((!protocol.is_empty()).then_some([protocol]));
+                }
                 "x-forwarded-proto" => self.check_scheme(text),
                 "x-forwarded-for"
                     if !text.ends_with("x_forwarded_for") && !text.ends_with("_addr") =>

@@ -141,7 +141,8 @@ pub struct RouteSpec {
     /// 8441) on either side; and `connect` for the CONNECT method, which is tunneled to an endpoint
     /// of `to` regardless of the address that the client names. `timeout` applies until the
     /// upgrade, and `idle_timeout` after it. If not listed, WebSocket gets a 403, CONNECT gets a
-    /// 405, and other upgrades are not forwarded.
+    /// 405, and other upgrades are not forwarded. `"*"` allows every protocol except `h2c` and the
+    /// others that replace HTTP itself; it does not include `connect`.
     ///
     /// Default: none. From a host under `.skein` to a Service, those of that Service.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]

@@ -23,7 +23,7 @@ const WEBSOCKET: &str = "websocket";
 /// The upgrade that a request asks for and its route allows. `None` means that the request is
 /// forwarded as an ordinary one.
 pub(crate) fn negotiate<'a>(
-    head: &RequestHead,
+    head: &'a RequestHead,
     route: &'a Route,
 ) -> Result<Option<Upgrade<'a>>, ReplyReason> {
     if head.method == Method::CONNECT {
