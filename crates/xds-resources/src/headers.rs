@@ -35,6 +35,10 @@ pub(crate) fn mutations(changes: &HeaderChanges) -> Result<Value, Refusal> {
     }
     let mut removed = removals(request);
     for change in request {
+        if matches!(change, HeaderChange::Add(..)) && change.name() == "x-forwarded-for" {
+            let reason = "Envoy cannot replace only the peer in x-forwarded-for; use `set`";
+            return Err(Refusal::new("headers", reason));
+        }
         if matches!(change, HeaderChange::Remove(_) | HeaderChange::Set(..)) {
             removed.extend(lookalikes(change.name().as_str())?);
         }

@@ -58,7 +58,7 @@ impl HeaderEdits {
         let sets_scheme =
             side == Side::Request && operation == "set" && name == "x-forwarded-proto";
         if sets_scheme && self.scheme == Some(template) {
-            // Skein sends this value anyway, and does not let routes change the header.
+            // Skein sends this value anyway.
             return;
         }
         let fields = json!({ "headers": { side.key(): { operation: { &name: template } } } });

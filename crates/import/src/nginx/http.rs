@@ -70,10 +70,6 @@ pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(
     Ok(())
 }
 
-fn has(block: &Directive, is_wanted: &dyn Fn(&Directive) -> bool) -> bool {
-    is_wanted(block) || block.children().iter().any(|it| has(it, is_wanted))
-}
-
 fn listener<'a>(socket: &Socket<'a>, cx: &mut Context<'a>) -> Value {
     let (mut listener, scope) = (socket.listener("http", cx), socket.scope(socket.default));
     let is_quic = (socket.has("quic") || socket.has("http3")) && scope.text("http3") != Some("off");
@@ -82,14 +78,7 @@ fn listener<'a>(socket: &Socket<'a>, cx: &mut Context<'a>) -> Value {
     listener["head_timeout"] = json!(scope.duration("client_header_timeout"));
     listener["lenient_urls"] = json!(true);
     // nginx passes on what a client claims, unless the config replaces it.
-    let replaces = |it: &Directive| {
-        it.name.ends_with("_set_header")
-            && it.arg(0).eq_ignore_ascii_case("x-forwarded-for")
-            && !it.arg(1).contains("x_forwarded_for")
-    };
-    let removes = socket.parent.all("proxy_set_header").any(replaces)
-        || socket.servers.iter().any(|it| has(it, &replaces));
-    listener["untrusted_forwarded_headers"] = json!(if removes { "remove" } else { "keep" });
+    listener["untrusted_forwarded_headers"] = json!("keep");
     listener
 }
 

@@ -26,7 +26,9 @@ const STANDARD_FILES: [(&str, &str); 6] = [
     ("uwsgi_params", ""),
     (
         "proxy_params",
-        "proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr;",
+        "proxy_set_header Host $http_host; proxy_set_header X-Real-IP $remote_addr; \
+         proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; \
+         proxy_set_header X-Forwarded-Proto $scheme;",
     ),
 ];
 

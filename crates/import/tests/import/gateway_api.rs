@@ -317,7 +317,7 @@ rules:
 }
 
 #[test]
-fn x_forwarded_proto_may_be_set_only_to_the_scheme_of_the_listener() {
+fn x_forwarded_proto_may_be_set_to_any_scheme() {
     let setting = |scheme: &str| {
         let rules = format!(
             "
@@ -329,7 +329,9 @@ fn x_forwarded_proto_may_be_set_only_to_the_scheme_of_the_listener() {
         on_gateway("HTTPRoute", &rules)
     };
     setting("http").blocks(&[]);
-    setting("https").blocks(&["the header is not changed"]);
+    setting("https")
+        .blocks(&[])
+        .has(&["x-forwarded-proto: https"]);
 }
 
 #[test]

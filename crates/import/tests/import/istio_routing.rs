@@ -140,14 +140,14 @@ fn what_cannot_be_converted_never_widens_a_match_or_falls_through() {
 - match: [{ uri: { prefix: /any } }]
   route: [{ destination: { host: '*.test' } }]
 - route: [{ destination: { host: web } }]
-  headers: { request: { set: { x-forwarded-proto: https, x-kept: a } } }",
+  headers: { request: { set: { x-request-id: a, x-kept: a } } }",
     )
     .blocks(&[
         "sourceLabels",
         "haeders",
         "`default/missing`",
         "a wildcard",
-        "x-forwarded-proto",
+        "x-request-id",
     ])
     .has(&["set: { x-kept: a }"])
     .routes(
@@ -347,7 +347,7 @@ trafficPolicy: { tls: { mode: SIMPLE } }",
 }
 
 #[test]
-fn setting_x_forwarded_proto_to_the_scheme_of_the_listener_changes_nothing() {
+fn x_forwarded_proto_is_set_where_it_can_differ_from_the_scheme() {
     let convert = |redirects: bool, gateways: &str, matches: &str, scheme: &str| {
         imported(&format!(
             "Gateway web
@@ -371,13 +371,15 @@ http:
   route: [{{ destination: {{ host: api }} }}]"
         ))
     };
-    let lost = "the header is not changed";
+    let set = "x-forwarded-proto: http";
     convert(true, "web", "", "https").blocks(&[]);
     convert(false, "web", "{ port: 443 }", "https").blocks(&[]);
     convert(false, "web", "{ port: 80 }", "http").blocks(&[]);
-    convert(false, "web", "", "https").blocks(&[lost]);
-    convert(true, "web", "", "http").blocks(&[lost]);
-    convert(true, "web, mesh", "", "https").blocks(&["bypass these routes", lost]);
+    convert(false, "web", "", "https").blocks(&[]).has(&[set]);
+    convert(true, "web", "", "http").blocks(&[]).has(&[set]);
+    convert(true, "web, mesh", "", "https")
+        .blocks(&["bypass these routes"])
+        .has(&[set]);
 }
 
 #[test]

@@ -129,7 +129,7 @@ fn protection_that_is_not_converted_closes_its_location() {
 fn differences_that_clients_see_block_the_import() {
     for text in [
         "sub_filter a b;",
-        "proxy_set_header X-Forwarded-Proto https;",
+        "proxy_set_header X-Forwarded-Proto $http_x_forwarded_proto;",
         "proxy_set_header X-Country $geoip_country_code;",
         "error_page 502 =200 /a.html;",
         "rewrite ^ /?a=b break;",

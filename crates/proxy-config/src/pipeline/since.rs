@@ -81,7 +81,8 @@ fn newer_values(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
         return Vec::new();
     };
     let error = |path: &str, what: &str| resource.diagnostic(path, &message(what, since, mesh));
-    let mut errors = Vec::new();
+    let edits = variables::forwarding_edits(&resource.spec);
+    let mut errors = Vec::from_iter(edits.iter().map(|path| error(path, "editing this header")));
     match &resource.spec {
         Spec::Secret(spec) if spec.values.len() > FULL_SIZE_VALUES_MAX => {
             let what = format!("a Secret with more than {FULL_SIZE_VALUES_MAX} values");

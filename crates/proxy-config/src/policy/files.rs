@@ -105,7 +105,7 @@ impl CandidateSpec {
             format_args!("{PATH_PLACEHOLDER} must come first; move what precedes it to `root`"),
         );
         if let Some(headers) = headers {
-            headers.validate(at.field("headers"));
+            headers.validate(false, at.field("headers"));
             at.field("headers").reject_if(
                 !headers.secrets("headers").is_empty(),
                 "a response would reveal the Secret to every client; remove it",

@@ -48,7 +48,8 @@ const RESERVED: [&str; 18] = [
 #[serde(deny_unknown_fields)]
 pub struct HeadersSpec {
     /// Mutations of requests before they are forwarded. Routes match the headers that the client
-    /// sent.
+    /// sent. `set` can replace `x-forwarded-for` and `x-forwarded-proto`, and an `add` of
+    /// `x-forwarded-for` takes the place of the peer's address at the end of that list.
     ///
     /// Default: none.
     #[serde(
@@ -129,7 +130,7 @@ impl HeadersSpec {
         ];
         for (side, edits) in [("request", request)].into_iter().chain(responses) {
             if let Some(edits) = edits {
-                edits.validate(at.field(side));
+                edits.validate(side == "request", at.field(side));
             }
         }
         if let Some(edits) = request {
@@ -186,7 +187,7 @@ impl HeaderEditsSpec {
         [("set", set), ("add", add), ("add_if_absent", add_if_absent)]
     }
 
-    pub(super) fn validate(&self, at: Validator<'_>) {
+    pub(super) fn validate(&self, is_request: bool, at: Validator<'_>) {
         at.field("remove")
             .unique(self.remove.iter().map(HeaderName::as_str));
         for (index, name) in self.remove.iter().enumerate() {
@@ -196,7 +197,9 @@ impl HeaderEditsSpec {
         for (field, values) in self.writes() {
             count += values.len();
             for name in values.keys() {
-                reject_reserved_header(name, at.field(field).field(name.as_str()));
+                if !(is_request && is_forwarding_edit(field, name)) {
+                    reject_reserved_header(name, at.field(field).field(name.as_str()));
+                }
             }
         }
         at.reject_if(
@@ -272,6 +275,14 @@ impl HeaderEditsSpec {
         push(add_if_absent, HeaderChange::AddIfAbsent)?;
         Some(changes.into())
     }
+}
+
+/// Whether `field` of a request's mutations may write this reserved header.
+pub(crate) fn is_forwarding_edit(field: &str, name: &HeaderName) -> bool {
+    matches!(
+        (field, name.as_str()),
+        ("set" | "add", "x-forwarded-for") | ("set", "x-forwarded-proto")
+    )
 }
 
 /// Rejects a header that the config is not allowed to change.

@@ -31,16 +31,9 @@ impl<'a> Request<'_, 'a> {
                     let protocol = value.as_text().unwrap_or("*");
                     route["upgrades"] = json!((!protocol.is_empty()).then_some([protocol]));
                 }
-                "x-forwarded-proto" => self.check_scheme(text),
-                "x-forwarded-for"
-                    if !text.ends_with("x_forwarded_for") && !text.ends_with("_addr") =>
-                {
-                    self.report(
-                        Routing,
-                        "Skein sets this header itself, to the client's address",
-                    );
-                }
-                "x-forwarded-for" | "x-request-id" => {}
+                "x-forwarded-proto" => self.forwarded_proto(text, route)?,
+                "x-forwarded-for" => self.forwarded_for(text, route)?,
+                "x-request-id" => {}
                 _ if is_framing(&name) => {}
                 _ => match self.header_value(text) {
                     Some(value) if value == format!("%REQ({name})%") => {}
@@ -87,11 +80,43 @@ impl<'a> Request<'_, 'a> {
         Ok(())
     }
 
-    fn check_scheme(&mut self, text: &str) {
-        let is_own = self.value(text) == Ok(self.site.socket.scheme().into());
-        if !is_own && self.site.listener["trusted_proxies"].is_null() {
-            self.report(Routing, UNTRUSTED_PROTO);
+    fn has_trusted_proxies(&self) -> bool {
+        !self.site.listener["trusted_proxies"].is_null()
+    }
+
+    fn forwarded_proto(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
+        let (value, trusts) = (self.value(text)?, self.has_trusted_proxies());
+        if value.as_variable() == Some("http_x_forwarded_proto") {
+            if trusts {
+                self.report(
+                    Behavior,
+                    "unless a trusted proxy sent this header, it is the scheme of the connection",
+                );
+            } else {
+                self.report(Routing, UNTRUSTED_PROTO);
+            }
+        } else if trusts || value.as_text() != Some(self.site.socket.scheme()) {
+            route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(value.to_header()?);
         }
+        Ok(())
+    }
+
+    /// Skein appends the peer to the list, and nginx the client.
+    fn forwarded_for(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
+        let value = self.value(text)?;
+        let (edit, entry) = match value.as_variable() {
+            Some("proxy_add_x_forwarded_for") if !self.has_trusted_proxies() => return Ok(()),
+            Some("proxy_add_x_forwarded_for") => ("add", Template::variable("remote_addr")),
+            Some("http_x_forwarded_for") => ("add", Template::default()),
+            _ => ("set", value.clone()),
+        };
+        let entry = entry.to_header()?;
+        let (edit, entry) = match entry.strip_prefix("%REQ(x-forwarded-for)%,") {
+            Some(rest) => ("add", rest.trim_start()),
+            None => (edit, entry.as_str()),
+        };
+        route["headers"]["request"][edit]["x-forwarded-for"] = json!(entry);
+        Ok(())
     }
 
     /// `None` if the header is not sent.

@@ -1,12 +1,12 @@
-//! Finds the header variables and log operators that version 0.2 lacks. They are part of a text, so
-//! the schema has no version for them.
+//! Finds the header variables, header names and log operators that older versions reject. They are
+//! part of a text or a key, so the schema has no version for them.
 
 use crate::kind::Spec;
 use crate::policy::access_log::operator::Operator;
 use crate::policy::access_log::{AccessLog, AccessLogsSpec};
-use crate::policy::headers::HeadersSpec;
 use crate::policy::headers::secret::OrSecret;
 use crate::policy::headers::template::Variable;
+use crate::policy::headers::{HeadersSpec, is_forwarding_edit};
 
 /// The path of each field that has one, with the variable's name.
 type Found = Vec<(String, &'static str)>;
@@ -14,12 +14,30 @@ type Found = Vec<(String, &'static str)>;
 pub(super) fn new_in_0_3(spec: &Spec) -> Found {
     match spec {
         Spec::Defaults(spec) => spec.access_log.iter().flat_map(in_logs).collect(),
-        Spec::Listener(spec) => in_headers(&spec.headers, ""),
-        Spec::Cluster(spec) => in_headers(&spec.headers, ""),
+        _ => at_each_level(spec, in_headers),
+    }
+}
+
+/// The paths of the edits of `x-forwarded-for` and `x-forwarded-proto`.
+pub(super) fn forwarding_edits(spec: &Spec) -> Vec<String> {
+    at_each_level(spec, |headers, prefix| {
+        let mut paths = Vec::new();
+        for (field, values) in headers.request.iter().flat_map(|it| it.writes()) {
+            let names = values.keys().filter(|name| is_forwarding_edit(field, name));
+            paths.extend(names.map(|name| format!("{prefix}headers.request.{field}.{name}")));
+        }
+        paths
+    })
+}
+
+fn at_each_level<T>(spec: &Spec, find: impl Fn(&HeadersSpec, &str) -> Vec<T>) -> Vec<T> {
+    match spec {
+        Spec::Listener(spec) => find(&spec.headers, ""),
+        Spec::Cluster(spec) => find(&spec.headers, ""),
         Spec::VirtualHost(spec) => {
-            let mut found = in_headers(&spec.headers, "");
+            let mut found = find(&spec.headers, "");
             for (index, route) in spec.routes.iter().enumerate() {
-                found.extend(in_headers(&route.headers, &format!("routes[{index}].")));
+                found.extend(find(&route.headers, &format!("routes[{index}].")));
             }
             found
         }

@@ -8,7 +8,8 @@ use std::fmt::Display;
 use std::io::Write as _;
 use std::time::SystemTime;
 
-use http::{HeaderName, header};
+use http::{HeaderName, HeaderValue, header};
+use http_head::{HeaderList, Token, Value};
 use proxy_config::access_log::CertificateField;
 use proxy_config::compiled::{Cluster, HeaderChange, HeaderChanges, Variable};
 use proxy_filters::{Request as _, Response};
@@ -16,7 +17,7 @@ use tls::PeerIdentity;
 
 use super::stage::{Decision, Stage};
 use crate::http::request::context::RequestContext;
-use crate::http::request::forwarded::X_REQUEST_ID;
+use crate::http::request::forwarded::{X_FORWARDED_FOR, X_REQUEST_ID};
 use crate::http::request::head::{CowHead, remove_connection_fields};
 use crate::net::clock::timestamp;
 use crate::net::properties::{HOSTNAME, certificate_field};
@@ -59,6 +60,10 @@ impl Stage for HeaderEdits {
         if edits().next().is_none() {
             return;
         }
+        let names_client = edits().any(|edit| edit.name().as_str() == X_FORWARDED_FOR);
+        if names_client {
+            head.omit_peer(&context.connection.peer_ip);
+        }
         let headers = head.headers_mut();
         // Before the edits, so that this cannot remove a header that they set.
         remove_lookalikes(headers, |name| edits().any(|edit| overrides(edit, name)));
@@ -69,6 +74,9 @@ impl Stage for HeaderEdits {
         };
         for edit in edits() {
             edit.apply(headers, &|variable, out| variables.write(variable, out));
+        }
+        if names_client {
+            join_forwarded_for(headers);
         }
     }
 
@@ -96,6 +104,15 @@ impl Stage for HeaderEdits {
             });
         }
         Decision::Continue
+    }
+}
+
+/// Many servers read only the first field, which is the one that the client wrote.
+fn join_forwarded_for(headers: &mut HeaderList) {
+    let lists = headers.get_all(Token::XForwardedFor).map(Value::as_bytes);
+    let list = Vec::from_iter(lists.filter(|it| !it.is_empty())).join(&b", "[..]);
+    if let Ok(list) = HeaderValue::from_bytes(&list) {
+        headers.insert(Token::XForwardedFor, list);
     }
 }
 

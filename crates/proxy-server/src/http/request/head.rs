@@ -47,6 +47,29 @@ impl<'a> CowHead<'a> {
         self.copy_mut().method = method;
     }
 
+    /// Keeps the peer out of `X-Forwarded-For`, whether or not it has been appended yet.
+    pub(crate) fn omit_peer(&mut self, peer_ip: &str) {
+        let head = self.copy_mut();
+        head.origin.omits_peer = true;
+        let was_listed = std::mem::take(&mut head.origin.lists_peer);
+        let list = head
+            .headers
+            .get(Token::XForwardedFor)
+            .filter(|_| was_listed);
+        let earlier = list.and_then(|list| {
+            let rest = list.as_bytes().strip_suffix(peer_ip.as_bytes())?;
+            let rest = if rest.is_empty() {
+                rest
+            } else {
+                rest.strip_suffix(b", ")?
+            };
+            HeaderValue::from_bytes(rest).ok()
+        });
+        if let Some(earlier) = earlier {
+            head.headers.insert(Token::XForwardedFor, earlier);
+        }
+    }
+
     fn copy_mut(&mut self) -> &mut RequestHead {
         self.copy.get_or_insert_with(|| {
             let mut copy = Box::new(self.original.clone());
