@@ -12,9 +12,11 @@ use crate::nginx::template::{Part, Template};
 use crate::nginx::upstream::Upstream;
 use crate::value::{size, without_defaults};
 
-/// nginx's default `client_max_body_size`. It is also the most that is buffered, because Skein's
-/// buffers are in memory.
+/// nginx's default `client_max_body_size`.
 const BODY_BYTES: u64 = 1 << 20;
+/// Half of the default `max_buffer_memory`, so that one upload cannot take all of it.
+const REQUEST_BUFFER_BYTES_MAX: u64 = 128 << 20;
+const RESPONSE_BUFFER_BYTES: u64 = 1 << 20;
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn forward(&mut self, pass: &'a Directive) -> Result<Value, String> {
@@ -50,9 +52,7 @@ impl<'a> Request<'_, 'a> {
             .text("client_max_body_size")
             .and_then(parse_size)
             .unwrap_or(BODY_BYTES);
-        let buffer = |name| {
-            (scope.text(name) != Some("off") && !upstream.is_grpc()).then(|| size(BODY_BYTES))
-        };
+        let buffering = (!upstream.is_grpc()).then(|| self.buffering(body));
         let rewrite = path.to_path_change()?;
         let mut route = json!({
             "to": upstream.cluster(&scope, self.cx)?,
@@ -61,7 +61,7 @@ impl<'a> Request<'_, 'a> {
             "timeout": "0s",
             "idle_timeout": scope.duration(&upstream.setting("read_timeout")).as_deref().unwrap_or("1m"),
             "max_request_body": size(body),
-            "buffering": without_defaults(json!({"request": buffer("proxy_request_buffering"), "response": buffer("proxy_buffering")})),
+            "buffering": buffering,
         });
         self.request_headers(&upstream, &mut route)?;
         if !upstream.is_grpc() {
@@ -78,6 +78,39 @@ impl<'a> Request<'_, 'a> {
             );
         }
         Ok(route)
+    }
+
+    /// `body_max` is 0 for no limit.
+    fn buffering(&mut self, body_max: u64) -> Value {
+        let scope = &self.state.scope;
+        // HTTP/1.0 has no chunks, so nginx buffers a chunked body whatever the setting.
+        let streams = scope.text("proxy_request_buffering") == Some("off")
+            && scope
+                .text("proxy_http_version")
+                .is_some_and(|it| it != "1.0");
+        let fits = (1..=REQUEST_BUFFER_BYTES_MAX).contains(&body_max);
+        let bytes = if fits {
+            body_max
+        } else {
+            REQUEST_BUFFER_BYTES_MAX
+        };
+        if let Some(limit) = scope
+            .get("client_max_body_size")
+            .filter(|_| !streams && bytes > BODY_BYTES)
+        {
+            self.cx.report(limit, Behavior, "uploads are buffered in memory, and get a 503 while they exceed `max_buffer_memory` of the Defaults together");
+            if !fits {
+                let consequence = format!(
+                    "a body above {} is not buffered; a chunked one then arrives without Content-Length, which Django reads as empty",
+                    size(bytes)
+                );
+                self.cx.report(limit, Behavior, &consequence);
+            }
+        }
+        without_defaults(json!({
+            "request": (!streams).then(|| size(bytes)),
+            "response": (scope.text("proxy_buffering") != Some("off")).then(|| size(RESPONSE_BUFFER_BYTES)),
+        }))
     }
 
     /// With `try_files`, only the requests that name a file take `route`.
