@@ -10,6 +10,14 @@ use crate::value::{unique, without_defaults};
 
 const PARAMETERS: &str = "default default_server ssl http2 spdy quic http3 udp proxy_protocol ipv6only \
                           reuseport deferred bind backlog rcvbuf sndbuf fastopen so_keepalive accept_filter";
+const CERTBOT_DIRECTORY: &str = "/letsencrypt/live/";
+const CERTBOT_REPLACED: &str = "certbot cannot renew through nginx any more, so the listener has `issuer: auto`: Skein orders \
+    certificates for its exact names from Let's Encrypt, through port 80 or 443, and serves them once this file \
+    expires; disable certbot's timer, and remove `certificates` if the node's user cannot read certbot's directory";
+const CERTBOT_WILDCARD: &str = "Skein renews a wildcard only with `issuer: auto` and `acme.dns`; until you set them, keep \
+    running `certbot renew --installer null`, and let the node's user read certbot's directory";
+const CERTBOT_UNNAMED: &str = "certbot cannot renew through nginx any more, and Skein needs the names to renew; list them \
+    in `server_name`, or renew without nginx and let the node's user read certbot's directory";
 
 pub(super) struct Socket<'a> {
     /// `http` or `stream`.
@@ -159,6 +167,7 @@ impl<'a> Socket<'a> {
 
     fn tls(&self, cx: &mut Context<'a>) -> Value {
         let (mut certificates, default) = (Vec::new(), self.scope(self.default));
+        let renews = self.replaces_certbot(cx);
         for scope in self.scopes() {
             for (chain, key) in scope
                 .all("ssl_certificate")
@@ -190,10 +199,46 @@ impl<'a> Socket<'a> {
         let files = |(chain, key)| json!({"certificate_chain": cx.loader.absolute(chain), "private_key": cx.loader.absolute(key)});
         without_defaults(json!({
             "certificates": Vec::from_iter(certificates.into_iter().map(files)),
+            "issuer": renews.then_some("auto"),
             "minimum_version": protocols.filter(|it| it.args == ["TLSv1.3"]).map(|_| "TLSv1_3"),
             "strict_sni": default.is_on("ssl_reject_handshake"),
             "client_certificate": wanted.filter(|_| is_shared),
         }))
+    }
+
+    /// Reports what becomes of certbot's certificates, and returns whether Skein renews any.
+    fn replaces_certbot(&self, cx: &mut Context<'a>) -> bool {
+        let mut renews = false;
+        for &server in &self.servers {
+            let mut chains = self.scope(server).all("ssl_certificate").into_iter();
+            let Some(chain) = chains.find(|it| it.arg(0).contains(CERTBOT_DIRECTORY)) else {
+                continue;
+            };
+            let names = || server.all("server_name").flat_map(|it| &it.args);
+            let is_exact = |name: &String| name.contains('.') && !name.contains(['*', '~', '$']);
+            let has_exact = self.parent.name == "http" && names().any(is_exact);
+            if has_exact {
+                renews = true;
+                cx.report(chain, Behavior, CERTBOT_REPLACED);
+            }
+            // certbot proves a wildcard through DNS, which needs none of Skein's ports.
+            if names().any(|it| it.starts_with(['*', '.'])) {
+                cx.report(chain, Behavior, CERTBOT_WILDCARD);
+            } else if !has_exact {
+                // A catch-all that only turns clients away borrows the certificate of a site.
+                let serves = server
+                    .get("location")
+                    .or_else(|| server.get("root"))
+                    .is_some()
+                    || self.servers.len() == 1;
+                cx.report(
+                    chain,
+                    if serves { Routing } else { Behavior },
+                    CERTBOT_UNNAMED,
+                );
+            }
+        }
+        renews
     }
 
     /// A listener has one setting for all its hosts, so it takes that of the first which has any.
