@@ -268,7 +268,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
             keep_claims endpoints provider_logout
         OidcEndpointsSpec: authorization userinfo revocation end_session
         ExtAuthzSpec: sign_in
-        SignInSpec: url return_parameter",
+        SignInSpec: url follow_location return_parameter",
     ),
     (
         Class::Traffic(Traffic::CertificateOrders),

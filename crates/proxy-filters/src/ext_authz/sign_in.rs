@@ -20,16 +20,13 @@ pub(super) fn redirect(
     if !is_navigation && !matches!(*request.method(), Method::GET | Method::HEAD) {
         return None;
     }
-    let (path, query) = (request.forwarded_path(), request.query());
-    let back = match page.location_prefix.starts_with('/') {
-        // To a browser, `//other.test` and `/\other.test` are other sites.
-        true => format!("/{}{query}", path.trim_start_matches(['/', '\\'])),
-        false => format!("{}://{}{path}{query}", request.scheme(), request.host()),
+    let location = match denial.get(Token::Location) {
+        Some(own) if page.follows_location && !own.is_empty() => own.to_http(),
+        _ => with_return_page(page.location_prefix.as_deref()?, request)?,
     };
-    let location = format!("{}{}", page.location_prefix, escape_value(&back));
     let mut reply = Reply::new(StatusCode::FOUND);
     let headers = &mut reply.headers;
-    headers.insert(Token::Location, HeaderValue::try_from(location).ok()?);
+    headers.insert(Token::Location, location);
     headers.insert(Token::CacheControl, HeaderValue::from_static("no-store"));
     // The service may be clearing an expired session.
     for cookie in denial.get_all(Token::SetCookie) {
@@ -38,4 +35,14 @@ pub(super) fn redirect(
     reply.flag = Some(Flag::DeniedExternally);
     reply.rule = "denied with status 401, and redirected to sign_in".into();
     Some(reply)
+}
+
+fn with_return_page(prefix: &str, request: &dyn Request) -> Option<HeaderValue> {
+    let (path, query) = (request.forwarded_path(), request.query());
+    let back = match prefix.starts_with('/') {
+        // To a browser, `//other.test` and `/\other.test` are other sites.
+        true => format!("/{}{query}", path.trim_start_matches(['/', '\\'])),
+        false => format!("{}://{}{path}{query}", request.scheme(), request.host()),
+    };
+    HeaderValue::try_from(format!("{prefix}{}", escape_value(&back))).ok()
 }

@@ -304,6 +304,24 @@ async fn a_401_redirects_a_browser_to_the_sign_in_page() {
 }
 
 #[tokio::test]
+async fn sign_in_follows_the_location_of_a_401_only_if_asked_to() {
+    for (page, header, expected) in [
+        ("follow_location: true", "location", Some("/own")),
+        ("follow_location: true", "other", None),
+        ("follow_location: true, url: /in", "other", Some("/in?rd=/")),
+        ("url: /in", "location", Some("/in?rd=/")),
+    ] {
+        let settings = format!("protocol: forward_auth, path: /auth, sign_in: {{ {page} }}");
+        let request = TestRequest::new(Method::GET, "/", &[]);
+        let denial = http_response(401, &[(header, "/own")]);
+        let reply = check(&settings, request, denial).await.reply.unwrap();
+        assert_eq!(reply.status.as_u16(), expected.map_or(401, |_| 302));
+        let found = reply.headers.get("location");
+        assert_eq!(found.map(|it| it.to_str().unwrap()), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_request_without_a_host_or_a_path_still_has_a_valid_check() {
     let mut request = TestRequest::new(Method::CONNECT, "", &[]);
     request.host.clear();

@@ -179,7 +179,7 @@ external-authorization:
           to: app
         - match: { path: /page }
           filters:
-            - ext_authz: { protocol: forward_auth, cluster: authz, path: /auth, sign_in: { url: /start, return_parameter: back } }
+            - ext_authz: { protocol: forward_auth, cluster: authz, path: /auth, sign_in: { url: /start, return_parameter: back, follow_location: true } }
           to: app
         - match: { path: /grpc }
           filters:

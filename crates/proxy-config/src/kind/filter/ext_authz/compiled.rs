@@ -115,7 +115,9 @@ impl fmt::Display for ExtAuthz {
         if let Protocol::Http(http) = &self.protocol
             && let Some(page) = &http.sign_in
         {
-            write!(f, ", a 401 redirects to {}", page.location_prefix)?;
+            let own = page.follows_location.then_some("its Location");
+            let targets = Vec::from_iter(own.into_iter().chain(page.location_prefix.as_deref()));
+            write!(f, ", a 401 redirects to {}", targets.join(" or "))?;
         }
         write!(f, ", timeout {}, ", Time(self.timeout))?;
         match self.fail_open {

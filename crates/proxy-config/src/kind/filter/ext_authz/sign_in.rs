@@ -9,14 +9,23 @@ use serde::{Deserialize, Serialize};
 use super::target::CheckTarget;
 use crate::validation::Validator;
 use crate::value::url::HttpUrl;
-use crate::value::{ValueError, text_form};
+use crate::value::{ValueError, is_default, text_form};
 
 /// Where a browser signs in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SignInSpec {
     /// The sign-in page: a URL, or a path on the request's own host.
-    pub url: SignInUrl,
+    ///
+    /// Default: none, which requires `follow_location`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<SignInUrl>,
+    /// Redirects to the `Location` of the service's 401 instead, if it has one, as Authelia's does.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub follow_location: bool,
     /// The query parameter that gets the page to return to: the request's URL, or only its path and
     /// query if `url` is a path.
     ///
@@ -37,7 +46,12 @@ impl SignInSpec {
             name.is_empty() || !name.bytes().all(is_plain),
             "not a parameter name; use letters, digits, `-`, `.` and `_`",
         );
-        let mut pairs = self.url.0.split(['?', '&']).skip(1);
+        at.reject_if(
+            self.url.is_none() && !self.follow_location,
+            "there is no sign-in page; set `url` or `follow_location`",
+        );
+        let url = self.url.as_ref().map_or("", |url| &*url.0);
+        let mut pairs = url.split(['?', '&']).skip(1);
         at.field("url").reject_if(
             pairs.any(|pair| pair.split('=').next() == Some(name)),
             format_args!("the proxy adds the parameter `{name}` itself; remove it"),
@@ -45,10 +59,14 @@ impl SignInSpec {
     }
 
     pub(super) fn compile(&self) -> SignIn {
-        let url = self.url.0.trim_end_matches(['?', '&']);
-        let separator = if url.contains('?') { '&' } else { '?' };
+        let prefix = |url: &SignInUrl| {
+            let url = url.0.trim_end_matches(['?', '&']);
+            let separator = if url.contains('?') { '&' } else { '?' };
+            format!("{url}{separator}{}=", self.parameter()).into_boxed_str()
+        };
         SignIn {
-            location_prefix: format!("{url}{separator}{}=", self.parameter()).into(),
+            location_prefix: self.url.as_ref().map(prefix),
+            follows_location: self.follow_location,
         }
     }
 }
@@ -57,7 +75,9 @@ impl SignInSpec {
 #[derive(Debug, PartialEq, Eq)]
 pub struct SignIn {
     /// The redirect's `Location`, up to the value of the return parameter.
-    pub location_prefix: Box<str>,
+    pub location_prefix: Option<Box<str>>,
+    /// Whether the service's own `Location` takes precedence.
+    pub follows_location: bool,
 }
 
 /// An absolute URL, or a path with an optional query.
