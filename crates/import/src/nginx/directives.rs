@@ -217,6 +217,12 @@ fn treatment(directive: &Directive, parent: &str) -> Treatment {
             ),
         };
     }
+    // It defines a variable, whose uses outside a sign-in URL are reported.
+    if name == "set_escape_uri"
+        && matches!(&directive.args[..], [to, from] if !from.contains(to.as_str()))
+    {
+        return Ignored;
+    }
     let exact = [
         format!("{name}={}", directive.arg(0).to_ascii_lowercase()),
         name.clone(),

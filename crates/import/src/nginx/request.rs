@@ -7,6 +7,7 @@ mod differences;
 mod error_pages;
 mod files;
 mod filters;
+mod forward_auth;
 mod headers;
 mod proxy;
 mod script;

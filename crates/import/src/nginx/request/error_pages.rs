@@ -18,7 +18,7 @@ fn new_status(page: &Directive) -> Option<&str> {
 }
 
 impl<'a> Request<'_, 'a> {
-    fn page_for(&self, status: u64) -> Option<&'a Directive> {
+    pub(super) fn page_for(&self, status: u64) -> Option<&'a Directive> {
         let mut pages = self.state.scope.all("error_page").into_iter();
         pages.find(|it| !self.state.is_error_page && statuses(it).any(|it| it == status))
     }
@@ -48,19 +48,6 @@ impl<'a> Request<'_, 'a> {
             .page_for(status)
             .filter(|it| matches!(new_status(it), Some("" | "200" | "301" | "302")));
         page.map(|it| self.follow(it)).transpose()
-    }
-
-    /// The `sign_in` of forward auth, from a page for 401 that redirects to `URL?rd=$request_uri`.
-    pub(super) fn sign_in(&mut self) -> Option<Value> {
-        self.state.scope.unless_off("auth_request")?;
-        let route = self.follow(self.page_for(401)?).ok()?;
-        let (url, query) = route
-            .pointer("/headers/response/set/location")?
-            .as_str()?
-            .split_once('?')?;
-        let (parameter, value) = query.split_once('=')?;
-        (value.ends_with("%REQ(:path)%") && !query.contains('&') && !url.contains('%'))
-            .then(|| json!({"url": url, "return_parameter": parameter}))
     }
 
     /// Adds the pages to `route`, or returns the route that replaces it. `passed` are its guards.

@@ -6,13 +6,10 @@ use super::Request;
 use crate::finding::Impact::Behavior;
 use crate::nginx::access;
 use crate::nginx::condition::Test;
-use crate::nginx::syntax::{ACCESS, Directive, SCRIPT, parse_size};
+use crate::nginx::syntax::{ACCESS, Directive, parse_size};
 use crate::nginx::template::{AUTH_HEADER, Part, Template};
-use crate::value::{size, unique, without_defaults};
+use crate::value::{size, without_defaults};
 
-/// What forward auth sends by itself.
-const CHECK_HEADERS: &str = "host connection content-length x-real-ip x-original-uri x-original-url x-original-method \
-                             x-forwarded-for x-forwarded-host x-forwarded-proto x-forwarded-method x-forwarded-uri";
 /// Carries `$remote_user`.
 const USER_HEADER: &str = "x-remote-user";
 
@@ -167,66 +164,6 @@ impl<'a> Request<'_, 'a> {
         Ok(Some(
             json!({"basic_auth": {"realm": realm, "users": users, "forward": true, "user_header": names_user.then_some(USER_HEADER)}}),
         ))
-    }
-
-    fn auth_request(&mut self, auth: &'a Directive) -> Result<Value, String> {
-        self.at = auth;
-        let (mut spec, mut headers) = (self.detour(|it| it.check_request(auth))?, Vec::new());
-        for set in self.state.scope.all("auth_request_set") {
-            if let Some(header) = set.arg(1).strip_prefix("$upstream_http_") {
-                let (name, header) = (
-                    set.arg(0).trim_start_matches('$').to_ascii_lowercase(),
-                    header.to_ascii_lowercase().replace('_', "-"),
-                );
-                self.state
-                    .variables
-                    .insert(name, Template::variable(&format!("{AUTH_HEADER}{header}")));
-                headers.extend(Some(header).filter(|it| it != "set-cookie"));
-            }
-        }
-        self.report(Behavior, "the service receives the client's host, and the client receives the service's own denial");
-        spec["upstream_headers"] = json!(unique(headers));
-        spec["sign_in"] = json!(self.sign_in());
-        Ok(json!({"ext_authz": without_defaults(spec)}))
-    }
-
-    fn check_request(&mut self, auth: &Directive) -> Result<Value, String> {
-        (self.state.uri, self.state.query, self.state.is_internal) =
-            (auth.arg(0).into(), Template::default(), true);
-        self.locate()?;
-        let location = self.location().filter(|it| {
-            !self.state.scope.is_closed() && it.all(SCRIPT).all(|it| it.name == "set")
-        });
-        let (location, pass) = location
-            .zip(self.own("proxy_pass"))
-            .ok_or("its location must only forward, with `proxy_pass`")?;
-        self.script(location)?;
-        let ((upstream, target), mut headers) = (self.upstream(pass)?, Map::new());
-        for header in self.state.scope.all("proxy_set_header") {
-            let name = header.arg(0).to_ascii_lowercase();
-            let is_copy = header.arg(1) == format!("$http_{}", name.replace('-', "_"));
-            if !is_copy
-                && !header.arg(1).is_empty()
-                && !CHECK_HEADERS.split(' ').any(|it| it == name)
-            {
-                headers.insert(name, json!(self.text(header.arg(1))?));
-            }
-        }
-        if self
-            .state
-            .scope
-            .text("proxy_method")
-            .is_some_and(|it| it != "GET")
-        {
-            return Err("the check is always a GET".to_owned());
-        }
-        let path = target
-            .as_text()
-            .ok_or("the URL of the check depends on the request")?;
-        let cluster = upstream.cluster(&self.state.scope, self.cx)?;
-        Ok(
-            json!({"protocol": "forward_auth", "cluster": cluster, "path": path, "status_on_error": 500, "service_headers": headers}),
-        )
     }
 
     pub(super) fn compression(&self) -> Option<Value> {

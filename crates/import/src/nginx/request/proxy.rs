@@ -21,11 +21,7 @@ const RESPONSE_BUFFER_BYTES: u64 = 1 << 20;
 impl<'a> Request<'_, 'a> {
     pub(super) fn forward(&mut self, pass: &'a Directive) -> Result<Value, String> {
         let scope = self.state.scope.clone();
-        let changes = [
-            "proxy_method",
-            "proxy_pass_request_body",
-            "proxy_pass_request_headers",
-        ];
+        let changes = ["proxy_method", "proxy_pass_request_headers"];
         let change = changes
             .iter()
             .filter_map(|it| scope.get(it))
@@ -48,10 +44,7 @@ impl<'a> Request<'_, 'a> {
         } else if !query.is_own_query() {
             return Err("Skein cannot change the query of a request".to_owned());
         }
-        let body = scope
-            .text("client_max_body_size")
-            .and_then(parse_size)
-            .unwrap_or(BODY_BYTES);
+        let body = self.body_limit()?;
         let buffering = (!upstream.is_grpc()).then(|| self.buffering(body));
         let rewrite = path.to_path_change()?;
         let mut route = json!({
@@ -78,6 +71,30 @@ impl<'a> Request<'_, 'a> {
             );
         }
         Ok(route)
+    }
+
+    /// In bytes; 0 for no limit.
+    fn body_limit(&mut self) -> Result<u64, String> {
+        let scope = &self.state.scope;
+        let Some(off) = scope
+            .get("proxy_pass_request_body")
+            .filter(|it| it.arg(0) != "on")
+        else {
+            let limit = scope.text("client_max_body_size");
+            return Ok(limit.and_then(parse_size).unwrap_or(BODY_BYTES));
+        };
+        // Recipes drop the body for the sake of the check, in a location that browsers reach too.
+        let prefix = self.location().map_or("", |it| split(it).1);
+        if !scope.0.iter().any(|it| checks_below(it, prefix)) {
+            self.at = off;
+            return Err("Skein cannot forward a request without its body".to_owned());
+        }
+        self.cx.report(
+            off,
+            Behavior,
+            "a client's own request with a body gets a 413 here, instead of losing the body",
+        );
+        Ok(1)
     }
 
     /// `body_max` is 0 for no limit.
@@ -364,4 +381,12 @@ impl<'a> Request<'_, 'a> {
             }
         })
     }
+}
+
+/// Whether the block or one of its locations has an `auth_request` for a path with this prefix.
+fn checks_below(block: &Directive, prefix: &str) -> bool {
+    block
+        .get("auth_request")
+        .is_some_and(|it| it.arg(0).starts_with(prefix))
+        || block.all("location").any(|it| checks_below(it, prefix))
 }

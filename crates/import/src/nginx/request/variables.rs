@@ -326,6 +326,7 @@ fn sets(block: &Directive, is_named: &dyn Fn(&str) -> bool) -> bool {
     block
         .all(SCRIPT)
         .any(|it| (it.name == "set" && is_named(it.arg(0))) || sets(it, is_named))
+        || block.all("auth_request_set").any(|it| is_named(it.arg(0)))
 }
 
 /// The words of `a|b` or `(a|b)`.

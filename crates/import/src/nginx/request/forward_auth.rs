@@ -1,0 +1,189 @@
+//! `auth_request`: the check, the variables from its response, and the redirect to sign in.
+
+use proxy_config::filter::ext_authz::is_connection_header;
+use serde_json::{Map, Value, json};
+
+use super::Request;
+use crate::finding::Impact::Behavior;
+use crate::nginx::syntax::{Directive, SCRIPT, pieces};
+use crate::nginx::template::{AUTH_HEADER, Template};
+use crate::nginx::upstream::Upstream;
+use crate::value::{unique, without_defaults};
+
+/// What forward auth sends by itself.
+const CHECK_HEADERS: &str = "host x-real-ip x-original-uri x-original-url x-original-method x-request-id \
+                             x-forwarded-for x-forwarded-host x-forwarded-proto x-forwarded-method x-forwarded-uri";
+/// Recipes send these with every request to the service, which does not decide by them.
+const UNUSED_HEADERS: [&str; 2] = ["x-forwarded-server", "x-auth-request-redirect"];
+/// These are the same in a check as in its request.
+const URL_VARIABLES: [&str; 4] = ["scheme", "host", "http_host", "request_uri"];
+/// Stands for the `Location` of the service's 401. Its query keeps it a fixed text in a route.
+const SERVICE_LOCATION: &str = "https://service.invalid/?location";
+
+/// The variable that a directive defines.
+fn variable_name(set: &Directive) -> String {
+    set.arg(0).trim_start_matches('$').to_ascii_lowercase()
+}
+
+fn is_about_url(text: &str) -> bool {
+    pieces(text)
+        .filter_map(|it| it.variable)
+        .all(|it| URL_VARIABLES.contains(&it))
+}
+
+impl<'a> Request<'_, 'a> {
+    pub(super) fn auth_request(&mut self, auth: &'a Directive) -> Result<Value, String> {
+        self.at = auth;
+        let (mut spec, mut headers) = (self.detour(|it| it.check_request(auth))?, Vec::new());
+        for set in self.state.scope.all("auth_request_set") {
+            let (name, source) = (variable_name(set), set.arg(1));
+            let value = match source.strip_prefix("$upstream_http_") {
+                Some(header) => {
+                    let header = header.to_ascii_lowercase().replace('_', "-");
+                    let value = Template::variable(&format!("{AUTH_HEADER}{header}"));
+                    headers.extend(Some(header).filter(|it| it != "set-cookie"));
+                    value
+                }
+                None if is_about_url(source) => self.value(source)?,
+                // No other variable has this name, so each use is reported.
+                None => Template::variable(&format!("{{{name}}}")),
+            };
+            self.state.variables.insert(name, value);
+        }
+        self.report(
+            Behavior,
+            "the client receives the service's own denial, and all cookies that it sets",
+        );
+        spec["upstream_headers"] = json!(unique(headers));
+        spec["sign_in"] = json!(self.sign_in());
+        Ok(json!({"ext_authz": without_defaults(spec)}))
+    }
+
+    fn check_request(&mut self, auth: &Directive) -> Result<Value, String> {
+        (self.state.uri, self.state.query, self.state.is_internal) =
+            (auth.arg(0).into(), Template::default(), true);
+        self.locate()?;
+        let location = self.location().filter(|it| {
+            !self.state.scope.is_closed() && it.all(SCRIPT).all(|it| it.name == "set")
+        });
+        let (location, pass) = location
+            .zip(self.own("proxy_pass"))
+            .ok_or("its location must only forward, with `proxy_pass`")?;
+        self.script(location)?;
+        let (upstream, target) = self.upstream(pass)?;
+        if self
+            .state
+            .scope
+            .text("proxy_method")
+            .is_some_and(|it| it != "GET")
+        {
+            return Err("the check is always a GET".to_owned());
+        }
+        let path = target
+            .as_text()
+            .ok_or("the URL of the check depends on the request")?;
+        let cluster = upstream.cluster(&self.state.scope, self.cx)?;
+        let mut spec = json!({"protocol": "forward_auth", "cluster": cluster, "path": path, "status_on_error": 500});
+        self.check_headers(&upstream, &mut spec)?;
+        Ok(spec)
+    }
+
+    /// A header that nginx withholds is sent empty, so that the client's value cannot take its place.
+    fn check_headers(&mut self, upstream: &Upstream<'a>, spec: &mut Value) -> Result<(), String> {
+        let mut fixed = Map::from_iter([("host".to_owned(), json!(upstream.host()))]);
+        let mut copied = vec!["authorization".to_owned(), "cookie".to_owned()];
+        let withholds = self.state.scope.text("proxy_pass_request_headers") == Some("off");
+        if withholds {
+            fixed.extend(copied.iter().map(|name| (name.clone(), json!(""))));
+        }
+        for header in self.state.scope.all("proxy_set_header") {
+            let (name, source) = (header.arg(0).to_ascii_lowercase(), header.arg(1));
+            if is_connection_header(&name) {
+                continue;
+            }
+            fixed.shift_remove(&name);
+            let value = self.value(source)?;
+            if let Some(text) = value.as_text() {
+                fixed.insert(name, json!(text));
+            } else if UNUSED_HEADERS.contains(&name.as_str()) {
+                self.cx.report(
+                    header,
+                    Behavior,
+                    "this header is empty in the check of `auth_request`",
+                );
+                fixed.insert(name, json!(""));
+            } else if source == format!("$http_{}", name.replace('-', "_")) {
+                copied.push(name);
+            } else if !CHECK_HEADERS.split(' ').any(|it| it == name) {
+                return Err(format!(
+                    "the header {name} of the check depends on the request"
+                ));
+            }
+        }
+        spec["service_headers"] = fixed.into();
+        spec["request_headers"] = json!(withholds.then(|| unique(copied)));
+        Ok(())
+    }
+
+    /// The `sign_in` of forward auth, from the page for 401.
+    pub(super) fn sign_in(&mut self) -> Option<Value> {
+        self.state.scope.unless_off("auth_request")?;
+        let page = self.page_for(401)?;
+        let mut location = |named: &str| self.detour(|it| it.sign_in_location(page, named));
+        let follows = location(SERVICE_LOCATION)? == SERVICE_LOCATION;
+        let own = location("").and_then(|it| sign_in_page(&it, self.site.socket.scheme()));
+        let mut spec = own.or_else(|| follows.then(|| json!({})))?;
+        spec["follow_location"] = json!(follows);
+        self.cx.report(page, Behavior, "a GET, a HEAD or a browser's form gets a 302 to the sign-in page, and other requests get the 401; on the same host, the page to return to is a path");
+        Some(without_defaults(spec))
+    }
+
+    /// Where `page` sends a browser, as a header value, if the 401 has the `Location` `named`.
+    fn sign_in_location(&mut self, page: &'a Directive, named: &str) -> Option<String> {
+        (self.at, self.state.is_error_page) = (page, true);
+        let target = page.args.last()?.as_str();
+        for set in self.state.scope.all("auth_request_set") {
+            if set.arg(1) == "$upstream_http_location" {
+                self.state
+                    .variables
+                    .insert(variable_name(set), named.into());
+            }
+        }
+        // Skein escapes the page to return to by itself.
+        let mut blocks = self.state.scope.0.clone();
+        blocks.extend(self.server().all("location").find(|it| it.arg(0) == target));
+        for set in blocks.into_iter().flat_map(|it| it.all("set_escape_uri")) {
+            let value = self.value(set.arg(1)).ok()?;
+            self.state.variables.insert(variable_name(set), value);
+        }
+        let url = self.value(target).ok()?;
+        if !url.start().starts_with(['/', '@']) {
+            return url.to_header().ok();
+        }
+        let route = self.go_to(&url).ok()?;
+        // nginx serves these pages of oauth2-proxy in place. They also work at their own URL.
+        if route["to"].is_string() && self.state.scope.get("internal").is_none() {
+            let (path, _) = url.split_before('?');
+            let path = path
+                .as_text()
+                .filter(|it| it.ends_with("/oauth2/sign_in") || it.ends_with("/oauth2/start"))?;
+            return Some(format!("{path}?rd=%REQ(:path)%"));
+        }
+        let places = [
+            "/headers/response/set/location",
+            "/respond/headers/location",
+        ];
+        let location = places.iter().find_map(|it| route.pointer(it)?.as_str());
+        location.map(str::to_owned)
+    }
+}
+
+/// The fields for a `Location` that ends with a parameter such as `rd=$request_uri`.
+fn sign_in_page(location: &str, scheme: &str) -> Option<Value> {
+    let origin = format!("{scheme}://%REQ(:authority)%");
+    let location = location.strip_prefix(&origin).unwrap_or(location);
+    let (url, last) = location.rsplit_once(['?', '&'])?;
+    let (parameter, value) = last.split_once('=')?;
+    (value.ends_with("%REQ(:path)%") && !url.contains('%'))
+        .then(|| json!({"url": url, "return_parameter": parameter}))
+}
