@@ -141,6 +141,27 @@ impl<'a> Request<'_, 'a> {
 
     pub(super) fn response_headers(&mut self, route: &mut Value) {
         let is_error = route["respond"]["status"].as_u64() >= Some(400);
+        self.add_headers(route, is_error);
+        if let Some(expires) = self.state.scope.get("expires").filter(|_| !is_error)
+            && let Some(mut value) = self.cache_control(expires)
+        {
+            if let Some(always) = route
+                .pointer("/headers/response/add/cache-control")
+                .and_then(Value::as_str)
+            {
+                value = format!("{value}, {always}");
+            }
+            route["headers"]["response_on_success"]["set"]["cache-control"] = json!(value);
+        }
+        for block in self.state.scope.0.clone() {
+            block
+                .all("more_clear_headers")
+                .chain(block.all("more_set_headers"))
+                .for_each(|it| self.more_headers(it, route));
+        }
+    }
+
+    fn add_headers(&mut self, route: &mut Value, is_error: bool) {
         for directive in self.state.scope.all("add_header") {
             self.at = directive;
             let (name, is_always) = (
@@ -159,9 +180,10 @@ impl<'a> Request<'_, 'a> {
                 );
                 continue;
             }
+            let default = self.default_for(&name, directive.arg(1));
             // Forward auth passes on its cookies by itself.
             let Some(value) = self
-                .header_value(directive.arg(1))
+                .header_value(default.unwrap_or_else(|| directive.arg(1)))
                 .filter(|it| it != "%REQ(set-cookie)%")
             else {
                 continue;
@@ -171,7 +193,12 @@ impl<'a> Request<'_, 'a> {
             } else {
                 "response_on_success"
             }];
-            let slot = &mut edits[if name == "content-type" { "set" } else { "add" }][&name];
+            let edit = match default {
+                Some(_) => "add_if_absent",
+                None if name == "content-type" => "set",
+                None => "add",
+            };
+            let slot = &mut edits[edit][&name];
             match slot.as_str() {
                 Some(_) if name == "set-cookie" => {
                     self.report(Routing, "a route can add only one cookie")
@@ -182,23 +209,22 @@ impl<'a> Request<'_, 'a> {
                 _ => *slot = json!(value),
             }
         }
-        if let Some(expires) = self.state.scope.get("expires").filter(|_| !is_error)
-            && let Some(mut value) = self.cache_control(expires)
-        {
-            if let Some(always) = route
-                .pointer("/headers/response/add/cache-control")
-                .and_then(Value::as_str)
-            {
-                value = format!("{value}, {always}");
-            }
-            route["headers"]["response_on_success"]["set"]["cache-control"] = json!(value);
-        }
-        for block in self.state.scope.0.clone() {
-            block
-                .all("more_clear_headers")
-                .chain(block.all("more_set_headers"))
-                .for_each(|it| self.more_headers(it, route));
-        }
+    }
+
+    /// The value of `variable`, if it is a map that has one only when the response lacks `header`.
+    fn default_for(&self, header: &str, variable: &str) -> Option<&'a str> {
+        let maps = self.site.socket.parent.all("map");
+        let map = maps.filter(|it| it.arg(1) == variable).last()?;
+        let (source, name) = map.arg(0).split_once("_http_")?;
+        let hidden = self.state.scope.all("proxy_hide_header");
+        let is_own = matches!(source, "$upstream" | "$sent")
+            && name.replace('_', "-").eq_ignore_ascii_case(header)
+            && !hidden
+                .iter()
+                .any(|it| it.arg(0).eq_ignore_ascii_case(header));
+        let is_default = |entry: &Directive| entry.name.is_empty() || entry.arg(0).is_empty();
+        let entry = map.children().iter().find(|it| it.name.is_empty())?;
+        (is_own && map.children().iter().all(is_default)).then(|| entry.arg(0))
     }
 
     fn cache_control(&mut self, expires: &'a Directive) -> Option<String> {
