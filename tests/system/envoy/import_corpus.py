@@ -9,6 +9,7 @@ The directory has the subdirectories envoy, istio and gateway-api with the proje
 wild/nginx with files from ordinary repositories; any may be missing. Fails if an import ends with another code than 0
 or 3, if an output is not valid, or if too few files import with exit code 0: 65 % of wild/envoy and of wild/nginx, and
 the minimum of the examples that a real Envoy accepts. An nginx file may be invalid, and then counts as not imported.
+Of the nginx configs that applications ship, in apps/nginx, 85 % must import with exit code 0.
 """
 
 import argparse
@@ -22,6 +23,7 @@ from harness.sandbox import Sandbox, sandbox
 
 PRODUCTS = ("envoy", "istio", "gateway-api")
 WILD_PERCENT_MIN = 65
+APPS_PERCENT_MIN = 85
 
 
 @dataclass
@@ -58,12 +60,12 @@ def import_all(box: Sandbox, corpus: Path, minimum: int) -> None:
     check(sum(complete) >= minimum, f"that is fewer than {minimum}")
 
 
-def import_wild(box: Sandbox, directory: Path, pattern: str) -> None:
+def import_wild(box: Sandbox, directory: Path, pattern: str, percent_min: int = WILD_PERCENT_MIN) -> None:
     if not (files := sorted(directory.glob(pattern))):
         return skip_part(f"needs configs from ordinary repositories in {directory}")
     complete = sum(import_file(box, directory.name, file).is_complete for file in files)
-    print(f"wild/{directory.name}: {complete} of {len(files)} files import with exit code 0")
-    check(100 * complete >= WILD_PERCENT_MIN * len(files), f"that is less than {WILD_PERCENT_MIN} %")
+    print(f"{directory.parent.name}/{directory.name}: {complete} of {len(files)} files import with exit code 0")
+    check(100 * complete >= percent_min * len(files), f"that is less than {percent_min} %")
 
 
 def main() -> None:
@@ -77,6 +79,7 @@ def main() -> None:
         import_all(box, options.directory.resolve(), options.minimum)
         import_wild(box, options.directory.resolve() / "wild/envoy", "*.yaml")
         import_wild(box, options.directory.resolve() / "wild/nginx", "*.conf")
+        import_wild(box, options.directory.resolve() / "apps/nginx", "*.conf", APPS_PERCENT_MIN)
 
 
 if __name__ == "__main__":

@@ -43,6 +43,24 @@ FORGED = {
     "x_auth_request_email": "forged",
     "x-auth-request-groups": "forged",
 }
+NGINX_OAUTH2_PROXY = """
+listen 8080;
+server_name old.example.com;
+proxy_set_header Host $http_host;
+location /oauth2/ { proxy_pass http://127.0.0.1:4180; }
+location = /oauth2/auth { proxy_pass http://127.0.0.1:4180; proxy_pass_request_body off; }
+location @start { return 302 /oauth2/start?rd=$scheme://$host$request_uri; }
+location / {
+    auth_request /oauth2/auth;
+    error_page 401 = @start;
+    auth_request_set $who $upstream_http_x_auth_request_email;
+    auth_request_set $session $upstream_http_set_cookie;
+    if ($session ~ ";") { set $first $session; }
+    add_header Set-Cookie $session;
+    proxy_set_header X-Who $who;
+    proxy_pass http://127.0.0.1:9000;
+}
+"""
 
 
 class Application(Handler):
@@ -145,6 +163,17 @@ def check_exemptions(node: Node, user: User) -> None:
     passed("no header or spelling claims an exempt path or address, in either edition and protocol")
 
 
+def check_imported_recipe(box: Sandbox, node: Node, user: User) -> None:
+    node.apply(box.run("skein", "import", "nginx", box.write("a.conf", NGINX_OAUTH2_PROXY)), "--wait")
+    site, forged = "http://old.example.com:8080", {"x-who": "forged", **FORGED}
+    check_equal("an anonymous PUT", user.open(site + "/a", "PUT", forged, a="1").status, 401)
+    page = user.open(user.open(site + PAGE).url, "POST", sub="ann")
+    check_equal("the page after signing in", [page.url, page.seen()["request"]], [site + PAGE, f"GET {PAGE}"])
+    seen = user.open(site + "/a", "PUT", forged, a="1").seen()
+    check_equal("a write", [seen["request"], seen["x-who"]], ["PUT /a a=1", "ann@example.com"])
+    passed("a user signs in through a recipe that was imported from nginx")
+
+
 def start_lemonldap(box: Sandbox, node: Node) -> None:
     storage = {"Directory": str(box.home), "LockDirectory": str(box.home)}
     config = {
@@ -198,7 +227,7 @@ def check_lemonldap(user: User) -> None:
 
 def main() -> None:
     with sandbox(isolated=True) as box:
-        box.replace_file("/etc/hosts", "127.0.0.1 localhost app.example.com auth.example.com\n")
+        box.replace_file("/etc/hosts", "127.0.0.1 localhost app.example.com auth.example.com old.example.com\n")
         Upstream(port=9000, handler=Application)
         node, user = single_node(box), User()
         start_oauth2_proxy(box, node)
@@ -206,6 +235,7 @@ def main() -> None:
         check_exemptions(node, user)
         start_lemonldap(box, node)
         check_lemonldap(User())
+        check_imported_recipe(box, node, User())
 
 
 if __name__ == "__main__":

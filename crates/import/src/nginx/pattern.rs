@@ -1,7 +1,7 @@
 //! nginx's regular expressions in Skein's syntax, and what remains of one after a prefix.
 
-mod escapes;
 pub(super) mod directories;
+mod escapes;
 
 use regex_syntax::ParserBuilder;
 use regex_syntax::ast::{self, Ast, ClassSetBinaryOp, ClassSetItem};

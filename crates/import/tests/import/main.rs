@@ -14,6 +14,7 @@ mod istio_authorization;
 mod istio_routing;
 mod kubernetes;
 mod nginx;
-mod nginx_rules;
+mod nginx_apps;
 mod nginx_files;
+mod nginx_rules;
 mod support;
