@@ -10,6 +10,8 @@ use crate::value::{unique, without_defaults};
 
 const PARAMETERS: &str = "default default_server ssl http2 spdy quic http3 udp proxy_protocol ipv6only \
                           reuseport deferred bind backlog rcvbuf sndbuf fastopen so_keepalive accept_filter";
+/// The first of the ranges that Cloudflare publishes, by which their list is recognized.
+const CLOUDFLARE_RANGE: &str = "173.245.48.0/20";
 const CERTBOT_DIRECTORY: &str = "/letsencrypt/live/";
 const CERTBOT_REPLACED: &str = "certbot cannot renew through nginx any more, so the listener has `issuer: auto`: Skein orders \
     certificates for its exact names from Let's Encrypt, through port 80 or 443, and serves them once this file \
@@ -192,6 +194,13 @@ impl<'a> Socket<'a> {
         if let Some(old) = protocols.filter(|it| it.has("TLSv1") || it.has("TLSv1.1")) {
             cx.report(old, Behavior, "clients need at least TLS 1.2");
         }
+        if let Some(verify) = default.unless_off("ssl_verify_client") {
+            cx.report(
+                verify,
+                Behavior,
+                "a client that is refused gets a failed handshake instead of a 400",
+            );
+        }
         let wanted = client_certificate(&default, cx);
         let is_shared = self
             .scopes()
@@ -285,10 +294,17 @@ impl<'a> Socket<'a> {
         if self.has("proxy_protocol") {
             listener["proxy_protocol"]["trusted_sources"] = json!(networks);
         }
+        if header == "cf-connecting-ip" {
+            let impact = if sources.contains(&CLOUDFLARE_RANGE) {
+                Behavior
+            } else {
+                Security
+            };
+            cx.report(at, impact, "the client is the last entry of X-Forwarded-For, which equals CF-Connecting-IP only if the peer is Cloudflare");
+        }
         match &*header {
             _ if self.parent.name == "stream" => {}
             "proxy_protocol" => {}
-            // Cloudflare appends the same address to X-Forwarded-For.
             "x-forwarded-for" | "cf-connecting-ip" => {
                 listener["trusted_proxies"] = json!(networks);
                 listener["trusted_hops"] = json!((header != "x-forwarded-for" || !scope.is_on("real_ip_recursive")).then_some(1));

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::Request;
-use crate::finding::Impact::Behavior;
+use crate::finding::Impact::{Behavior, Security};
 use crate::nginx::access;
 use crate::nginx::condition::Test;
 use crate::nginx::syntax::{ACCESS, Directive, parse_size};
@@ -64,19 +64,14 @@ impl<'a> Request<'_, 'a> {
             .into_iter()
             .find(|it| it.parameter("zone").and_then(|it| it.split(':').next()) == Some(name));
         let zone = zone.ok_or_else(|| format!("the zone {name} is not in the input"))?;
-        let (key, mut by) = (self.value(zone.arg(0))?, Vec::new());
+        let key = self.value(zone.arg(0))?;
         if key.parts().is_empty()
             || (key.as_variable().is_some_and(|it| it.starts_with("http_"))
                 && self.is_equal(&key, "")?)
         {
             return Ok(None);
         }
-        for part in key.parts().iter().filter(|it| !matches!(it, Part::Text(_))) {
-            by.push(match &*part.describe() {
-                "$binary_remote_addr" | "$remote_addr" => json!("client_ip"),
-                other => json!({"header": other.strip_prefix("$http_").ok_or_else(|| format!("Skein cannot limit by {other}"))?.replace('_', "-")}),
-            });
-        }
+        let by = self.limit_key(&key)?;
         let number = |text: &str| {
             text.parse::<u32>()
                 .map(u64::from)
@@ -112,6 +107,20 @@ impl<'a> Request<'_, 'a> {
         Ok(Some(
             json!({"name": format!("{name}-{amount}"), "rate_limit": without_defaults(spec)}),
         ))
+    }
+
+    fn limit_key(&mut self, key: &Template) -> Result<Vec<Value>, String> {
+        let mut by = Vec::new();
+        for part in key.parts().iter().filter(|it| !matches!(it, Part::Text(_))) {
+            by.push(match &*part.describe() {
+                "$binary_remote_addr" | "$remote_addr" => json!("client_ip"),
+                other => json!({"header": other.strip_prefix("$http_").ok_or_else(|| format!("Skein cannot limit by {other}"))?.replace('_', "-")}),
+            });
+        }
+        if by.iter().any(Value::is_object) {
+            self.report(Security, "a client that repeats the key's header is counted separately, whereas nginx can count the first value alone");
+        }
+        Ok(by)
     }
 
     fn basic_auth(&mut self, auth: &'a Directive) -> Result<Option<Value>, String> {

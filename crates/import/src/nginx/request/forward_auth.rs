@@ -54,6 +54,9 @@ impl<'a> Request<'_, 'a> {
             Behavior,
             "the client receives the service's own denial, and all cookies that it sets",
         );
+        if !headers.is_empty() {
+            self.report(Behavior, "the upstream also gets each header of `auth_request_set` under the service's name for it");
+        }
         spec["upstream_headers"] = json!(unique(headers));
         spec["sign_in"] = json!(self.sign_in());
         Ok(json!({"ext_authz": without_defaults(spec)}))

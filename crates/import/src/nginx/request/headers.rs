@@ -49,11 +49,35 @@ impl<'a> Request<'_, 'a> {
                 remove(&mut route["headers"]["response"], directive.arg(0));
             }
         }
+        self.at = upstream.pass;
+        if route["upgrades"][0] == "*" {
+            self.report(
+                Behavior,
+                "an upgrade to h2c is forwarded as a plain request",
+            );
+        }
+        if route["rewrite"]["path"].is_string() || route["rewrite"]["path_regex"].is_object() {
+            self.report(
+                Behavior,
+                "the upstream also gets the client's path, in x-envoy-original-path",
+            );
+        }
         Ok(())
     }
 
+    /// Takes `$host:$server_port` for the client's `Host`.
+    fn value_with_port(&mut self, text: &str) -> Result<Template, String> {
+        if text.contains("$host:$server_port") {
+            self.report(
+                Behavior,
+                "the header has the port that the client sent, if any",
+            );
+        }
+        self.value(&text.replace("$host:$server_port", "$http_host"))
+    }
+
     fn host(&mut self, text: &str, route: &mut Value) -> Result<(), String> {
-        let value = self.value(&text.replace("$host:$server_port", "$http_host"))?;
+        let value = self.value_with_port(text)?;
         route["rewrite"]["host"] = json!(value.as_text());
         match value.as_variable() {
             Some("http_host") => {}
@@ -121,7 +145,7 @@ impl<'a> Request<'_, 'a> {
 
     /// `None` if the header is not sent.
     fn header_value(&mut self, text: &str) -> Option<String> {
-        let value = self.value(&text.replace("$host:$server_port", "$http_host"));
+        let value = self.value_with_port(text);
         if value == Ok(Template::variable("host")) && !matches!(self.site.socket.port, 80 | 443) {
             self.report(Behavior, "$host includes any port that the client sent");
         }

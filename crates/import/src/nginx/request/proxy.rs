@@ -263,7 +263,10 @@ impl<'a> Request<'_, 'a> {
             match (from.contains(['~', '$']), rule.name.ends_with("path")) {
                 _ if from == "off" || from == to => {}
                 (false, true) if !to.contains([';', '$']) => drop(paths.insert(from.to_owned(), json!(to))),
-                (false, false) if is_own => hosts.push(from.trim_start_matches('.')),
+                (false, false) if is_own => {
+                    self.cx.report(rule, Behavior, "the cookie loses its Domain, so subdomains do not receive it");
+                    hosts.push(from.trim_start_matches('.'));
+                }
                 _ => self.cx.report(rule, Security, "only a plain path, or a domain that becomes the server's, is converted; cookies are unchanged"),
             }
         }
