@@ -1,4 +1,7 @@
 //! The TXT records of ACME's DNS-01 challenge: where one belongs, and whether it has propagated.
+//!
+//! A resolver would cache that the record's name does not exist, and the CA may use the same one.
+//! So resolvers find the authoritative servers, and those are asked about the name.
 
 mod record;
 mod update;
@@ -6,7 +9,7 @@ mod update;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use hickory_proto::rr::{Name, RData, RecordType};
 
 pub use self::record::TxtRecord;
@@ -37,24 +40,40 @@ impl Zones {
     /// # Errors
     /// The resolvers fail, or the aliases of `name` lead to no usable name.
     pub async fn locate(&self, name: &str, value: String) -> Result<TxtRecord, String> {
-        let mut zone = self.follow_aliases(parse(name)?).await?.to_lowercase();
-        let target = zone.to_ascii();
+        let owner = self.follow_aliases(parse(name)?).await?.to_lowercase();
+        let target = owner.to_ascii();
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if target.starts_with('-') || !target.bytes().all(is_plain) {
             return Err(format!("{name} is an alias of the invalid name {target}"));
         }
-        while !zone.is_root() {
-            // For an alias, a resolver would return the name servers of its target.
-            if self.alias(&zone).await?.is_none() && !self.name_servers(&zone).await?.is_empty() {
-                return Ok(TxtRecord {
-                    zone: zone.to_ascii(),
-                    name: target,
-                    value,
-                });
+        let is_apex = self.alias(&owner).await?.is_none()
+            && !self
+                .query_uncached(&owner, RecordType::NS)
+                .await?
+                .data
+                .is_empty();
+        let zone = match is_apex {
+            true => owner,
+            false => self.zone_above(&owner).await?,
+        };
+        Ok(TxtRecord {
+            zone: zone.to_ascii(),
+            name: target,
+            value,
+        })
+    }
+
+    /// Whether the authoritative servers of `zone` have an address or an alias for `name`; `None`
+    /// if none responds. Both names are fully qualified.
+    pub async fn resolves(&self, zone: &str, name: &str) -> Option<bool> {
+        let (zone, name) = (parse(zone).ok()?, parse(name).ok()?);
+        for of in [RecordType::A, RecordType::AAAA] {
+            let records = self.query_zone(&zone, &name, of).await.ok()?;
+            if !records.data.is_empty() || records.alias.is_some() {
+                return Some(true);
             }
-            zone = zone.base_name();
         }
-        Err(format!("no zone contains {target}"))
+        Some(false)
     }
 
     /// Waits until every authoritative server returns `record`. After `timeout`, those that do not
@@ -96,14 +115,18 @@ impl Zones {
 
     /// Whether `server` has the value at all addresses that respond; `None` if none does.
     async fn serves(&self, server: &Name, name: &Name, value: &str) -> Option<bool> {
+        let addresses = self.addresses(server).await;
+        let checks = addresses.into_iter().map(|ip| has_value(ip, name, value));
+        join_all(checks).await.into_iter().flatten().min()
+    }
+
+    async fn addresses(&self, server: &Name) -> Vec<IpAddr> {
         let found = self
             .0
             .lookup(server, &[RecordType::A, RecordType::AAAA])
             .await;
         let data = found.iter().flatten().flat_map(|records| &records.data);
-        let addresses: Vec<_> = data.filter_map(RData::ip_addr).take(SERVERS_MAX).collect();
-        let checks = addresses.into_iter().map(|ip| has_value(ip, name, value));
-        join_all(checks).await.into_iter().flatten().min()
+        data.filter_map(RData::ip_addr).take(SERVERS_MAX).collect()
     }
 
     async fn follow_aliases(&self, mut name: Name) -> Result<Name, String> {
@@ -123,7 +146,57 @@ impl Zones {
     }
 
     async fn alias(&self, name: &Name) -> Result<Option<Name>, String> {
-        Ok(query(&self.0, name, RecordType::CNAME).await?.alias)
+        Ok(self.query_uncached(name, RecordType::CNAME).await?.alias)
+    }
+
+    /// Queries a name that may not exist yet. The resolvers get the query only if the servers of
+    /// the zone above have delegated the name, which then exists, or are all unreachable.
+    async fn query_uncached(&self, name: &Name, of: RecordType) -> Result<Records, String> {
+        let direct = async {
+            let zone = self.zone_above(name).await?;
+            self.query_zone(&zone, name, of).await
+        };
+        match Box::pin(direct).await {
+            Ok(records) => Ok(records),
+            Err(fault) => {
+                tracing::info!(%name, fault, "no authoritative response; querying the resolvers");
+                query(&self.0, name, of).await
+            }
+        }
+    }
+
+    /// The first response from an authoritative server of `zone`.
+    async fn query_zone(
+        &self,
+        zone: &Name,
+        name: &Name,
+        of: RecordType,
+    ) -> Result<Records, String> {
+        let servers = self.name_servers(zone).await?;
+        let addresses = join_all(servers.iter().map(|it| self.addresses(it)))
+            .await
+            .concat();
+        if addresses.is_empty() {
+            return Err(format!("no name server of {zone} has an address"));
+        }
+        let queries = addresses
+            .into_iter()
+            .map(|ip| Box::pin(query_at(ip, name, of)));
+        Ok(select_ok(queries).await?.0)
+    }
+
+    /// The zone that contains the parent of `name`.
+    async fn zone_above(&self, name: &Name) -> Result<Name, String> {
+        let mut zone = name.base_name();
+        while !zone.is_root() {
+            // For an alias, a resolver would return the name servers of its target.
+            let alias = query(&self.0, &zone, RecordType::CNAME).await?.alias;
+            if alias.is_none() && !self.name_servers(&zone).await?.is_empty() {
+                return Ok(zone);
+            }
+            zone = zone.base_name();
+        }
+        Err(format!("no zone contains {name}"))
     }
 
     async fn name_servers(&self, zone: &Name) -> Result<Vec<Name>, String> {
@@ -137,12 +210,16 @@ impl Zones {
 }
 
 async fn has_value(server: IpAddr, name: &Name, value: &str) -> Option<bool> {
-    let client = Client::new(Settings::with_servers(vec![(server, PORT).into()]));
-    let records = query(&client, name, RecordType::TXT).await.ok()?;
+    let records = query_at(server, name, RecordType::TXT).await.ok()?;
     let mut data = records.data.iter();
     Some(
         data.any(|it| matches!(it, RData::TXT(text) if text.txt_data.concat() == value.as_bytes())),
     )
+}
+
+async fn query_at(server: IpAddr, name: &Name, of: RecordType) -> Result<Records, String> {
+    let client = Client::new(Settings::with_servers(vec![(server, PORT).into()]));
+    query(&client, name, of).await
 }
 
 async fn query(client: &Client, name: &Name, of: RecordType) -> Result<Records, String> {

@@ -19,6 +19,8 @@ use self::command::DnsCommand;
 use crate::acme::attempt::Attempt;
 use crate::acme::record::now;
 
+const LABEL: &str = "_acme-challenge.";
+
 /// What this server needs to complete DNS-01 challenges.
 pub struct DnsSolver {
     command: DnsCommand,
@@ -69,6 +71,11 @@ impl DnsSolver {
 
     async fn publish(&self, dns: &AcmeDns, zones: &Zones, record: &TxtRecord) -> Result<(), Error> {
         let name = &record.name;
+        let host = name
+            .strip_prefix(LABEL)
+            .filter(|host| host.len() > record.zone.len());
+        let resolves = || async move { zones.resolves(&record.zone, host?).await };
+        let resolved = resolves().await;
         let added = self.update(dns, Operation::Add, record).await;
         added.map_err(|cause| {
             Error::local(format!("failed to add the TXT record {name}: {cause}"))
@@ -82,10 +89,18 @@ impl DnsSolver {
             })?;
         }
         tokio::time::sleep(dns.spec.propagation_delay.unwrap_or_default().0).await;
+        // A wildcard does not match a name that has a record below it (RFC 4592, 2.2.2).
+        if resolved == Some(true) && resolves().await == Some(false) {
+            tracing::warn!(
+                host = host.unwrap_or_default().trim_end_matches('.'),
+                "the host resolves only through a DNS wildcard, which does not apply while its \
+                 challenge exists; add DNS records for the host itself"
+            );
+        }
         Ok(())
     }
 
-    /// A record that stays behind is harmless, so only the store can make this fail.
+    /// A record that stays behind must not cost the certificate, so only the store can fail this.
     async fn remove(
         &self,
         attempt: &Attempt,
@@ -123,7 +138,7 @@ impl DnsSolver {
 }
 
 async fn locate(zones: &Zones, host: &str, value: String) -> Result<TxtRecord, Error> {
-    let name = format!("_acme-challenge.{}.", host.trim_start_matches("*."));
+    let name = format!("{LABEL}{}.", host.trim_start_matches("*."));
     zones.locate(&name, value).await.map_err(|cause| {
         Error::local(format!(
             "failed to find the zone of {name}: {cause}; check the domain and `acme.dns.resolvers`"
