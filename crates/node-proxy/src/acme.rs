@@ -17,6 +17,7 @@
 //! | `pause` | Holding back all orders while a CA limits the account |
 //! | `account` | The mesh's account at a CA |
 //! | `external`, `internal` | The two issuers |
+//! | `renewal_info` | Moving renewals into the windows that a CA suggests |
 //! | `manager` | The leader's task |
 //! | `events` | The outcomes of orders, for `skein events` |
 //! | `service` | The gRPC service behind `skein cert` |
@@ -34,6 +35,7 @@ mod pause;
 mod plan;
 pub mod propagation;
 mod record;
+mod renewal_info;
 pub mod service;
 pub mod source;
 

@@ -7,7 +7,7 @@ use instant_acme::{AccountBuilder, Identifier, Key, NewOrder};
 use model::CaSource;
 use proxy_client::{Client, ClientOptions};
 
-use crate::certificate::CertificateKey;
+use crate::certificate::{Certificate, CertificateKey, identifier};
 use crate::error::{Error, ErrorKind};
 use crate::order::Order;
 use crate::registration::{ExternalAccount, Registration};
@@ -19,8 +19,8 @@ const STATUS_DELAY: Duration = Duration::from_secs(2);
 
 /// An ACME CA, and the client that calls it.
 pub struct Directory {
-    url: String,
-    transport: Transport,
+    pub(crate) url: String,
+    pub(crate) transport: Transport,
 }
 
 /// A registered account.
@@ -127,16 +127,46 @@ impl Account {
         })
     }
 
-    /// Orders a certificate for one DNS name or IP address.
+    /// Orders a certificate for one DNS name or IP address, as the successor of `replaced`.
     ///
     /// # Errors
-    /// The CA is unavailable or refuses.
-    pub async fn new_order(&self, host: &str) -> Result<Order, Error> {
+    /// The CA is unavailable or refuses, or does not offer `profile`.
+    pub async fn new_order(
+        &self,
+        host: &str,
+        profile: Option<&str>,
+        replaced: Option<&Certificate>,
+    ) -> Result<Order, Error> {
+        // A CA without profiles would ignore the field.
+        let mut offered: Vec<_> = self.inner.profiles().map(|it| it.name).collect();
+        if let Some(profile) = profile.filter(|it| !offered.contains(it)) {
+            offered.sort_unstable();
+            let text = format!(
+                "the CA does not offer the profile {profile} (it lists [{}]); change or remove \
+                 `acme.profile`",
+                offered.join(", ")
+            );
+            return Err(Error::new(ErrorKind::Rejected, text));
+        }
         let identifiers = [match host.parse() {
             Ok(address) => Identifier::Ip(address),
             Err(_) => Identifier::Dns(host.to_owned()),
         }];
-        let order = self.inner.new_order(&NewOrder::new(&identifiers)).await;
+        let request = || match profile {
+            Some(profile) => NewOrder::new(&identifiers).profile(profile),
+            None => NewOrder::new(&identifiers),
+        };
+        if let Some(replaced) = replaced.and_then(|it| identifier(&it.chain)) {
+            let order = self.inner.new_order(&request().replaces(replaced)).await;
+            match order.map_err(Error::from_library) {
+                Ok(order) => return Ok(Order::new(order, host, self.transport.clone())),
+                Err(error) if error.limit_scope(host).is_some() => return Err(error),
+                // The CA lacks RFC 9773, the account is new, or a lost order has claimed the
+                // certificate. CAs report these differently, and none may prevent the renewal.
+                Err(fault) => tracing::debug!(host, %fault, "ordering without `replaces`"),
+            }
+        }
+        let order = self.inner.new_order(&request()).await;
         let order = order.map_err(Error::from_library)?;
         Ok(Order::new(order, host, self.transport.clone()))
     }

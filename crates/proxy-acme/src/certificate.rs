@@ -2,10 +2,12 @@
 
 use std::net::IpAddr;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use instant_acme::CertificateIdentifier;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::time::ASN1Time;
 
 use crate::error::{Error, ErrorKind};
@@ -106,6 +108,23 @@ impl Certificate {
             validity,
         })
     }
+}
+
+/// How RFC 9773, 4.1 identifies the first certificate of `chain`, if that names its issuer's key.
+pub(crate) fn identifier(chain: &str) -> Option<CertificateIdentifier<'static>> {
+    let block = pem::parse(chain).ok()?;
+    let leaf = parse(&block)?;
+    let key = leaf
+        .extensions()
+        .iter()
+        .find_map(|it| match it.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        })?;
+    Some(CertificateIdentifier {
+        authority_key_identifier: BASE64_URL_SAFE_NO_PAD.encode(key.0).into(),
+        serial: BASE64_URL_SAFE_NO_PAD.encode(leaf.raw_serial()).into(),
+    })
 }
 
 fn parse(block: &pem::Pem) -> Option<X509Certificate<'_>> {

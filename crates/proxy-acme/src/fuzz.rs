@@ -8,13 +8,18 @@ use http::header::RETRY_AFTER;
 use http::{HeaderValue, StatusCode};
 use proxy_client::Response;
 
-use crate::certificate::{Certificate, CertificateKey};
+use crate::certificate::{Certificate, CertificateKey, Validity, identifier};
+use crate::renewal_info::RenewalInfo;
 use crate::transport::{RETRY_AFTER_MAX, check_status};
 
 type Target = fn(&[u8]);
 
 /// The targets by name.
-pub const TARGETS: &[(&str, Target)] = &[("acme_error", error), ("acme_certificate", certificate)];
+pub const TARGETS: &[(&str, Target)] = &[
+    ("acme_error", error),
+    ("acme_certificate", certificate),
+    ("acme_renewal_info", renewal_info),
+];
 
 static KEY: LazyLock<CertificateKey> =
     LazyLock::new(|| CertificateKey::generate().expect("the system has randomness"));
@@ -38,8 +43,19 @@ fn error(bytes: &[u8]) {
 /// The input is a certificate in DER.
 fn certificate(bytes: &[u8]) {
     let chain = pem::encode(&pem::Pem::new("CERTIFICATE", bytes));
+    let _ = identifier(&chain);
     if let Ok(certificate) = Certificate::verify(&chain, "a.test", &KEY, 0) {
         assert!(certificate.validity.not_before < certificate.validity.not_after);
+    }
+}
+
+fn renewal_info(bytes: &[u8]) {
+    let validity = Validity {
+        not_before: 0,
+        not_after: 1 << 31,
+    };
+    if let Some(info) = RenewalInfo::parse(bytes) {
+        assert!(info.renewal_time(validity, 0, 0, 0.5) < validity.not_after);
     }
 }
 
@@ -48,10 +64,15 @@ fn seeded_mutations_of_valid_inputs_cause_no_panic() {
     use rand::{RngExt as _, SeedableRng as _};
 
     let problem = b"120\n{\"type\":\"urn:ietf:params:acme:error:rateLimited\",\"detail\":\"a\\n\"}";
+    let window =
+        br#"{"suggestedWindow":{"start":"2030-01-01T00:00:00Z","end":"2030-01-02T00:00:00Z"}}"#;
     let root = crate::InternalRoot::generate(&KEY, 0).unwrap();
     let issued = pem::parse(root.issue(&KEY, "a.test", &KEY, 0).unwrap().chain).unwrap();
     let mut random = rand::rngs::StdRng::seed_from_u64(32);
-    for ((_, target), valid) in TARGETS.iter().zip([&problem[..], issued.contents()]) {
+    for ((_, target), valid) in TARGETS
+        .iter()
+        .zip([&problem[..], issued.contents(), &window[..]])
+    {
         for _ in 0..500 {
             let mut input = valid.to_vec();
             input[random.random_range(0..valid.len())] = random.random();

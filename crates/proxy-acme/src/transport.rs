@@ -66,7 +66,20 @@ impl Transport {
         Duration::from_secs(self.poll_seconds.load(Ordering::Relaxed)).min(POLL_INTERVAL_MAX)
     }
 
-    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
+    /// Fetches a resource that needs no account.
+    pub(crate) async fn get(&self, url: &str) -> Result<Response, Error> {
+        let request = Request::get(url)
+            .body(BodyWrapper::default())
+            .map_err(|_| {
+                Error::new(
+                    ErrorKind::Rejected,
+                    format!("the CA returned the invalid URL {url}"),
+                )
+            })?;
+        Box::pin(self.exchange(request)).await
+    }
+
+    async fn exchange(&self, request: Request<BodyWrapper<Bytes>>) -> Result<Response, Error> {
         let (mut head, body) = request.into_parts();
         let url = head.uri.clone();
         if self.requires_https && url.scheme() != Some(&Scheme::HTTPS) {
@@ -81,13 +94,17 @@ impl Transport {
         }
         let Ok(body) = body.collect().await;
         let request = Request::from_parts(head, body.to_bytes());
-        let mut response = self.client.send(request, limits).await.map_err(|error| {
+        let response = self.client.send(request, limits).await.map_err(|error| {
             let text = format!("no response from {url}: {error}");
             Error::new(ErrorKind::Unavailable, text)
         })?;
-        let now = SystemTime::now();
-        check_status(&response, now)?;
-        let interval = retry_after(&response.headers, now).unwrap_or_default();
+        check_status(&response, SystemTime::now())?;
+        Ok(response)
+    }
+
+    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
+        let mut response = self.exchange(request).await?;
+        let interval = retry_after(&response.headers, SystemTime::now()).unwrap_or_default();
         self.poll_seconds
             .store(interval.as_secs(), Ordering::Relaxed);
         // The library adds this header to the clock without a check for overflow.
@@ -122,7 +139,7 @@ pub(crate) fn check_status(response: &Response, now: SystemTime) -> Result<(), E
 }
 
 /// Parses both forms of `Retry-After` (RFC 9110, 10.2.3).
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+pub(crate) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let delay = match text.parse() {
         Ok(seconds) => Duration::from_secs(seconds),

@@ -22,6 +22,9 @@ use crate::acme::record::{CHALLENGES, ISSUED, Issued, ORDERS, OrderProgress, Ord
 /// How often a write is repeated if the record changed concurrently, as when it is resealed.
 pub(super) const CONFLICTS_MAX: usize = 5;
 const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a renewed certificate is kept, whatever its renewal information.
+const KEEP_SECONDS_MIN: u64 = 60;
+const KEEP_SECONDS_MAX: u64 = 6 * 3600;
 
 /// A claimed order record.
 pub(super) struct Attempt {
@@ -167,8 +170,13 @@ impl Attempt {
 
     /// The challenge type with which the current certificate was obtained.
     pub(super) fn previous_challenge(&self) -> Option<ChallengeType> {
+        self.previous()?.challenge
+    }
+
+    /// The certificate that this attempt replaces.
+    pub(super) fn previous(&self) -> Option<Issued> {
         let record = records::get(&self.records.local_image(), &ISSUED.key(&self.id))?;
-        record.decode::<Issued>()?.challenge
+        record.decode()
     }
 
     /// Stores the certificate, and deletes the order and the challenge.
@@ -176,8 +184,16 @@ impl Attempt {
         let name = ISSUED.key(&self.id);
         let sealed = self.records.seal(&name, &obtained.key.to_pem()).await;
         let sealed = sealed.map_err(store_error)?;
+        let now = now();
+        let renew_at = renewal_time(obtained.certificate.validity, now, rand::random());
+        // Orders back off if the CA wants every new certificate replaced at once.
+        let keep = self.previous().map_or(0, |it| {
+            (2 * now.saturating_sub(it.obtained_at)).clamp(KEEP_SECONDS_MIN, KEEP_SECONDS_MAX)
+        });
         let issued = Issued {
-            renew_at: renewal_time(obtained.certificate.validity, now(), rand::random()),
+            renew_at,
+            obtained_at: now,
+            keep_until: renew_at.min(now + keep),
             certificate: obtained.certificate,
             challenge: self.challenge.or_else(|| self.previous_challenge()),
             root: obtained.root,

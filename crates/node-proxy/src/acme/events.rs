@@ -18,7 +18,9 @@ pub fn order_outcomes(before: &RecordSet, after: &RecordSet, now: u64) -> Vec<Ev
     let mut events = Vec::new();
     let issued: BTreeMap<_, _> = ISSUED.iter(before).collect();
     for (id, record) in ISSUED.iter(after) {
-        if issued.get(&id).is_none_or(|it| it.value != record.value)
+        if issued
+            .get(&id)
+            .is_none_or(|it| it.value["certificate"] != record.value["certificate"])
             && let Some(validity) = record.decode::<Issued>().map(|it| it.certificate.validity)
             && now.saturating_sub(validity.not_before) < NEW_FOR_SECS
         {

@@ -44,14 +44,18 @@ impl Acme {
         attempt: &mut Attempt,
         issuer: &AcmeIssuer,
     ) -> Result<Obtained, Error> {
-        // The config's edition decides whether the CA is called through a proxy.
-        let config = staging::record::common_revision(&self.records.local_image());
-        self.propagation.wait_for_own_config(config).await;
+        self.wait_for_config().await;
         let result = Box::pin(self.with_account(attempt, issuer)).await;
         if let Err(error) = &result {
             self.pauses.record(attempt, error).await;
         }
         result
+    }
+
+    /// The config's edition decides whether the CA is called through a proxy.
+    pub(super) async fn wait_for_config(&self) {
+        let config = staging::record::common_revision(&self.records.local_image());
+        self.propagation.wait_for_own_config(config).await;
     }
 
     async fn with_account(
@@ -71,7 +75,7 @@ impl Acme {
         };
         let account = stored.open(&credentials).await?;
         attempt.has_reached_ca = true;
-        match self.order(attempt, &account).await {
+        match self.order(attempt, issuer, &account).await {
             Ok((order, key)) => self.complete(attempt, issuer, order, key).await,
             Err(error)
                 if error.kind() == ErrorKind::Unauthorized && stored.is_gone(&account).await =>
@@ -90,6 +94,7 @@ impl Acme {
     async fn order(
         &self,
         attempt: &Attempt,
+        issuer: &AcmeIssuer,
         account: &Account,
     ) -> Result<(Order, CertificateKey), Error> {
         let host = &attempt.id.host;
@@ -101,10 +106,10 @@ impl Acme {
         }
         // An earlier order stays stored until the CA has accepted this one.
         let key = CertificateKey::generate()?;
-        let order = self
-            .pauses
-            .admit(attempt, Box::pin(account.new_order(host)))
-            .await?;
+        let replaced = attempt.previous().map(|it| it.certificate);
+        let request =
+            Box::pin(account.new_order(host, issuer.profile.as_deref(), replaced.as_ref()));
+        let order = self.pauses.admit(attempt, request).await?;
         attempt
             .save_order(order.url(), &key, account.thumbprint())
             .await?;

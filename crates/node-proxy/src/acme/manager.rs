@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use node_base::blocking;
 use node_base::leader::{Term, while_leader};
 use node_config::cache::ConfigCache;
-use node_trust::records::{self, Change, Record, Records};
+use node_trust::records::{self, Change, Record, RecordSet, Records};
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_acme::{Error, ErrorKind};
 use proxy_config::compiled::{CertificateId, INTERNAL_ISSUER, Issuer, managed_certificates};
@@ -24,7 +24,8 @@ use crate::acme::external::Acme;
 use crate::acme::internal;
 use crate::acme::plan::{self, Needed};
 use crate::acme::propagation::Propagation;
-use crate::acme::record::{ORDERS, OrderState, PREFIX, now};
+use crate::acme::record::{ISSUED, Issued, ORDERS, OrderState, PREFIX, now};
+use crate::acme::renewal_info::{Polls, Subject, Subjects};
 
 /// How often the task looks for changes of leadership, config and records.
 const TICK: Duration = Duration::from_millis(200);
@@ -58,6 +59,7 @@ struct Plan {
     /// The most urgent first.
     due: Vec<Due>,
     deletions: Change,
+    polled: Subjects,
     /// When the next certificate becomes due.
     next: u64,
 }
@@ -104,6 +106,7 @@ impl Manager {
     async fn lead(&self, term: Term) {
         let (elected, mut attempts) = (Instant::now(), Attempts::default());
         let (mut seen, mut next_plan) = (self.records.local_image(), 0);
+        let mut polls = Polls::default();
         while term.is_current() {
             let image = self.records.local_image();
             let is_changed = image.config_revision() != seen.config_revision()
@@ -112,9 +115,12 @@ impl Manager {
             // A longer wait means that the clock was set back.
             let is_waiting =
                 (1..=PLAN_INTERVAL_MAX).contains(&u64::saturating_sub(next_plan, now()));
-            if attempts.collect_finished() || is_changed || !is_waiting {
+            let has_polled = polls.collect_finished();
+            if attempts.collect_finished() || has_polled || is_changed || !is_waiting {
                 let has_data_keys = elected.elapsed() > DATA_KEY_WAIT;
-                let result = self.start_due(&mut attempts, has_data_keys).await;
+                let result = self
+                    .start_due(&mut attempts, &mut polls, has_data_keys)
+                    .await;
                 next_plan = result.unwrap_or_else(|status| {
                     tracing::debug!(fault = status.message(), "failed to check the certificates");
                     now() + 1
@@ -125,7 +131,12 @@ impl Manager {
     }
 
     /// Starts the attempts that are due, and deletes obsolete records. Returns when to plan again.
-    async fn start_due(&self, attempts: &mut Attempts, has_data_keys: bool) -> Result<u64, Status> {
+    async fn start_due(
+        &self,
+        attempts: &mut Attempts,
+        polls: &mut Polls,
+        has_data_keys: bool,
+    ) -> Result<u64, Status> {
         let image = self.records.image().await?;
         let (manager, planned) = (self.clone(), image.clone());
         let plan = blocking::run(move || manager.plan(&planned, has_data_keys)).await;
@@ -141,6 +152,7 @@ impl Manager {
                 attempts.tasks.spawn(attempt);
             }
         }
+        polls.start_due(plan.polled, &self.records, &self.acme);
         if !plan.deletions.is_empty() {
             self.records.commit(plan.deletions).await?;
         }
@@ -160,6 +172,7 @@ impl Manager {
         {
             deletions = deletions.expect(key, set[key].revision).delete(key);
         }
+        let polled = polled(&set, &needed, now);
         let (mut due, mut next) = (Vec::new(), now + PLAN_INTERVAL_MAX);
         for (id, certificate) in needed {
             let can_open = |key: &_| !has_data_keys || self.keys.can_open(key);
@@ -183,6 +196,7 @@ impl Manager {
         Plan {
             due,
             deletions,
+            polled,
             next,
         }
     }
@@ -258,6 +272,21 @@ impl Attempts {
         }
         self.tasks.len() < before
     }
+}
+
+/// The certificates whose renewal a CA can still move.
+fn polled(set: &RecordSet, needed: &Needed, now: u64) -> Subjects {
+    let mut subjects = Subjects::new();
+    for (id, certificate) in needed {
+        if let Issuer::Acme(issuer) = &certificate.issuer
+            && let Some(issued) = ISSUED.get(set, id).and_then(Record::decode::<Issued>)
+            && issued.renew_at > now
+        {
+            let (id, serial) = (id.clone(), issued.certificate.serial);
+            subjects.insert(Subject { id, serial }, issuer.clone());
+        }
+    }
+    subjects
 }
 
 /// The certificates that the config of `image`, or a newer one, needs, and those that nodes still

@@ -185,6 +185,8 @@ mod tests {
             renew_at: 600,
             challenge: None,
             root: Some("first".into()),
+            obtained_at: 300,
+            keep_until: 300,
         };
         let root = (INTERNAL_ROOT.to_owned(), root("first"));
         RecordSet::from([(ISSUED.key(&id()), record(issued)), root])

@@ -88,6 +88,12 @@ pub(super) struct Issued {
     pub(super) challenge: Option<ChallengeType>,
     /// The name of the internal root that signed it.
     pub(super) root: Option<String>,
+    /// Skein 0.3 omits this and the following fields.
+    #[serde(default)]
+    pub(super) obtained_at: u64,
+    /// Renewal information does not move `renew_at` before this time.
+    #[serde(default)]
+    pub(super) keep_until: u64,
 }
 
 /// The progress towards a new certificate. It exists from the first attempt, or from a request to

@@ -274,7 +274,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Class::Traffic(Traffic::CertificateOrders),
         "Defaults: acme
         ListenerTlsFields: acme
-        AcmeSpec: directory email trusted_ca external_account challenges dns
+        AcmeSpec: directory email trusted_ca external_account challenges dns profile
         ExternalAccountSpec: key_id key_file
         AcmeDnsSpec: rfc2136 use_command domains resolvers propagation_timeout propagation_delay
         Rfc2136Spec: server key_name key algorithm",

@@ -753,6 +753,7 @@ issuers:
         trusted_ca: $ca_file
         external_account: { key_id: a, key_file: $key_file }
         challenges: [http-01]
+        profile: shortlived
         dns:
           rfc2136: { server: $udp, key_name: a, key: { secret: dns, key: tsig }, algorithm: hmac-sha512 }
           use_command: false

@@ -132,7 +132,7 @@ impl ManagedListener<'_> {
         let own = self.tls.acme.as_deref().unwrap_or(&none);
         let inherited = default_acme(set).unwrap_or(&none);
         let directory = AcmeSpec::directory_or(Some(own), inherited.directory.as_ref());
-        // One CA's trust and credentials are never used with another.
+        // One CA's trust, credentials and profile are never used with another.
         let same_ca = match directory == AcmeSpec::directory_or(Some(inherited), None) {
             true => inherited,
             false => &none,
@@ -159,6 +159,11 @@ impl ManagedListener<'_> {
         AcmeIssuer {
             directory,
             dns,
+            profile: own
+                .profile
+                .as_deref()
+                .or(same_ca.profile.as_deref())
+                .map(Into::into),
             email: email.map(Into::into),
             trusted_ca,
             external_account: account.map(|account| ExternalAccount {

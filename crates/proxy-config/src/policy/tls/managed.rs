@@ -74,6 +74,13 @@ pub struct AcmeSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub dns: Option<AcmeDnsSpec>,
+    /// One of the certificate profiles in the CA's directory, such as `shortlived`. A change applies
+    /// from each certificate's next order.
+    ///
+    /// Default: the CA chooses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub profile: Option<String>,
 }
 
 /// The credentials that bind an ACME account to an account at the CA (RFC 8555, 7.3.4).
@@ -95,7 +102,14 @@ impl AcmeSpec {
             external_account,
             challenges,
             dns,
+            profile,
         } = self;
+        at.field("profile").reject_if(
+            profile
+                .as_ref()
+                .is_some_and(|it| it.is_empty() || it.contains(char::is_control)),
+            "invalid profile; write a name that the CA lists, such as shortlived",
+        );
         if let Some(dns) = dns {
             dns.validate(at.field("dns"));
         }
@@ -273,6 +287,8 @@ pub struct AcmeIssuer {
     pub challenges: Box<[ChallengeType]>,
     /// DNS-01, which replaces `challenges` for the names that it covers.
     pub dns: Option<AcmeDns>,
+    /// The certificate profile to order.
+    pub profile: Option<Box<str>>,
 }
 
 /// The credentials of an external account binding.
