@@ -173,17 +173,14 @@ impl Attempt {
         self.previous()?.challenge
     }
 
-    /// The certificate that this attempt replaces.
+    /// The certificate that this attempt replaces, if it was ordered for this host.
     pub(super) fn previous(&self) -> Option<Issued> {
         let record = records::get(&self.records.local_image(), &ISSUED.key(&self.id))?;
-        record.decode()
+        record.decode::<Issued>().filter(|it| !it.is_copy)
     }
 
     /// Stores the certificate, and deletes the order and the challenge.
     pub(super) async fn succeed(&self, obtained: Obtained) -> Result<(), Error> {
-        let name = ISSUED.key(&self.id);
-        let sealed = self.records.seal(&name, &obtained.key.to_pem()).await;
-        let sealed = sealed.map_err(store_error)?;
         let now = now();
         let renew_at = renewal_time(obtained.certificate.validity, now, rand::random());
         // Orders back off if the CA wants every new certificate replaced at once.
@@ -197,7 +194,30 @@ impl Attempt {
             certificate: obtained.certificate,
             challenge: self.challenge.or_else(|| self.previous_challenge()),
             root: obtained.root,
+            is_copy: false,
         };
+        self.store(issued, &obtained.key.to_pem()).await
+    }
+
+    /// Like [`Self::succeed`], with the certificate of `wildcard`.
+    pub(super) async fn copy(
+        &self,
+        wildcard: &CertificateId,
+        keys: &DataKeys,
+    ) -> Result<(), Error> {
+        let name = ISSUED.key(wildcard);
+        let record = records::get(&self.records.local_image(), &name);
+        let key = open(&self.records, keys, &name, record.as_ref()).await?;
+        let Some((mut issued, key)) = record.and_then(|it| it.decode::<Issued>()).zip(key) else {
+            return Err(Error::local("the wildcard's certificate is unreadable"));
+        };
+        issued.is_copy = true;
+        self.store(issued, &key).await
+    }
+
+    async fn store(&self, issued: Issued, key: &str) -> Result<(), Error> {
+        let name = ISSUED.key(&self.id);
+        let sealed = self.records.seal(&name, key).await.map_err(store_error)?;
         self.commit(|_, _| {
             Change::new()
                 .put(&name, &issued, Some(sealed.clone()))

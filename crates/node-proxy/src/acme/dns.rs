@@ -101,7 +101,7 @@ impl DnsSolver {
     }
 
     /// A record that stays behind must not cost the certificate, so only the store can fail this.
-    async fn remove(
+    pub(super) async fn remove(
         &self,
         attempt: &Attempt,
         dns: &AcmeDns,

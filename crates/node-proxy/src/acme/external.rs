@@ -4,7 +4,7 @@ use node_config::staging;
 use node_trust::records::{self, Records};
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_acme::{Account, CertificateKey, Error, ErrorKind, Method, Order};
-use proxy_config::compiled::AcmeIssuer;
+use proxy_config::compiled::{AcmeIssuer, CertificateId};
 
 use crate::acme::account::StoredAccount;
 use crate::acme::attempt::{Attempt, Obtained};
@@ -50,6 +50,19 @@ impl Acme {
             self.pauses.record(attempt, error).await;
         }
         result
+    }
+
+    /// Gives the host the certificate of `wildcard`, and cleans up after an order of its own.
+    pub(super) async fn copy(
+        &self,
+        attempt: &Attempt,
+        issuer: &AcmeIssuer,
+        wildcard: &CertificateId,
+    ) -> Result<(), Error> {
+        if let (Some(dns), Some(record)) = (&issuer.dns, &attempt.state.txt_record) {
+            self.dns.remove(attempt, dns, record).await?;
+        }
+        attempt.copy(wildcard, &self.keys).await
     }
 
     /// The config's edition decides whether the CA is called through a proxy.

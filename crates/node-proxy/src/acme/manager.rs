@@ -22,7 +22,7 @@ use crate::acme::attempt::Attempt;
 use crate::acme::dns::DnsSolver;
 use crate::acme::external::Acme;
 use crate::acme::internal;
-use crate::acme::plan::{self, Needed};
+use crate::acme::plan::{self, Needed, Step};
 use crate::acme::propagation::Propagation;
 use crate::acme::record::{ISSUED, Issued, ORDERS, OrderState, PREFIX, now};
 use crate::acme::renewal_info::{Polls, Subject, Subjects};
@@ -68,6 +68,8 @@ struct Plan {
 struct Due {
     id: CertificateId,
     issuer: Issuer,
+    /// The certificate to copy instead of ordering.
+    wildcard: Option<CertificateId>,
     since: u64,
     /// Its last attempt failed, and no operator is waiting for this one.
     is_retry: bool,
@@ -148,7 +150,7 @@ impl Manager {
         };
         for due in plan.due {
             if attempts.admit(&due.id, due.is_retry, Instant::now()) {
-                let attempt = self.clone().attempt(image.clone(), due.id, due.issuer);
+                let attempt = self.clone().attempt(image.clone(), due);
                 attempts.tasks.spawn(attempt);
             }
         }
@@ -174,20 +176,25 @@ impl Manager {
         }
         let polled = polled(&set, &needed, now);
         let (mut due, mut next) = (Vec::new(), now + PLAN_INTERVAL_MAX);
-        for (id, certificate) in needed {
+        for (id, certificate) in &needed {
             let can_open = |key: &_| !has_data_keys || self.keys.can_open(key);
-            let issuer = certificate.issuer;
-            let since = plan::due_time(&set, &id, &issuer, now, can_open);
-            let time = plan::pause(&set, &id, now).map_or(since, |pause| pause.until.max(since));
+            let (since, wildcard) = match plan::next_step(&set, &needed, id, now, can_open) {
+                Step::Order(time) => (time, None),
+                Step::Copy(wildcard, time) => (time, Some(wildcard.clone())),
+                Step::Follow(_) => continue,
+            };
+            let pause = plan::pause(&set, id, now).filter(|_| wildcard.is_none());
+            let time = pause.map_or(since, |pause| pause.until.max(since));
             if time > now {
                 next = next.min(time);
                 continue;
             }
-            let order = ORDERS.get(&set, &id).and_then(Record::decode::<OrderState>);
+            let order = ORDERS.get(&set, id).and_then(Record::decode::<OrderState>);
             let is_retry = order.is_some_and(|it| it.failures > 0 && !it.is_requested);
             due.push(Due {
-                id,
-                issuer,
+                id: id.clone(),
+                issuer: certificate.issuer.clone(),
+                wildcard,
                 since,
                 is_retry,
             });
@@ -201,21 +208,26 @@ impl Manager {
         }
     }
 
-    async fn attempt(self, image: Image, id: CertificateId, issuer: Issuer) -> CertificateId {
-        if let Err(error) = self.obtain(image, id.clone(), &issuer).await {
-            tracing::warn!(host = %id.host, fault = %error, "failed to store a certificate order");
+    async fn attempt(self, image: Image, due: Due) -> CertificateId {
+        if let Err(error) = self.obtain(image, &due).await {
+            let host = &due.id.host;
+            tracing::warn!(%host, fault = %error, "failed to store a certificate order");
             sleep(STORE_BACK_OFF).await;
         }
-        id
+        due.id
     }
 
     /// Makes one attempt, and stores its certificate or its error.
-    async fn obtain(&self, image: Image, id: CertificateId, issuer: &Issuer) -> Result<(), Error> {
+    async fn obtain(&self, image: Image, due: &Due) -> Result<(), Error> {
+        let (id, issuer) = (due.id.clone(), &due.issuer);
         let settings = plan::settings_checksum(issuer);
         let claimed = Attempt::claim(self.records.clone(), image, id, settings).await?;
         let Some(mut attempt) = claimed else {
             return Ok(());
         };
+        if let (Issuer::Acme(issuer), Some(wildcard)) = (issuer, &due.wildcard) {
+            return Box::pin(self.acme.copy(&attempt, issuer, wildcard)).await;
+        }
         let superseded = attempt.superseded();
         let obtained = match issuer {
             Issuer::Internal => internal::obtain(&self.records, &self.keys, &attempt.id.host).await,
@@ -281,6 +293,7 @@ fn polled(set: &RecordSet, needed: &Needed, now: u64) -> Subjects {
         if let Issuer::Acme(issuer) = &certificate.issuer
             && let Some(issued) = ISSUED.get(set, id).and_then(Record::decode::<Issued>)
             && issued.renew_at > now
+            && !issued.is_copy
         {
             let (id, serial) = (id.clone(), issued.certificate.serial);
             subjects.insert(Subject { id, serial }, issuer.clone());

@@ -19,13 +19,74 @@ const FINALIZED_ORDER_FAILURES_MAX: u32 = 6;
 /// How long a finalized order is kept although the CA denies it or no listener needs it, and how
 /// long a pause counts towards the next one, in seconds.
 const RETENTION: u64 = 86_400;
+/// Failed attempts after which hosts stop waiting for a wildcard that has no usable certificate.
+const WILDCARD_FAILURES_MAX: u32 = 3;
 
 /// The certificates that the config needs on any node.
 pub(super) type Needed = BTreeMap<CertificateId, ManagedCertificate>;
 
+/// How a host gets its next certificate.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step<'a> {
+    /// From its issuer, at this time.
+    Order(u64),
+    /// From this wildcard, at this time.
+    Copy(&'a CertificateId, u64),
+    /// From this wildcard, once that has a new one.
+    Follow(&'a CertificateId),
+}
+
+/// The next step for `id`, which must be needed. `can_open` is as for [`due_time`].
+pub(super) fn next_step<'a>(
+    set: &RecordSet,
+    needed: &'a Needed,
+    id: &CertificateId,
+    now: u64,
+    can_open: impl Fn(&PrivateKey) -> bool + Copy,
+) -> Step<'a> {
+    let due = |id: &CertificateId| due_time(set, id, &needed[id].issuer, now, can_open);
+    let Some(wildcard) = &needed[id].wildcard else {
+        return Step::Order(due(id));
+    };
+    let own = usable(set, id, can_open).filter(|_| ORDERS.get(set, id).is_none());
+    // A wildcard gets half of its remaining time to renew, which leaves the rest for the hosts.
+    let shared = usable(set, wildcard, can_open)
+        .filter(|it| now < it.renew_at.midpoint(it.certificate.validity.not_after));
+    match (own, shared) {
+        (Some(own), Some(shared)) if own.certificate == shared.certificate => {
+            Step::Follow(wildcard)
+        }
+        (Some(_), Some(_)) => Step::Copy(wildcard, due(id)),
+        (None, Some(_)) => Step::Copy(wildcard, 0),
+        (Some(_), None) if due(id) > now => Step::Order(due(id)),
+        (_, None) => {
+            let order = ORDERS
+                .get(set, wildcard)
+                .and_then(Record::decode::<OrderState>);
+            let is_failing =
+                order.is_some_and(|it| it.failures >= WILDCARD_FAILURES_MAX || it.is_rate_limited);
+            match is_failing && due(wildcard) > now {
+                true => Step::Order(due(id)),
+                false => Step::Follow(wildcard),
+            }
+        }
+    }
+}
+
+fn usable(
+    set: &RecordSet,
+    id: &CertificateId,
+    can_open: impl Fn(&PrivateKey) -> bool,
+) -> Option<Issued> {
+    let record = ISSUED.get(set, id)?;
+    record
+        .decode()
+        .filter(|_| record.secret.as_ref().is_some_and(can_open))
+}
+
 /// When the next attempt for a needed certificate is due; 0 for immediately. `can_open` is false
 /// for a key whose data key is lost.
-pub(super) fn due_time(
+fn due_time(
     set: &RecordSet,
     id: &CertificateId,
     issuer: &Issuer,
@@ -37,10 +98,7 @@ pub(super) fn due_time(
         let is_waiting = order.is_rate_limited || order.settings == settings_checksum(issuer);
         return if is_waiting { order.retry_at } else { 0 };
     }
-    let usable = ISSUED
-        .get(set, id)
-        .filter(|record| record.secret.as_ref().is_some_and(can_open));
-    let Some(issued) = usable.and_then(Record::decode::<Issued>) else {
+    let Some(issued) = usable(set, id, can_open).filter(|it| !it.is_copy) else {
         return 0;
     };
     let root = || Some(set.get(INTERNAL_ROOT)?.decode::<InternalRoot>()?.name);
@@ -187,6 +245,7 @@ mod tests {
             root: Some("first".into()),
             obtained_at: 300,
             keep_until: 300,
+            is_copy: false,
         };
         let root = (INTERNAL_ROOT.to_owned(), root("first"));
         RecordSet::from([(ISSUED.key(&id()), record(issued)), root])
@@ -243,6 +302,7 @@ mod tests {
         let certificate = ManagedCertificate {
             issuer: Issuer::Internal,
             listeners: Vec::new(),
+            wildcard: None,
         };
         assert!(obsolete(&set, &Needed::from([(id(), certificate)]), 901).is_empty());
     }
@@ -300,5 +360,47 @@ mod tests {
         assert_eq!(first(None, Some(Http01)), TlsAlpn01);
         assert_eq!(first(Some(TlsAlpn01), None), TlsAlpn01);
         assert_eq!(first(Some(TlsAlpn01), Some(TlsAlpn01)), Http01);
+    }
+
+    #[test]
+    fn a_covered_host_orders_only_if_its_wildcard_fails_or_is_removed() {
+        let wildcard = CertificateId {
+            host: "*.test".into(),
+            ..id()
+        };
+        let entry = |wildcard| ManagedCertificate {
+            issuer: Issuer::Internal,
+            listeners: Vec::new(),
+            wildcard,
+        };
+        let needed = Needed::from([
+            (id(), entry(Some(wildcard.clone()))),
+            (wildcard.clone(), entry(None)),
+        ]);
+        let step = |set: &RecordSet, now| next_step(set, &needed, &id(), now, |_| true);
+        assert_eq!(step(&RecordSet::new(), 400), Step::Follow(&wildcard));
+
+        let mut set = issued();
+        let mut shared = usable(&set, &id(), |_| true).unwrap();
+        shared.certificate.serial = "2".into();
+        set.insert(ISSUED.key(&wildcard), record(&shared));
+        assert_eq!(step(&set, 400), Step::Copy(&wildcard, 600));
+        shared.is_copy = true;
+        set.insert(ISSUED.key(&id()), record(&shared));
+        assert_eq!(step(&set, 800), Step::Follow(&wildcard));
+        assert_eq!(due(&set), 0, "without the wildcard");
+
+        let failing = OrderState {
+            failures: WILDCARD_FAILURES_MAX,
+            retry_at: 800,
+            ..OrderState::default()
+        };
+        set.insert(ORDERS.key(&wildcard), record(failing));
+        assert_eq!(step(&set, 749), Step::Follow(&wildcard));
+        assert_eq!(step(&set, 750), Step::Order(0));
+
+        (shared.certificate.serial, shared.is_copy) = ("3".into(), false);
+        set.insert(ISSUED.key(&wildcard), record(shared));
+        assert_eq!(step(&set, 400), Step::Copy(&wildcard, 0));
     }
 }

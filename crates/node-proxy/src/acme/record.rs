@@ -94,6 +94,10 @@ pub(super) struct Issued {
     /// Renewal information does not move `renew_at` before this time.
     #[serde(default)]
     pub(super) keep_until: u64,
+    /// It is the certificate of a wildcard that covers the host. Nodes of every version serve a copy
+    /// like the host's own, so it also bridges the time from the wildcard's removal to an order.
+    #[serde(default)]
+    pub(super) is_copy: bool,
 }
 
 /// The progress towards a new certificate. It exists from the first attempt, or from a request to

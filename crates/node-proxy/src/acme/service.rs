@@ -8,13 +8,13 @@ use node_base::blocking;
 use node_config::cache::ConfigCache;
 use node_trust::records::{self, Change, Record, RecordSet, Records};
 use proxy_acme::InternalRoot;
-use proxy_config::compiled::{CertificateId, ManagedCertificate};
+use proxy_config::compiled::CertificateId;
 use store_api::verdict::Proposed;
 use store_mvcc::Image;
 use tonic::{Request, Response, Status};
 
 use crate::acme::attempt::{CONFLICTS_MAX, revision};
-use crate::acme::plan::{self, Needed};
+use crate::acme::plan::{self, Needed, Step};
 use crate::acme::record::{INTERNAL_ROOT, ISSUED, Issued, ORDERS, OrderState, PREFIX, now};
 use crate::acme::{internal, manager};
 
@@ -44,8 +44,9 @@ impl Certificates for CertificateService {
             let (set, needed) = self.read().await?;
             let (mut change, mut certificates) = (Change::new(), Vec::new());
             let is_requested = |id: &CertificateId| id.host.eq_ignore_ascii_case(&host);
-            for (id, certificate) in needed.iter().filter(|(id, _)| is_requested(id)) {
-                certificates.push(describe(&set, id, Some(certificate), now()));
+            for id in needed.keys().filter(|id| is_requested(id)) {
+                certificates.push(describe(&set, id, &needed, now()));
+                let (id, _) = next_attempt(&set, &needed, id, now());
                 let (key, order) = (ORDERS.key(id), ORDERS.get(&set, id));
                 let mut state: OrderState = order.and_then(Record::decode).unwrap_or_default();
                 (state.retry_at, state.is_requested) = (0, true);
@@ -111,24 +112,36 @@ pub fn list(image: &Image, config: &ConfigCache) -> Vec<api::Certificate> {
     let (set, needed) = (records::list(image, PREFIX), manager::needed(config, image));
     let stored = ISSUED.iter(&set).map(|(id, _)| id);
     let ids: BTreeSet<_> = stored.chain(needed.keys().cloned()).collect();
-    let describe = |id| describe(&set, id, needed.get(id), now());
+    let describe = |id| describe(&set, id, &needed, now());
     let mut certificates: Vec<_> = ids.iter().map(describe).collect();
     certificates.sort_by(|a, b| a.host.cmp(&b.host));
     certificates
 }
 
-fn describe(
+/// The certificate whose next attempt renews the needed `id`, and the time of that attempt.
+fn next_attempt<'a>(
     set: &RecordSet,
-    id: &CertificateId,
-    needed: Option<&ManagedCertificate>,
+    needed: &'a Needed,
+    id: &'a CertificateId,
     now: u64,
-) -> api::Certificate {
+) -> (&'a CertificateId, u64) {
+    match plan::next_step(set, needed, id, now, |_| true) {
+        Step::Order(time) | Step::Copy(_, time) => (id, time),
+        Step::Follow(wildcard) => next_attempt(set, needed, wildcard, now),
+    }
+}
+
+fn describe(set: &RecordSet, id: &CertificateId, all: &Needed, now: u64) -> api::Certificate {
     let issued = ISSUED.get(set, id).and_then(Record::decode::<Issued>);
     let certificate = issued.map(|issued| issued.certificate);
-    let order = ORDERS.get(set, id).and_then(Record::decode::<OrderState>);
+    let needed = all.get(id);
+    let (ordered, due) = needed.map(|_| next_attempt(set, all, id, now)).unzip();
+    let ordered = ordered.unwrap_or(id);
+    let order = ORDERS
+        .get(set, ordered)
+        .and_then(Record::decode::<OrderState>);
     let order = order.unwrap_or_default();
-    let due = needed.map(|needed| plan::due_time(set, id, &needed.issuer, now, |_| true));
-    let pause = plan::pause(set, id, now).filter(|_| due.is_some_and(|due| due <= now));
+    let pause = plan::pause(set, ordered, now).filter(|_| due.is_some_and(|due| due <= now));
     let not_after = certificate.as_ref().map(|it| it.validity.not_after);
     let state = match (due, not_after) {
         (None, _) => State::Unused,

@@ -29,6 +29,9 @@ pub struct ManagedCertificate {
     pub issuer: Issuer,
     /// The listeners that serve it, ordered by name.
     pub listeners: Vec<ResourceName>,
+    /// The wildcard certificate that makes an order unnecessary. It has the same CA and profile, and
+    /// is on every listener and node that serves this host, so sharing it spreads no key.
+    pub wildcard: Option<CertificateId>,
 }
 
 /// The certificates that the listeners of a consistent `set` need: one for each issuer and name.
@@ -44,7 +47,8 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
         };
         let (issuer_id, name) = (issuer.id(), listener.resource.name());
         let dns = dns_settings(set, listener.tls);
-        for domain in listener.domains(set) {
+        let domains = listener.domains(set);
+        for &domain in domains.keys() {
             let Ok(host) = listener.kind.certified_name(domain, dns) else {
                 continue;
             };
@@ -52,21 +56,43 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
                 issuer: issuer_id.clone(),
                 host: host.into(),
             };
+            let wildcard = listener
+                .wildcard(&domains, domain, dns)
+                .map(|host| CertificateId {
+                    issuer: issuer_id.clone(),
+                    host: host.into(),
+                });
             let entry = all.entry(id).or_insert_with(|| ManagedCertificate {
                 issuer: issuer.clone(),
                 listeners: Vec::new(),
+                wildcard: wildcard.clone(),
             });
+            entry.wildcard = entry.wildcard.take().and(wildcard);
             if is_default(&name)
                 && (uses_dns(&issuer) || uses_dns(&entry.issuer))
                 && !entry.listeners.iter().any(is_default)
             {
                 entry.issuer = issuer.clone();
             }
-            // Domains that differ only in their port share a certificate.
             if entry.listeners.last() != Some(&name) {
                 entry.listeners.push(name.clone());
             }
         }
+    }
+    // A wildcard may take its settings from a listener that does not have the host.
+    let profile = |issuer: &Issuer| match issuer {
+        Issuer::Acme(acme) => acme.profile.clone(),
+        Issuer::Internal => None,
+    };
+    let wildcards = all.iter().filter(|(id, _)| id.host.starts_with('*'));
+    let profiles: BTreeMap<_, _> = wildcards
+        .map(|(id, it)| (id.clone(), profile(&it.issuer)))
+        .collect();
+    for certificate in all.values_mut() {
+        let own = profile(&certificate.issuer);
+        certificate
+            .wildcard
+            .take_if(|id| profiles.get(&*id) != Some(&own));
     }
     all
 }
@@ -86,6 +112,9 @@ fn default_acme(set: &ConfigSet) -> Option<&AcmeSpec> {
         _ => None,
     }
 }
+
+/// The virtual hosts that list each domain.
+type Domains<'a> = BTreeMap<&'a Domain, Vec<&'a Resource>>;
 
 /// A listener that has an issuer.
 struct ManagedListener<'a> {
@@ -117,13 +146,40 @@ fn managed_listeners(set: &ConfigSet) -> impl Iterator<Item = ManagedListener<'_
 
 impl ManagedListener<'_> {
     /// The domains that the listener may serve on some node.
-    fn domains<'a>(&self, set: &'a ConfigSet) -> Vec<&'a Domain> {
-        set.of_kind(Kind::VirtualHost)
+    fn domains<'a>(&self, set: &'a ConfigSet) -> Domains<'a> {
+        let hosts = set
+            .of_kind(Kind::VirtualHost)
             .filter(|host| may_serve(self.resource, host))
-            .filter(|host| !(is_service_host(host) && set.has_services()))
-            .flat_map(|host| domains(host))
-            .map(|authority| &authority.domain)
-            .collect()
+            .filter(|host| !(is_service_host(host) && set.has_services()));
+        let mut all = Domains::new();
+        for host in hosts {
+            for authority in domains(host) {
+                all.entry(&authority.domain).or_default().push(host);
+            }
+        }
+        all
+    }
+
+    /// The ACME wildcard that the listener has on every node where it has `domain`.
+    fn wildcard(
+        &self,
+        domains: &Domains<'_>,
+        domain: &Domain,
+        dns: Option<&AcmeDnsSpec>,
+    ) -> Option<String> {
+        let (Domain::Exact(name), IssuerKind::Auto) = (domain, self.kind) else {
+            return None;
+        };
+        let wildcard = Domain::Suffix(name[name.find('.')?..].into());
+        let owners = domains.get(&wildcard)?;
+        let is_covered = domains.get(domain)?.iter().all(|host| {
+            let enough = [None, host.nodes(), self.resource.nodes()];
+            owners.iter().any(|owner| enough.contains(&owner.nodes()))
+        });
+        self.kind
+            .certified_name(&wildcard, dns)
+            .ok()
+            .filter(|_| is_covered)
     }
 
     /// The listener's `acme`, completed from that of the Defaults.
@@ -249,5 +305,45 @@ mod tests {
         };
         assert_eq!(certificate.listeners.len(), 2);
         assert_eq!(acme.dns.as_ref().unwrap().spec.propagation_delay, None);
+    }
+
+    fn parse(documents: &[&str]) -> ConfigSet {
+        ConfigSet::from_iter(parse_documents("in", &documents.join("\n---\n")).unwrap())
+    }
+
+    fn host(fields: &str) -> String {
+        format!("{{kind: VirtualHost, {fields}, routes: [respond: {{status: 200}}]}}")
+    }
+
+    #[test]
+    fn a_wildcard_covers_a_host_only_if_it_is_wherever_the_host_is() {
+        for (wildcard, exact, expected) in [
+            ("namespace: team", "domains: [x.a.test]", true),
+            ("namespace: team", "domains: [a.test, y.x.a.test]", false),
+            ("listeners: [a]", "domains: [x.a.test]", false),
+            (
+                "listeners: [a]",
+                "domains: [x.a.test], listeners: [a]",
+                true,
+            ),
+            (
+                "listeners: [a, b]",
+                "domains: [x.a.test], listeners: [b]",
+                false,
+            ),
+            ("nodes: [n1]", "domains: [x.a.test]", false),
+            ("nodes: [n1]", "domains: [x.a.test], nodes: [n1]", true),
+        ] {
+            let all = managed_certificates(&parse(&[
+                "{kind: Defaults, acme: {dns: {use_command: true}}}",
+                "{kind: Listener, name: a, bind: ':443', protocol: http, tls: auto}",
+                "{kind: Listener, name: b, bind: ':444', protocol: http, \
+                 tls: {issuer: auto, acme: {profile: other}}}",
+                &host(&format!("name: w, domains: ['*.a.test'], {wildcard}")),
+                &host(&format!("name: x, {exact}")),
+            ]));
+            let is_covered = all.values().any(|it| it.wildcard.is_some());
+            assert_eq!(is_covered, expected, "{wildcard}; {exact}");
+        }
     }
 }
