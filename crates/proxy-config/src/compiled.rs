@@ -33,7 +33,9 @@ pub use crate::kind::virtual_host::route::Route;
 pub use crate::kind::virtual_host::router::{RouteMatch, Router};
 pub use crate::pipeline::clusters::{ClusterChange, Clusters};
 pub use crate::pipeline::compile::CompiledConfig;
-pub use crate::pipeline::compile::managed::{ManagedCertificate, managed_certificates};
+pub use crate::pipeline::compile::managed::{
+    ManagedCertificate, managed_certificates, staged_certificates,
+};
 pub use crate::pipeline::filters::{Filters, FiltersChange};
 pub use crate::pipeline::services::{ServiceChange, Services};
 pub use crate::policy::balance::{Balance, SlowStart};

@@ -12,7 +12,9 @@ use node_config::cache::ConfigCache;
 use node_trust::records::{self, Change, Record, RecordSet, Records};
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_acme::{Error, ErrorKind};
-use proxy_config::compiled::{CertificateId, INTERNAL_ISSUER, Issuer, managed_certificates};
+use proxy_config::compiled::{
+    CertificateId, INTERNAL_ISSUER, Issuer, managed_certificates, staged_certificates,
+};
 use store_mvcc::Image;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -190,6 +192,11 @@ impl Manager {
                 continue;
             }
             let order = ORDERS.get(&set, id).and_then(Record::decode::<OrderState>);
+            if certificate.awaits_rollout && !order.as_ref().is_some_and(|it| it.is_requested) {
+                // The last stage changes neither the config nor these records.
+                next = next.min(now + 1);
+                continue;
+            }
             let is_retry = order.is_some_and(|it| it.failures > 0 && !it.is_requested);
             due.push(Due {
                 id: id.clone(),
@@ -306,10 +313,15 @@ fn polled(set: &RecordSet, needed: &Needed, now: u64) -> Subjects {
 /// serve while they wait for a roll-out. Blocks.
 pub(super) fn needed(config: &ConfigCache, image: &Image) -> Needed {
     let config = config.at_least(image).clone();
-    let configs = config.served();
-    configs
-        .flat_map(|it| managed_certificates(it.checked.resources()))
-        .collect()
+    let newest = config.checked.resources();
+    match (&config.previous, &config.rollout) {
+        (Some(previous), Some(rollout)) => {
+            staged_certificates(previous.checked.resources(), newest, |node| {
+                rollout.is_waiting(node)
+            })
+        }
+        _ => managed_certificates(newest),
+    }
 }
 
 #[cfg(test)]

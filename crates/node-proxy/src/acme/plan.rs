@@ -303,6 +303,7 @@ mod tests {
             issuer: Issuer::Internal,
             listeners: Vec::new(),
             wildcard: None,
+            awaits_rollout: false,
         };
         assert!(obsolete(&set, &Needed::from([(id(), certificate)]), 901).is_empty());
     }
@@ -372,6 +373,7 @@ mod tests {
             issuer: Issuer::Internal,
             listeners: Vec::new(),
             wildcard,
+            awaits_rollout: false,
         };
         let needed = Needed::from([
             (id(), entry(Some(wildcard.clone()))),

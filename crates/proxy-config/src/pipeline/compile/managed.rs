@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use model::NodeName;
+
 use crate::kind::defaults::CompiledDefaults;
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::{Resource, ResourceId};
@@ -19,6 +21,7 @@ use crate::policy::tls::managed::{
 use crate::value::host::Domain;
 use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
 use crate::value::secret::{SecretValueRef, SecretValueSource};
+use crate::value::selector::NodeSelector;
 use crate::value::tls::TrustedCa;
 
 /// A certificate that the mesh must obtain and renew.
@@ -32,6 +35,8 @@ pub struct ManagedCertificate {
     /// The wildcard certificate that makes an order unnecessary. It has the same CA and profile, and
     /// is on every listener and node that serves this host, so sharing it spreads no key.
     pub wildcard: Option<CertificateId>,
+    /// The CA might reach a node that lacks a listener for the challenge until a roll-out ends.
+    pub awaits_rollout: bool,
 }
 
 /// The certificates that the listeners of a consistent `set` need: one for each issuer and name.
@@ -66,6 +71,7 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
                 issuer: issuer.clone(),
                 listeners: Vec::new(),
                 wildcard: wildcard.clone(),
+                awaits_rollout: false,
             });
             entry.wildcard = entry.wildcard.take().and(wildcard);
             if is_default(&name)
@@ -95,6 +101,78 @@ pub fn managed_certificates(set: &ConfigSet) -> BTreeMap<CertificateId, ManagedC
             .take_if(|id| profiles.get(&*id) != Some(&own));
     }
     all
+}
+
+/// The certificates that are needed while the nodes for which `is_waiting` holds run `previous`,
+/// and the others `staged`. New ones use only the challenges to which both can respond.
+pub fn staged_certificates(
+    previous: &ConfigSet,
+    staged: &ConfigSet,
+    is_waiting: impl Fn(&NodeName) -> bool,
+) -> BTreeMap<CertificateId, ManagedCertificate> {
+    let (mut ready, mut is_incomplete) = (Vec::new(), false);
+    for kind in [ChallengeType::Http01, ChallengeType::TlsAlpn01] {
+        let (before, after) = (responders(previous, kind), responders(staged, kind));
+        let is_open = after.iter().all(|&(port, nodes)| {
+            before.contains(&(port, nodes))
+                || before.contains(&(port, None))
+                || matches!(nodes, Some(NodeSelector::Names(it)) if !it.iter().any(&is_waiting))
+        });
+        is_incomplete |= !is_open;
+        if is_open && !after.is_empty() {
+            ready.push(kind);
+        }
+    }
+    let mut all = managed_certificates(previous);
+    for (id, mut certificate) in managed_certificates(staged) {
+        if let Some(earlier) = all.get(&id) {
+            certificate.wildcard.take_if(|_| earlier.wildcard.is_none());
+        } else if let Issuer::Acme(acme) = &mut certificate.issuer
+            && is_incomplete
+            && !acme.dns.as_ref().is_some_and(|it| it.spec.covers(&id.host))
+        {
+            let mut types = acme.challenges.to_vec();
+            types.retain(|it| ready.contains(it));
+            match types.is_empty() {
+                true => certificate.awaits_rollout = true,
+                false => Arc::make_mut(acme).challenges = types.into(),
+            }
+        }
+        all.insert(id, certificate);
+    }
+    all
+}
+
+/// The ports and nodes of the listeners at which a challenge may arrive.
+fn responders(set: &ConfigSet, kind: ChallengeType) -> Vec<(u16, Option<&NodeSelector>)> {
+    let (standard, mut all): (u16, Vec<_>) = match kind {
+        ChallengeType::Http01 => {
+            let plain = listeners(set).filter(|(_, spec)| accepts_plaintext(spec));
+            (
+                80,
+                plain
+                    .map(|(it, spec)| (spec.bind.port, it.nodes()))
+                    .collect(),
+            )
+        }
+        ChallengeType::TlsAlpn01 => {
+            let managed = managed_listeners(set);
+            (
+                443,
+                managed.map(|it| (it.port, it.resource.nodes())).collect(),
+            )
+        }
+    };
+    // Otherwise, ports seem to be mapped in front of the mesh.
+    if all.iter().any(|it| it.0 == standard) || managed_listeners(set).any(|it| it.port == 443) {
+        all.retain(|it| it.0 == standard);
+    }
+    all
+}
+
+fn accepts_plaintext(spec: &ListenerSpec) -> bool {
+    let tls = spec.tls.as_ref();
+    spec.is_http() && tls.is_none_or(|tls| tls.fields().mode == TlsMode::Optional)
 }
 
 /// A listener's own `acme.dns`, or else that of the Defaults.
@@ -235,10 +313,6 @@ impl ManagedListener<'_> {
 
     /// Both types, because CAs count failed validations: first the one that more likely arrives.
     fn likely_challenges(&self, set: &ConfigSet) -> [ChallengeType; 2] {
-        let accepts_plaintext = |spec: &ListenerSpec| {
-            let tls = spec.tls.as_ref();
-            spec.is_http() && tls.is_none_or(|tls| tls.fields().mode == TlsMode::Optional)
-        };
         // A listener that is not on 443 suggests that ports are mapped in front of the mesh.
         let receives_port_80 = |spec: &ListenerSpec| spec.bind.port == 80 || self.port != 443;
         match listeners(set).any(|(_, spec)| accepts_plaintext(spec) && receives_port_80(spec)) {
@@ -345,5 +419,26 @@ mod tests {
             let is_covered = all.values().any(|it| it.wildcard.is_some());
             assert_eq!(is_covered, expected, "{wildcard}; {exact}");
         }
+    }
+
+    #[test]
+    fn a_staged_host_uses_only_challenges_that_waiting_nodes_can_serve() {
+        let http = "{kind: Listener, name: a, bind: ':80', protocol: http}";
+        let https = "{kind: Listener, name: b, bind: ':443', protocol: http, tls: auto}";
+        let site = host("name: x, domains: [a.test]");
+        let staged = parse(&[http, https, &site]);
+        let types = |previous: &[&str]| {
+            let (_, it) = staged_certificates(&parse(previous), &staged, |_| true)
+                .pop_first()
+                .unwrap();
+            match it.issuer {
+                Issuer::Acme(acme) if !it.awaits_rollout => acme.challenges.to_vec(),
+                _ => Vec::new(),
+            }
+        };
+        assert_eq!(types(&[http, https]).len(), 2);
+        assert_eq!(types(&[http]), [ChallengeType::Http01]);
+        assert_eq!(types(&[https]), [ChallengeType::TlsAlpn01]);
+        assert!(types(&[&site]).is_empty());
     }
 }
