@@ -6,7 +6,7 @@
 """Checks DNS-01 against pebble.
 
 BIND is the primary of example.com. Knot is its lagging secondary, and the primary of example.org.
-The CA asks only Knot.
+The nodes and the CA share a caching resolver, which asks only Knot, and keeps negative responses for an hour.
 """
 
 import json
@@ -19,10 +19,10 @@ from harness.hosts import Process
 from harness.meshes import Mesh, loopback_nodes
 from harness.sandbox import Sandbox, sandbox
 
-BIND, KNOT = "127.0.0.1", "127.0.0.2"
+BIND, KNOT, RESOLVER = "127.0.0.1", "127.0.0.2", "127.0.0.3"
 RFC2136 = {"server": f"{BIND}:53", "key_name": "skein", "key": {"secret": "tsig", "key": "key"}}
-ZONE = f"""$TTL 60
-@ SOA knot ops 1 3 3 86400 1
+ZONE = f"""$TTL 3600
+@ SOA knot ops 1 3 3 86400 3600
 @ NS knot
 knot A {KNOT}
 """
@@ -32,6 +32,15 @@ _acme-challenge TXT "not ours"
 _acme-challenge.alias CNAME delegated
 _acme-challenge.loop CNAME _acme-challenge.loop
 *.hosted CNAME balancer.example.net.
+*.apps A 127.0.0.9
+"""
+# Positive responses expire at once, because a domain and its wildcard put two values at one name.
+RESOLVER_CONF = f"""
+options {{
+  pid-file none; session-keyfile none; listen-on {{ {RESOLVER}; }}; listen-on-v6 {{ none; }};
+  dnssec-validation no; forward only; forwarders {{ {KNOT}; }}; max-cache-ttl 0;
+}};
+controls {{ }};
 """
 KNOT_CONF = """
 server:
@@ -81,12 +90,16 @@ def txt(box: Sandbox, name: str, server: str = BIND) -> list[str]:
 
 def start_name_servers(box: Sandbox) -> Process:
     """Returns Knot."""
-    box.replace_file("/etc/resolv.conf", f"nameserver {BIND}\n")
+    box.replace_file("/etc/resolv.conf", f"nameserver {RESOLVER}\n")
     values = {"home": box.home, "bind": BIND, "knot": KNOT, "key": TSIG_KEY}
     start_bind(box, BIND, RECORDS)
     box.write("org.zone", ZONE)
     knot = box.start("knot", "knotd", "-c", box.write("knot.conf", KNOT_CONF.format(**values)))
     until("Knot has the zone", lambda: txt(box, "_acme-challenge.example.com", KNOT))
+    # BIND listens only on the addresses of interfaces.
+    box.run("ip", "address", "add", f"{RESOLVER}/32", "dev", "lo")
+    box.start("resolver", "named", "-g", "-n1", "-c", box.write("resolver.conf", RESOLVER_CONF))
+    until("the resolver responds", lambda: txt(box, "_acme-challenge.example.com", RESOLVER) == ['"not ours"'])
     return knot
 
 
@@ -94,7 +107,7 @@ class Site:
     """Three servers and an agent, with one virtual host."""
 
     def __init__(self, box: Sandbox) -> None:
-        self.ca = Pebble(box, KNOT)
+        self.ca = Pebble(box, RESOLVER)
         command = box.write("dns-command", COMMAND)
         command.chmod(0o755)
         *servers, self.agent = loopback_nodes(box, 4, f"--acme-dns-command={command}")
@@ -114,6 +127,34 @@ class Site:
     def wait_error(self, text: str) -> None:
         eventually(f"`cert list` shows `{text}`", lambda: text in self.mesh.server().skein("cert", "list"))
 
+    def serial(self, host: str) -> str:
+        certificates = self.mesh.server().json("cert", "list")["certificates"]
+        return next(it["serial"] for it in certificates if it["host"] == host)
+
+
+def check_covered_host(site: Site) -> None:
+    wildcard, host, orders = "*.apps.example.com", "a.apps.example.com", site.ca.count_orders()
+
+    def warnings() -> list[str]:
+        lines = [line for node in site.mesh.running() for line in node.process.log().splitlines()]
+        return [it for it in lines if "only through a DNS wildcard" in it]
+
+    site.apply([wildcard, host], rfc2136=RFC2136)
+    site.wait_served(host)
+    until("the host has the wildcard's certificate", lambda: site.serial(host) == site.serial(wildcard))
+    site.mesh.server().skein("cert", "renew", host)
+    check_equal("the renewed serial", site.serial(host), site.serial(wildcard))
+    check_equal("the orders and the warnings", (site.ca.count_orders(), warnings()), (orders + 2, []))
+
+    site.apply([host], key="AAAA", rfc2136=RFC2136)
+    site.wait_error("BADSIG")
+    site.mesh.wait_until_synced()
+    site.wait_served(host)
+    passed("the host stays served without its wildcard, while its own order fails")
+    site.apply([host], rfc2136=RFC2136)
+    until("the host has its own certificate", lambda: site.serial(host) != site.serial(wildcard))
+    check(any(host in it for it in warnings()), "the leader did not warn about the DNS wildcard")
+
 
 def main() -> None:
     with sandbox(isolated=True) as box:
@@ -131,7 +172,7 @@ def main() -> None:
 
         leader, name = site.mesh.leader(), "_acme-challenge.failover.example.com"
         knot.send_signal(signal.SIGSTOP)
-        site.apply(["*.failover.example.com"], rfc2136=RFC2136)
+        site.apply(["*.failover.example.com"], rfc2136=RFC2136, resolvers=[f"{BIND}:53"])
         until("the primary has the record", lambda: txt(box, name))
         leader.kill()
         knot.send_signal(signal.SIGCONT)
@@ -144,6 +185,8 @@ def main() -> None:
         site.wait_served("example.org", "a.example.org")
         site.mesh.server().skein("cert", "renew", "*.example.org")
         check_equal("Knot's records", txt(box, "_acme-challenge.example.org", KNOT), [])
+
+        check_covered_host(site)
 
         site.apply([f"{it}.example.com" for it in ["run", "*.run", "denied", "loop"]], use_command=True)
         site.wait_served("run.example.com", "a.run.example.com")

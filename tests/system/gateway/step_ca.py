@@ -82,10 +82,23 @@ def check_blocked_ports(box: Sandbox, deployment: Deployment) -> None:
     print(error)
 
 
+def check_missing_extensions(deployment: Deployment) -> None:
+    """This CA has neither renewal information nor profiles."""
+    ca, orders = deployment.ca, deployment.ca.count_orders()
+    deployment.mesh.server().skein("cert", "renew", deployment.hosts[-1])
+    ca.settings["profile"] = "shortlived"
+    deployment.add_hosts({"profile.example.com": deployment.mesh.agents[0].ip}, "http-01")
+    eventually("a profile is refused", lambda: "does not offer" in deployment.last_error("profile.example.com"))
+    confirm(ca.count_orders() == orders + 1, "the renewal took one order, and the profile none")
+    del ca.settings["profile"]
+
+
 def main() -> None:
     with sandbox(isolated=True) as box:
         start_dns(box)
-        check_blocked_ports(box, check_issuance(box, StepCa(box)))
+        deployment = check_issuance(box, StepCa(box))
+        check_missing_extensions(deployment)
+        check_blocked_ports(box, deployment)
 
 
 if __name__ == "__main__":

@@ -25,8 +25,10 @@ zone example.com {{ type primary; file "com.zone"; update-policy {{ grant skein 
 class Pebble:
     """The CA, which requires an external account."""
 
-    def __init__(self, box: Sandbox, resolver: str = "127.0.0.1", ip: str = "127.0.0.1") -> None:
-        self.box, self.resolver, self.ip = box, resolver, ip
+    def __init__(
+        self, box: Sandbox, resolver: str = "127.0.0.1", ip: str = "127.0.0.1", program: str = "pebble"
+    ) -> None:
+        self.box, self.resolver, self.ip, self.program = box, resolver, ip, program
         self.trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         certificate, key = map(str, make_certificate(self.box, "pebble", f"IP:{ip}"))
         secret = base64url(os.urandom(32))
@@ -44,13 +46,15 @@ class Pebble:
             "tlsPort": 443,
             "externalAccountBindingRequired": True,
             "externalAccountMACKeys": {"skein": secret},
+            # Debian's pebble ignores these.
+            "profiles": {"default": {"validityPeriod": 90 * 86400}, "shortlived": {"validityPeriod": 6 * 86400}},
         }
         self.box.write("pebble.json", json.dumps({"pebble": settings}))
         self.start()
 
     def start(self) -> None:
         """Starts pebble, which has a new root and no accounts every time."""
-        command = ["pebble", "-config=pebble.json", f"-dnsserver={self.resolver}:53"]
+        command = [self.program, "-config=pebble.json", f"-dnsserver={self.resolver}:53"]
         self.process = self.box.start("pebble", *command, env={"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"})
         context = ssl.create_default_context(cafile=self.box.home / "pebble.pem")
         self.root = until("pebble runs", lambda: request(f"https://{self.ip}:15000/roots/0", tls=context).text)
@@ -62,6 +66,6 @@ class Pebble:
 
 def start_bind(box: Sandbox, ip: str, records: str = "") -> None:
     """Starts the primary of example.com. It accepts updates of TXT records with TSIG_KEY, whose name is `skein`."""
-    box.write("com.zone", f"$TTL 60\n@ SOA ns1 ops 1 3 3 86400 1\n@ NS ns1\nns1 A {ip}\n{records}")
+    box.write("com.zone", f"$TTL 3600\n@ SOA ns1 ops 1 3 3 86400 3600\n@ NS ns1\nns1 A {ip}\n{records}")
     config = box.write("named.conf", NAMED_CONF.format(home=box.home, bind=ip, key=TSIG_KEY))
     box.start("bind", "named", "-g", "-n1", "-c", config).wait_for("all zones loaded")
