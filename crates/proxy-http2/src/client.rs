@@ -35,6 +35,11 @@ impl<S: Sharing> Client<S> {
         self.0.state().has_failed
     }
 
+    /// Sends a PING.
+    pub fn ping(&self) {
+        self.0.state().send_ping();
+    }
+
     /// How many streams this side has reset.
     pub fn resets_sent(&self) -> u64 {
         self.0.state().output.resets

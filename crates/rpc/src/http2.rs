@@ -5,6 +5,7 @@ mod body;
 pub(crate) mod client;
 mod keepalive;
 pub(crate) mod server;
+pub(crate) mod session;
 mod transport;
 
 type Connection = proxy_http2::Connection<proxy_http2::AnyThread>;

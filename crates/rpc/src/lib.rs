@@ -25,6 +25,7 @@ mod timeout;
 pub use connection::Protocols;
 pub use gzip::decompressed;
 pub use http2::client::{Channel, ChannelSettings};
+pub use http2::session::Session;
 pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use proxy_http2::{AnyThread, Reason, RequestLine, StreamError};
 use tls::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::uri::{InvalidUri, PathAndQuery};
 use tonic::codegen::http::{self, Uri};
@@ -65,9 +65,9 @@ struct Target {
 type Connecting = Shared<BoxFuture<'static, Result<Arc<Link>, Arc<io::Error>>>>;
 
 #[derive(Debug)]
-struct Link {
-    client: proxy_http2::Client<AnyThread>,
-    failure: Failure,
+pub(super) struct Link {
+    pub(super) client: proxy_http2::Client<AnyThread>,
+    pub(super) failure: Failure,
 }
 
 /// Why a connection has failed.
@@ -107,11 +107,15 @@ impl tonic::codegen::Service<Call> for Channel {
     }
 }
 
-impl Target {
-    async fn call(self: Arc<Self>, call: Call) -> Result<http::Response<Body>, Status> {
+impl Link {
+    pub(super) async fn call(
+        &self,
+        authority: &str,
+        call: Call,
+    ) -> Result<http::Response<Body>, Status> {
         let (head, body) = call.into_parts();
         let has_body = !body.is_end_stream();
-        let response = self.open(&head, has_body).await?;
+        let response = self.open(authority, &head, has_body)?;
         if has_body {
             send_body(body, &response.stream).await;
         }
@@ -134,24 +138,32 @@ impl Target {
     }
 
     /// Sends the head of a request.
-    async fn open(
+    fn open(
         &self,
+        authority: &str,
         head: &http::request::Parts,
         has_body: bool,
     ) -> Result<ResponseBody, Status> {
-        let link = self.link().await.map_err(not_processed)?;
         let line = RequestLine {
             method: &head.method,
             scheme: "http",
-            authority: self.uri.authority().map_or("", |it| it.as_str()),
+            authority,
             path: head.uri.path_and_query().map_or("/", PathAndQuery::as_str),
             protocol: None,
         };
-        let stream = (link.client)
+        let stream = (self.client)
             .send_request(line, !has_body, |fields| fields.forward_all(&head.headers))
             .map_err(not_processed)?;
-        let failure = Arc::clone(&link.failure);
+        let failure = Arc::clone(&self.failure);
         Ok(ResponseBody { stream, failure })
+    }
+}
+
+impl Target {
+    async fn call(self: Arc<Self>, call: Call) -> Result<http::Response<Body>, Status> {
+        let link = self.link().await.map_err(not_processed)?;
+        let authority = self.uri.authority().map_or("", |it| it.as_str());
+        link.call(authority, call).await
     }
 
     /// The usable connection, or the attempt to open one. Callers share that, and their timeouts
@@ -181,14 +193,19 @@ async fn connect(dialer: Dialer, uri: Uri, settings: ChannelSettings) -> io::Res
     let keepalive = Keepalive::new(settings.ping_interval, settings.ping_timeout);
     let failure = Failure::default();
     let transport = Transport::new(connection, socket, keepalive);
-    tokio::spawn(drive(transport, Arc::clone(&failure)));
+    tokio::spawn(drive(transport, Arc::clone(&failure), drop));
     Ok(Arc::new(Link { client, failure }))
 }
 
 /// Runs a connection until it ends. Dropping it then fails its calls.
-async fn drive<S: AsyncRead + AsyncWrite + Unpin>(mut transport: Transport<S>, failure: Failure) {
+pub(super) async fn drive<S: AsyncRead + AsyncWrite + Unpin>(
+    mut transport: Transport<S>,
+    failure: Failure,
+    note_input: impl Fn(Instant),
+) {
     let running = poll_fn(|context| {
         transport.read(context)?;
+        note_input(transport.last_input());
         transport.poll_closed(context)
     });
     match running.await {

@@ -13,7 +13,7 @@ pub(super) struct Keepalive {
     /// How long the peer has to respond.
     timeout: Duration,
     timer: Pin<Box<Sleep>>,
-    last_input: Instant,
+    pub(super) last_input: Instant,
     awaits_input: bool,
 }
 

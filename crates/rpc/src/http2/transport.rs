@@ -36,6 +36,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transport<S> {
         }
     }
 
+    pub(super) fn last_input(&self) -> tokio::time::Instant {
+        self.keepalive.last_input
+    }
+
     /// Processes the available input, and has the task woken when there is more. The end of the
     /// input is an error.
     pub(super) fn read(&mut self, context: &mut Context<'_>) -> io::Result<()> {

@@ -233,7 +233,11 @@ impl Dialer {
         dialer.open(stream, host, authority).await
     }
 
-    async fn open(
+    /// Makes the handshake on a socket that the caller has connected. Uses no fallback.
+    ///
+    /// # Errors
+    /// Those of [`Self::dial`].
+    pub async fn open(
         self,
         stream: TcpStream,
         host: &str,
