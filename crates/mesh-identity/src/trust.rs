@@ -47,6 +47,10 @@ pub struct Trust {
     pub anchor: Option<AnchorRecord>,
     /// The key that vouches for a restored mesh.
     pub recovery_key: Option<RecoveryPublicKey>,
+    /// Roughly how many nodes the mesh has, by which they pace their dials. It is 0 in a small mesh,
+    /// and from a server before version 0.4.
+    #[serde(default)]
+    pub mesh_size: u32,
 }
 
 /// A server in the trust document.
@@ -124,6 +128,16 @@ impl Trust {
             removals,
             anchor: None,
             recovery_key: None,
+            mesh_size: 0,
+        }
+    }
+
+    /// The `mesh_size` for `nodes`. It is rounded up by at most a quarter, so that few joins
+    /// change the document.
+    pub fn round_size(nodes: usize) -> u32 {
+        match nodes {
+            0..=64 => 0,
+            _ => nodes.next_multiple_of(nodes.next_power_of_two() / 8) as u32,
         }
     }
 
@@ -140,8 +154,9 @@ impl Trust {
     /// Whether this document should replace `current`. A mesh that was restored from a snapshot has
     /// a new id, and its revisions are not comparable.
     pub fn supersedes(&self, current: &Self) -> bool {
-        // Version 0.2 saves a document without the fields that it does not know.
-        let age = |trust: &Self| (trust.revision, trust.anchor.is_some());
+        // Version 0.2 saves a document without the fields that it does not know. An agent that
+        // joins changes only the size.
+        let age = |trust: &Self| (trust.revision, trust.anchor.is_some(), trust.mesh_size);
         self.trust_domain == current.trust_domain
             && (self.mesh_id != current.mesh_id || age(self) > age(current))
     }

@@ -97,7 +97,7 @@ pub(crate) fn trust_among(
         .map(|it| it.revision)
         .fold(ca.record.revision, i64::max);
     let mut servers = Vec::new();
-    // Agents and logins come and go without changing the document.
+    // Agents and logins come and go without changing the revision.
     for record in identities {
         if record.value.role == mesh_identity::Role::Server {
             revision = revision.max(record.revision);
@@ -106,7 +106,9 @@ pub(crate) fn trust_among(
     }
     let [removals, anchor, recovery_key] = parts;
     let removals = removals.and_then(|it| it.decode()).unwrap_or_default();
+    let nodes = identities.iter().filter(|it| it.value.role.is_node());
     Ok(Trust {
+        mesh_size: Trust::round_size(nodes.count()),
         anchor: anchor.and_then(|it| it.decode()),
         recovery_key: recovery_key.and_then(|it| it.decode()),
         ..Trust::new(mesh_id, revision, &ca.value, &servers, removals)
