@@ -8,6 +8,7 @@ mod cells;
 mod fleet;
 mod gossip;
 mod joining;
+mod link;
 mod logins;
 mod membership;
 mod provisioning;

@@ -45,6 +45,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("proxy-client", 3, "proxy"),
     ("proxy-secrets", 3, "proxy"),
     ("proxy-http3", 3, "proxy"),
+    ("mesh-link", 4, "mesh"),
     ("proxy-acme", 4, "proxy"),
     ("proxy-filters", 4, "proxy"),
     ("proxy-trace", 4, "proxy"),

@@ -10,5 +10,5 @@ mod servers;
 
 pub use enrollment::{Applicant, Enrollment, Grant};
 pub use error::{Error, Failure, check_clock};
-pub use renewal::{Renewal, renew_from, renew_from_restored};
+pub use renewal::{Renewal, renew_from, renew_from_restored, renew_on};
 pub use roll_call::RollCall;

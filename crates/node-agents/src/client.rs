@@ -1,16 +1,15 @@
 //! An agent's end of the feed: follows one server at a time, and resumes on another when that
 //! fails.
 
-mod failover;
 mod subscribe;
 
 use std::convert::Infallible;
-use std::error::Error;
 use std::time::Duration;
 
 use control_api::{MESSAGE_BYTES_MAX, agent as pb};
 use lifecycle::supervisor;
-use model::{ConfigRevision, HostPort, MeshId};
+use mesh_link::{Connection, Failover};
+use model::{ConfigRevision, MeshId};
 use node_base::blocking;
 use node_base::state::feed::FeedStatus;
 use node_base::state::phase::PhaseHandle;
@@ -22,16 +21,12 @@ use prost::Message;
 use telemetry::Registry;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
 use tonic::{Status, Streaming};
 
 use crate::replica::{Replica, Update};
 use crate::wire::HEARTBEAT_INTERVAL;
-use failover::Failover;
 
-/// The time for the TCP and TLS handshakes.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A server that sends nothing for this long counts as dead.
+/// A server that sends nothing for this long loses the stream.
 const RESPONSE_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(4);
 /// The size of all pages of one update. A larger one is dropped, and the agent tries again.
 const UPDATE_BYTES_MAX: usize = 2 << 30;
@@ -39,13 +34,11 @@ const UPDATE_BYTES_MAX: usize = 2 << 30;
 /// Why a stream could not be opened, or ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
-    #[error("no server has a client address")]
-    NoServer,
+    #[error("{0}")]
+    NoServer(String),
     #[error("{0}")]
     DataKey(#[from] DataKeyError),
-    #[error("{}", root_cause(.0))]
-    Connect(#[from] tonic::transport::Error),
-    #[error("{}", describe(.0))]
+    #[error("{}", .0.message())]
     Call(#[from] Status),
     #[error("the server did not respond in time")]
     Timeout(#[from] tokio::time::error::Elapsed),
@@ -91,17 +84,17 @@ pub struct Client {
 impl Client {
     /// Never returns.
     pub async fn run(mut self) {
-        let mut failover = Failover::default();
+        let mut failover = self.identity.link().failover();
         self.count_samples();
         loop {
-            let server = failover.pick(&self.servers(&failover), &mut rand::rng());
-            let Err(error) = match &server {
-                Some(server) => self.follow(server, &mut failover).await,
-                None => Err(StreamError::NoServer),
+            let selected = failover.select().await;
+            let address = selected.as_ref().map(|it| it.server.to_string());
+            let address = address.unwrap_or_default();
+            let Err(error) = match selected {
+                Ok(connection) => self.follow(connection, &mut failover).await,
+                Err(error) => Err(StreamError::NoServer(error)),
             };
             self.metrics.failures.inc();
-            let address = server.as_ref().map(HostPort::to_string);
-            let address = address.unwrap_or_default();
             // A removal is reported once, by the task that keeps the credentials.
             let is_removed = self.identity.is_removed();
             if self.metrics.connected.set(0) == 1 && !is_removed {
@@ -109,21 +102,12 @@ impl Client {
             } else {
                 tracing::debug!(server = address, fault = %error, "failed to open a stream");
             }
-            let servers = self.servers(&failover);
-            let delay = failover.failed(server, &servers, &mut rand::rng());
+            let delay = failover.failed();
             if failover.has_exhausted() && !is_removed {
                 self.report_exhausted(&address, &error);
             }
             tokio::time::sleep(delay).await;
         }
-    }
-
-    fn servers(&self, failover: &Failover) -> Vec<HostPort> {
-        let mut servers = Vec::from_iter(self.identity.trust().client_addresses().cloned());
-        if failover.has_exhausted() {
-            servers.extend(self.identity.fallback_servers());
-        }
-        servers
     }
 
     /// Reports the first error only, because the status is gossiped.
@@ -132,7 +116,11 @@ impl Client {
             if status.error.is_some() {
                 return false;
             }
-            let text = format!("this agent gets no config from any server ({server}: {error})");
+            let cause = match error {
+                StreamError::NoServer(cause) => cause.clone(),
+                _ => format!("server {server}: {error}"),
+            };
+            let text = format!("this agent gets no config from any server ({cause})");
             tracing::error!(fault = text, "the proxy keeps serving; retrying");
             supervisor::status("no server; the proxy keeps serving");
             status.error = Some(text);
@@ -143,7 +131,7 @@ impl Client {
     /// Applies the updates from `server` until its stream fails.
     async fn follow(
         &mut self,
-        server: &HostPort,
+        Connection { server, session }: Connection,
         failover: &mut Failover,
     ) -> Result<Infallible, StreamError> {
         let keys = self.data_keys.clone();
@@ -154,10 +142,7 @@ impl Client {
         if is_full {
             request.digests.clear();
         }
-        let endpoint = Endpoint::from_shared(format!("http://{server}"))?;
-        let connecting = endpoint.connect_with_connector(self.identity.dialer());
-        let channel = timeout(CONNECT_TIMEOUT, connecting).await??;
-        let subscribing = subscribe::open(channel, request, self.replica.used_services());
+        let subscribing = subscribe::open(session, request, self.replica.used_services());
         let mut responses = timeout(RESPONSE_TIMEOUT, subscribing).await??;
 
         let mut update = next_update(&mut responses).await?;
@@ -216,15 +201,4 @@ async fn next_update(
             return Ok(Update { position, ..update });
         }
     }
-}
-
-fn describe(status: &Status) -> String {
-    let source = status.source();
-    source.map_or_else(|| status.message().to_owned(), root_cause)
-}
-
-/// The outer layers of a transport error only read "transport error".
-fn root_cause(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |&error| error.source());
-    causes.last().unwrap_or(error).to_string()
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use lifecycle::{Executor, Tasks};
+use mesh_identity::Role;
 use node_base::options::NodeOptions;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::info::NodeInfo;
@@ -93,6 +94,8 @@ impl ServiceHost {
         };
         host.executor.enter(|| {
             host.start_sessions(options, sessions);
+            let link = drive_server_link(host.identity.subscribe());
+            host.tasks.spawn("server link", link);
             if options.has_builtin_ca {
                 host.start_serving(options, dns_error);
             }
@@ -124,7 +127,8 @@ impl ServiceHost {
         })
     }
 
-    /// Sets the identity with which the store calls of services are relayed.
+    /// Sets the identity with which the store calls of services are relayed. On a server, this
+    /// also starts its link.
     pub fn relay_keys_as(&self, identity: LocalIdentity) {
         self.identity.send_replace(Some(identity));
     }
@@ -218,5 +222,23 @@ async fn retry_listeners(mut catalog: Catalog) {
         }
         tokio::time::sleep(BIND_RETRY_DELAY).await;
         catalog.proxy.retry_service_listeners().await;
+    }
+}
+
+/// A server's link mostly carries the store calls of services, which must not delay Raft, and which
+/// go to other servers while the control plane is down. An agent drives its link itself.
+async fn drive_server_link(mut identity: watch::Receiver<Option<LocalIdentity>>) {
+    loop {
+        let current = identity.borrow_and_update().clone();
+        let drive = async {
+            match current.filter(|it| it.profile().role == Role::Server) {
+                Some(server) => server.link().clone().run().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = drive => {}
+            Ok(()) = identity.changed() => {}
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `permission`, `servers` | Who may run a Service; calling any server |
+//! | `permission` | Who may run a Service |
 //! | `certificates` | Issuing, renewing and saving the certificates of services |
 //! | `ids`, `instances` | The instances on this node: probing and draining them |
 //! | `sessions`, `statics` | Their sources: `skein run` and the config |
@@ -34,7 +34,6 @@ pub mod problems;
 mod registrar;
 pub mod registration;
 pub mod restart;
-pub(crate) mod servers;
 pub mod sessions;
 pub mod settings;
 mod static_owner;

@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::instances::{Entry, InstanceState, Phase, RESUME_TIME, Table};
 use crate::registration::LEASE_TTL;
-use crate::servers::call_any;
 
 /// Several renewals in a row may fail before the lease expires.
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_TTL.as_secs() / 8);
@@ -147,7 +146,7 @@ impl Registrar {
                 Ok(response.into_inner())
             }
         };
-        call_any(&self.identity, ATTEMPT_TIMEOUT, call).await
+        self.identity.link().call_any(ATTEMPT_TIMEOUT, call).await
     }
 }
 

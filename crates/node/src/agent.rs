@@ -126,6 +126,7 @@ impl<'a> Agent<'a> {
                 gossip_address: node.info.options.addresses.gossip.advertise.clone(),
             },
         };
+        tasks.spawn("server link", self.identity.link().clone().run());
         tasks.spawn("credentials", keeper.run());
         let replica = Replica::new(Consumers {
             proxy: data_plane.proxy.clone(),
@@ -163,7 +164,8 @@ impl<'a> Agent<'a> {
         relay.register(registry);
         tasks.spawn("gossip cell", Arc::clone(&relay).run(node.info.clone()));
         let reports = node.reporters.local().clone();
-        let connections = connections::run(self.identity.clone(), Streams { reports, relay });
+        let connections =
+            connections::run(self.identity.link().clone(), Streams { reports, relay });
         tasks.spawn("server connections", connections);
         let sessions = oidc::serve_agent(data_plane.realms.clone(), self.identity.clone());
         tasks.spawn("OIDC sessions", sessions);

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use control_api::identity::enrollment_client::EnrollmentClient;
 use control_api::identity::{RenewRequest, RenewResponse};
 use model::HostPort;
 use tls::Anchor;
 use tonic::Status;
 
-use super::error::Error;
-use super::servers::{Servers, Timeouts, invalid, require_server};
+use super::error::{Error, Failure};
+use super::servers::{AttemptError, Servers, Timeouts, classify, invalid, require_server};
 use crate::certificate::Certificate;
 use crate::credentials::Credentials;
 use crate::key::{Fingerprint, Proof};
@@ -64,16 +65,45 @@ pub async fn renew_from_restored(
     renew(servers, credentials, timeout).await
 }
 
+/// Like [`renew_from`], on an open connection to `server`.
+pub async fn renew_on(
+    session: rpc::Session,
+    server: HostPort,
+    credentials: &Credentials,
+    timeout: Duration,
+) -> Result<Renewal, Error> {
+    let mut client = EnrollmentClient::new(session);
+    let response = tokio::time::timeout(timeout, client.renew(request(credentials))).await;
+    let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
+    match response.and_then(|it| decode(it.get_ref(), credentials)) {
+        Ok((certificate, trust, server_time)) => Ok(Renewal {
+            certificate,
+            trust,
+            server_time,
+            server,
+        }),
+        Err(status) => Err(match classify(&status) {
+            AttemptError::Refused(message) => Error::Refused(message),
+            AttemptError::Foreign => Error::Foreign(server),
+            AttemptError::Other(reason) => Error::Unreachable(vec![Failure { server, reason }]),
+        }),
+    }
+}
+
+fn request(credentials: &Credentials) -> RenewRequest {
+    let id = credentials.profile.id;
+    RenewRequest {
+        identity_id: id.to_string(),
+        signature: credentials.key.sign(Proof::Renew(id)).into(),
+    }
+}
+
 async fn renew(
     servers: Servers,
     credentials: &Credentials,
     timeout: Duration,
 ) -> Result<Renewal, Error> {
-    let id = credentials.profile.id;
-    let request = RenewRequest {
-        identity_id: id.to_string(),
-        signature: credentials.key.sign(Proof::Renew(id)).into(),
-    };
+    let request = request(credentials);
     let timeouts = Timeouts {
         total: timeout,
         hedge_after: HEDGE_AFTER,

@@ -34,7 +34,7 @@ pub(super) struct Reply<T> {
     pub(super) value: T,
 }
 
-enum AttemptError {
+pub(super) enum AttemptError {
     Refused(String),
     Foreign,
     Other(String),
@@ -113,17 +113,21 @@ where
 {
     let channel = open(&server, dialer).await?;
     let response = call(EnrollmentClient::new(channel));
-    response.await.map_err(|status| match status.code() {
-        _ if std::error::Error::source(&status).is_some() => transport_error(&status),
+    response.await.map_err(|status| classify(&status))
+}
+
+pub(super) fn classify(status: &Status) -> AttemptError {
+    match status.code() {
+        _ if std::error::Error::source(status).is_some() => transport_error(status),
         Code::PermissionDenied
         | Code::Unauthenticated
         | Code::NotFound
         | Code::AlreadyExists
         | Code::FailedPrecondition
-        | Code::InvalidArgument => AttemptError::Refused(message(&status)),
+        | Code::InvalidArgument => AttemptError::Refused(message(status)),
         code if status.message().is_empty() => AttemptError::Other(code.description().to_owned()),
-        _ => AttemptError::Other(message(&status)),
-    })
+        _ => AttemptError::Other(message(status)),
+    }
 }
 
 fn message(status: &Status) -> String {

@@ -9,6 +9,7 @@ use control_api::{MESSAGE_BYTES_MAX, agent as pb};
 use futures_util::stream::unfold;
 use mesh_gossip::{Gossip, Liveness, Relayed};
 use mesh_health::{ClusterMap, Reports};
+use mesh_link::Session;
 use model::{NodeId, NodeName};
 use node_base::state::info::NodeInfo;
 use node_services::health::Hosts;
@@ -18,7 +19,6 @@ use proxy_filters::shares::ShareExchange;
 use telemetry::Registry;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::cells::links::Links;
@@ -76,7 +76,7 @@ impl Client {
 
     /// Exchanges updates with `server` until the stream ends. With a server that has no relay, it
     /// never returns.
-    pub(crate) async fn exchange(&self, server: &str, channel: Channel) -> Result<(), Status> {
+    pub(crate) async fn exchange(&self, server: &str, session: Session) -> Result<(), Status> {
         let link = OpenLink {
             client: self,
             server,
@@ -86,7 +86,7 @@ impl Client {
         let outgoing = unfold(uplink, |mut uplink| async move {
             Some((uplink.next().await?, uplink))
         });
-        let mut client = RelayClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut client = RelayClient::new(session).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut updates = match client.exchange(outgoing).await {
             Err(status) if status.code() == Code::Unimplemented => {
                 link.update(Some(pb::Assignment::default()), None);

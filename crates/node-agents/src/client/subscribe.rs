@@ -7,9 +7,9 @@ use control_api::agent::selective_feed_client::SelectiveFeedClient;
 use control_api::{MESSAGE_BYTES_MAX, agent as pb};
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
+use mesh_link::Session;
 use proxy_config::compiled::ResourceName;
 use proxy_server::UsedServices;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use crate::wire::USED_SERVICES_MAX;
@@ -19,7 +19,7 @@ pub(super) const NAMES_BYTES_MAX: usize = USED_SERVICES_MAX * 132;
 
 /// Subscribes to all endpoints only if the server is older, or this agent uses too many Services.
 pub(super) async fn open(
-    channel: Channel,
+    session: Session,
     request: pb::SubscribeRequest,
     used: &UsedServices,
 ) -> Result<Streaming<pb::SubscribeResponse>, Status> {
@@ -32,14 +32,14 @@ pub(super) async fn open(
             let next = naming(&used.borrow_and_update());
             Some((next, used))
         });
-        let client = SelectiveFeedClient::new(channel.clone());
+        let client = SelectiveFeedClient::new(session.clone());
         let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
         match client.follow(iter([first]).chain(later)).await {
             Err(status) if status.code() == Code::Unimplemented => {}
             response => return Ok(response?.into_inner()),
         }
     }
-    let mut client = FeedClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut client = FeedClient::new(session).max_decoding_message_size(MESSAGE_BYTES_MAX);
     Ok(client.subscribe(request).await?.into_inner())
 }
 

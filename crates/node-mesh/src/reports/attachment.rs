@@ -3,20 +3,20 @@
 use control_api::report::ReportReply;
 use control_api::report::reporting_client::ReportingClient;
 use futures_util::TryStreamExt as _;
+use rpc::Session;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use tonic::transport::Channel;
 
 use super::local::LocalReports;
 
 /// The calls of one server that are served at once, so that checkups and replays delay no report.
 const CALLS_MAX: usize = 16;
 
-/// Responds to the calls of the server at `channel` until the stream ends.
-pub async fn attach(channel: Channel, local: &LocalReports) -> Result<(), Status> {
+/// Responds to the calls of the server at `session` until the stream ends.
+pub async fn attach(session: Session, local: &LocalReports) -> Result<(), Status> {
     let (replies, outgoing) = mpsc::channel(1);
-    let mut client = ReportingClient::new(channel);
+    let mut client = ReportingClient::new(session);
     let response = client.attach(ReceiverStream::new(outgoing)).await?;
     let (calls, replies) = (response.into_inner(), &replies);
     let served = calls.try_for_each_concurrent(CALLS_MAX, |call| async move {

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 use super::issuer::{BATCH_MAX, Issuer};
 use super::table::{Needed, Table};
 use crate::permission::{Candidate, service_name};
-use crate::servers;
 
 /// The time for one attempt on one server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -107,7 +106,7 @@ impl Renewer<'_> {
             certificates,
             node_labels: self.node.labels.clone(),
         };
-        let response = servers::call_any(self.identity, ATTEMPT_TIMEOUT, |channel| {
+        let response = self.identity.link().call_any(ATTEMPT_TIMEOUT, |channel| {
             let request = request.clone();
             async move { IssuanceClient::new(channel).issue(request).await }
         });

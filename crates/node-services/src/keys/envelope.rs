@@ -9,11 +9,22 @@ use proxy_config::compiled::{ResourceName, is_dns_label};
 use rpc::{Answering, Call, Handler, Revoked};
 use tls::ClientIdentity;
 use tonic::Status;
-use tonic::codegen::http::{HeaderValue, Uri, Version, header};
+use tonic::codegen::http::{HeaderValue, Uri, Version};
 
 const PATH: &str = "/skein.service.v1.Keys/Relay";
 const SERVICE_HEADER: &str = "skein-relay-service";
 const PATH_HEADER: &str = "skein-relay-path";
+/// What applies only to the local connection. HTTP/2 forbids most of these (RFC 9113, 8.2.2).
+const HOP_HEADERS: [&str; 8] = [
+    "connection",
+    "expect",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// The call with which a node selects a server.
 pub(super) const PROBE_PATH: &str = "/grpc.health.v1.Health/Check";
@@ -52,7 +63,7 @@ pub(super) fn wrap(mut call: Call, service: &ResourceName) -> Call {
         SERVICE_HEADER,
         value(&format!("{}/{}", service.namespace, service.name)),
     );
-    for name in [header::HOST, header::EXPECT, header::CONNECTION] {
+    for name in HOP_HEADERS {
         headers.remove(name);
     }
     *call.uri_mut() = format!("https://skein{PATH}")

@@ -1,42 +1,40 @@
 //! Passes the calls of one local connection to a server, without decoding or repeating them.
 //!
-//! Each local connection has its own connection to a server, whose flow control and limits therefore
-//! apply to that client alone.
+//! The calls are streams on the node's link. Each local connection stays with its server until a
+//! call fails there, or the server stops responding.
 
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
-use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use mesh_link::{Connection, ServerLink, Session};
 use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::ResourceName;
 use rpc::Call;
 use store_api::verdict::Proposed;
 use store_server::rejection;
-use tls::Dialer;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response, Uri, header};
-use tonic::codegen::{Service as _, StdError};
+use tonic::codegen::Service as _;
+use tonic::codegen::http::{Request, Response, header};
 use tonic::{Code, Status};
 
 use super::{body, envelope};
-use crate::servers::{self, DIAL_STAGGER};
 
-/// How long a server may take to accept a connection and respond to the probe.
+/// How long a server may take to accept a connection, and to respond to the probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// How long a call that requires a leader waits for a server with one. etcd's clients give up a watch
 /// that is refused while it resumes, which would otherwise happen during an election.
 const ELECTION_WAIT: Duration = Duration::from_secs(4);
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A silent server is pinged after this long, and given up after as long again.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the server of an idle connection has to respond to a ping before another is selected.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Small against the connection's window, so that an unread watch does not stall other calls.
-const STREAM_WINDOW: u32 = 256 << 10;
+/// Far below the size at which a server closes the connection, which the whole node shares.
+const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The node's identity, once its control plane has started.
 pub(crate) type NodeIdentity = watch::Receiver<Option<LocalIdentity>>;
@@ -45,7 +43,7 @@ pub(crate) type NodeIdentity = watch::Receiver<Option<LocalIdentity>>;
 pub(crate) struct Relay {
     pub(crate) service: ResourceName,
     identity: NodeIdentity,
-    server: Mutex<Option<SendRequest<Body>>>,
+    server: Mutex<Option<Connection>>,
 }
 
 impl Relay {
@@ -60,8 +58,8 @@ impl Relay {
     pub(crate) async fn forward(&self, call: Call) -> Response<Body> {
         let needs_leader =
             call.headers().contains_key("hasleader") && call.uri().path() != envelope::PROBE_PATH;
-        let mut server = match self.server(needs_leader).await {
-            Ok(server) => server,
+        let (link, connection) = match self.server(needs_leader).await {
+            Ok(selected) => selected,
             Err(cause) => {
                 let message = format!("skein: the node reaches no server: {cause}");
                 return rejection(&call, Proposed::No.mark(Status::unavailable(message)));
@@ -69,15 +67,30 @@ impl Relay {
         };
         let mut blank = Call::default();
         blank.headers_mut().clone_from(call.headers());
-        let response = match server
-            .send_request(envelope::wrap(call, &self.service))
-            .await
-        {
-            Ok(response) => body::until(response.map(Body::new), Box::pin(std::future::pending())),
-            Err(_) => rejection(
+        let call = envelope::wrap(call, &self.service);
+        if head_bytes(&call) > HEAD_BYTES_MAX {
+            return refuse(&blank, "skein: the request's headers are too large");
+        }
+        let Some(permit) = link.admit_relayed_call() else {
+            return refuse(
                 &blank,
-                Status::unavailable("skein: the node lost its connection to a server"),
-            ),
+                "skein: the services of this node have too many open calls",
+            );
+        };
+        let mut session = connection.session;
+        let sent = session.call(call);
+        let mut silence = Box::pin(async move {
+            let _permit = permit;
+            session.silence(PING_INTERVAL).await;
+            lost()
+        });
+        let response = tokio::select! {
+            response = sent => response.ok(),
+            _ = &mut silence => None,
+        };
+        let response = match response {
+            Some(response) => body::until(response, silence),
+            None => rejection(&blank, lost()),
         };
         let code = Status::from_header_map(response.headers()).map(|it| it.code());
         let has_failed = response.status().is_server_error()
@@ -88,81 +101,82 @@ impl Relay {
         // The next call selects a server again, unless one is doing so now. Open streams continue.
         if has_failed && let Ok(mut server) = self.server.try_lock() {
             *server = None;
+            link.demote(&connection.server);
         }
         response
     }
 
-    async fn server(&self, needs_leader: bool) -> Result<SendRequest<Body>, String> {
+    async fn server(&self, needs_leader: bool) -> Result<(ServerLink, Connection), String> {
         let deadline = Instant::now() + ELECTION_WAIT;
+        let mut identity = self.identity.clone();
+        drop(timeout(CONNECT_TIMEOUT, identity.wait_for(Option::is_some)).await);
+        let link = identity.borrow().as_ref().map(|it| it.link().clone());
+        let link = link.ok_or("it is still starting")?;
         let mut server = self.server.lock().await;
-        if let Some(open) = server.as_ref().filter(|it| !it.is_closed()) {
-            return Ok(open.clone());
+        if let Some(open) = server.as_ref()
+            && open.session.is_usable()
+            && (open.session.last_input().elapsed() < PING_INTERVAL
+                || timeout(RECHECK_TIMEOUT, open.session.responds()).await == Ok(true))
+        {
+            return Ok((link, open.clone()));
         }
+        *server = None;
         loop {
-            let (selected, has_leader) = self.select().await?;
+            let (selected, has_leader) = self.select(&link).await?;
             if has_leader || !needs_leader || Instant::now() >= deadline {
-                return Ok(server.insert(selected).clone());
+                return Ok((link, server.insert(selected).clone()));
             }
-            sleep(DIAL_STAGGER).await;
+            sleep(ELECTION_POLL_INTERVAL).await;
         }
     }
 
     /// The first server with a leader, or else one that can still serve stale reads.
-    async fn select(&self) -> Result<(SendRequest<Body>, bool), String> {
-        let mut identity = self.identity.clone();
-        drop(timeout(CONNECT_TIMEOUT, identity.wait_for(Option::is_some)).await);
-        let identity = identity.borrow().clone().ok_or("it is still starting")?;
-        let mut probes = FuturesUnordered::new();
-        for (position, address) in (0_u32..).zip(servers::addresses(&identity)) {
-            let dialer = identity.dialer();
-            probes.push(async move {
-                sleep(DIAL_STAGGER * position).await;
-                match timeout(CONNECT_TIMEOUT, self.probe(&address, dialer)).await {
-                    Ok(result) => result.map_err(|error| format!("{address}: {error}")),
-                    Err(_) => Err(format!("{address}: timed out")),
-                }
-            });
-        }
-        let mut fallback = Err("none is known".to_owned());
-        while let Some(result) = probes.next().await {
-            match result {
-                Ok((_, true)) => return result,
-                result => fallback = fallback.or(result),
+    async fn select(&self, link: &ServerLink) -> Result<(Connection, bool), String> {
+        let (mut round, mut leaderless) = (link.round(), None);
+        loop {
+            let connection = match round.select(CONNECT_TIMEOUT).await {
+                Ok(connection) => connection,
+                Err(error) => return leaderless.ok_or(error),
+            };
+            let probe = timeout(CONNECT_TIMEOUT, self.probe(connection.session.clone())).await;
+            match probe {
+                Ok(Ok(true)) => return Ok((connection, true)),
+                Ok(Ok(false)) => leaderless = Some((connection, false)),
+                Ok(Err(status)) => round.failed(&connection.server, status.message()),
+                Err(_) => round.failed(&connection.server, "timed out"),
             }
         }
-        fallback
     }
 
-    /// Connects, and returns whether the server has a leader.
-    async fn probe(
-        &self,
-        address: &str,
-        mut dialer: Dialer,
-    ) -> Result<(SendRequest<Body>, bool), StdError> {
-        let uri: Uri = format!("https://{address}").parse()?;
-        let stream = dialer.call(uri).await?;
-        let (mut server, connection) = Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW)
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_INTERVAL)
-            .keep_alive_while_idle(true)
-            .handshake::<_, Body>(stream)
-            .await?;
-        // It ends with its last sender and stream.
-        tokio::spawn(connection);
+    /// Returns whether the server has a leader.
+    async fn probe(&self, mut server: Session) -> Result<bool, Status> {
         let empty_message = Body::new("\0".repeat(5));
         let probe = Request::post(envelope::PROBE_PATH)
             .header(header::CONTENT_TYPE, "application/grpc")
             .header("hasleader", "true")
-            .body(empty_message)?;
-        let response = server
-            .send_request(envelope::wrap(probe, &self.service))
-            .await?;
+            .body(empty_message)
+            .expect("a constant request");
+        let response = server.call(envelope::wrap(probe, &self.service)).await?;
         match Status::from_header_map(response.headers()) {
-            None => Ok((server, true)),
-            Some(status) if status.code() == Code::Unavailable => Ok((server, false)),
-            Some(status) => Err(status.message().into()),
+            None => Ok(true),
+            Some(status) if status.code() == Code::Unavailable => Ok(false),
+            Some(status) => Err(status),
         }
     }
+}
+
+/// Counts as in RFC 9113, 6.5.2.
+fn head_bytes(call: &Call) -> usize {
+    let fields = call.headers().iter();
+    fields
+        .map(|(name, value)| name.as_str().len() + value.len() + 32)
+        .sum()
+}
+
+fn refuse(call: &Call, message: &str) -> Response<Body> {
+    rejection(call, Proposed::No.mark(Status::resource_exhausted(message)))
+}
+
+fn lost() -> Status {
+    Status::unavailable("skein: the node lost its connection to a server")
 }

@@ -6,15 +6,11 @@ use std::time::Duration;
 use control_api::service::oidc_session_request::Action;
 use control_api::service::oidc_sessions_client::OidcSessionsClient;
 use control_api::service::{OidcSessionRequest, OidcSessionResponse};
+use mesh_link::ServerLink;
 use node_trust::identity::local::LocalIdentity;
 use proxy_filters::session_store::{Operation, Outcome, Realms, SessionStore, StoreCall};
-use tokio::sync::watch;
-use tokio::time::timeout;
-use tonic::Status;
-use tonic::transport::Channel;
 
 use super::service::{SessionService, format_id, parse_id};
-use crate::servers::call_any;
 
 /// Leaves time for another server within the filter's own timeout.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,8 +24,7 @@ pub async fn serve_server(realms: Arc<Realms>, service: SessionService) {
 
 /// Serves an agent's filters. Never returns.
 pub async fn serve_agent(realms: Arc<Realms>, identity: LocalIdentity) {
-    let channel = watch::Sender::new(None);
-    let store: Arc<dyn SessionStore> = Arc::new(Remote { identity, channel });
+    let store: Arc<dyn SessionStore> = Arc::new(Remote(identity.link().clone()));
     realms.connect(&store);
     std::future::pending().await
 }
@@ -45,35 +40,18 @@ impl SessionStore for SessionService {
     }
 }
 
-struct Remote {
-    identity: LocalIdentity,
-    /// The connection that worked last.
-    channel: watch::Sender<Option<Channel>>,
-}
-
-impl Remote {
-    async fn send(&self, channel: Channel, request: OidcSessionRequest) -> Result<Outcome, Status> {
-        let response = OidcSessionsClient::new(channel.clone())
-            .execute(request)
-            .await?;
-        self.channel.send_replace(Some(channel));
-        Ok(decode(response.into_inner()))
-    }
-}
+struct Remote(ServerLink);
 
 impl SessionStore for Remote {
     fn call<'a>(&'a self, realm: &'a [u8], operation: Operation) -> StoreCall<'a> {
-        let (request, last) = (encode(realm, operation), self.channel.borrow().clone());
-        let send = move |channel| self.send(channel, request.clone());
-        Box::pin(async move {
-            if let Some(channel) = last {
-                if let Ok(Ok(outcome)) = timeout(ATTEMPT_TIMEOUT, send(channel)).await {
-                    return Ok(outcome);
-                }
-                self.channel.send_replace(None);
+        let request = encode(realm, operation);
+        Box::pin(self.0.call_any(ATTEMPT_TIMEOUT, move |session| {
+            let request = request.clone();
+            async move {
+                let response = OidcSessionsClient::new(session).execute(request).await?;
+                Ok(decode(response.into_inner()))
             }
-            call_any(&self.identity, ATTEMPT_TIMEOUT, send).await
-        })
+        }))
     }
 }
 

@@ -10,17 +10,16 @@ use control_api::service::restart_instance::{Health, Phase};
 use control_api::service::restarts_client::RestartsClient;
 use control_api::service::{CoordinateRequest, CoordinateResponse, ServiceName};
 use futures_util::future::try_join_all;
+use mesh_link::Session;
 use mesh_report::view::InstanceHealth;
 use node_trust::identity::local::LocalIdentity;
 use proxy_config::compiled::ResourceName;
 use service_settings::permit::has_failed;
-use tokio::time::{Instant, sleep, timeout};
-use tonic::transport::Channel;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::local::LocalSettings;
 use crate::catalog::Catalog;
-use crate::servers::call_any;
 
 /// The time for one round of calls to one server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +62,7 @@ impl Coordinator {
     /// Never returns.
     pub async fn run(self) {
         let mut exchanges = BTreeMap::<ResourceName, Exchange>::new();
-        let (mut channel, mut sequence) = (None, 0);
+        let mut sequence = 0;
         loop {
             let mut requests = self.settings.requests();
             exchanges.retain(|service, _| requests.contains_key(service));
@@ -73,7 +72,6 @@ impl Coordinator {
             round.truncate(ROUND_MAX);
             if round.is_empty() {
                 let is_busy = exchanges.values().any(|it| it.due.is_some());
-                channel.take_if(|_| !is_busy);
                 tokio::select! {
                     () = self.settings.changed() => {}
                     () = sleep(POLL_INTERVAL_MIN / 2), if is_busy => {}
@@ -84,7 +82,7 @@ impl Coordinator {
                     request.sequence = sequence;
                     self.complete(service, request, exchanges.get(service));
                 }
-                let result = self.call(&mut channel, &round).await;
+                let result = self.call(&round).await;
                 for (index, (service, request)) in round.into_iter().enumerate() {
                     let response = result.as_ref().map(|it| &it[index]);
                     match response {
@@ -124,33 +122,17 @@ impl Coordinator {
             && listed.any(|it| it.condition == InstanceHealth::Unhealthy);
     }
 
-    /// Tries the connection of the last round first, since a poll costs less than a handshake.
     async fn call(
         &self,
-        last: &mut Option<Channel>,
         round: &[(ResourceName, CoordinateRequest)],
     ) -> Result<Vec<CoordinateResponse>, String> {
-        let call = |channel: Channel| {
-            let calls = try_join_all(Vec::from_iter(
-                round
-                    .iter()
-                    .map(|it| coordinate(channel.clone(), it.1.clone())),
-            ));
-            async move { Ok::<_, Status>((calls.await?, channel)) }
+        let call = |session: Session| {
+            let calls = round
+                .iter()
+                .map(|it| coordinate(session.clone(), it.1.clone()));
+            try_join_all(Vec::from_iter(calls))
         };
-        let reused = match last.take() {
-            Some(channel) => timeout(ATTEMPT_TIMEOUT, call(channel))
-                .await
-                .ok()
-                .and_then(Result::ok),
-            None => None,
-        };
-        let (responses, channel) = match reused {
-            Some(result) => result,
-            None => call_any(&self.identity, ATTEMPT_TIMEOUT, call).await?,
-        };
-        *last = Some(channel);
-        Ok(responses)
+        self.identity.link().call_any(ATTEMPT_TIMEOUT, call).await
     }
 }
 
@@ -207,10 +189,10 @@ fn is_waiting(request: &CoordinateRequest) -> bool {
 }
 
 async fn coordinate(
-    channel: Channel,
+    session: Session,
     request: CoordinateRequest,
 ) -> Result<CoordinateResponse, Status> {
-    match RestartsClient::new(channel).coordinate(request).await {
+    match RestartsClient::new(session).coordinate(request).await {
         Ok(response) => Ok(response.into_inner()),
         // While a server runs release 0.2, the mesh has no Settings.
         Err(status) if status.code() == Code::Unimplemented => Ok(CoordinateResponse::default()),

@@ -11,11 +11,12 @@ use mesh_identity::{
     Certificate, Credentials, CredentialsDir, DirectoryError, GossipKeys, Profile, RenewalError,
     Trust, unix_now,
 };
+use mesh_link::ServerLink;
 use model::{Host, HostPort};
 use node_base::net::routes::{is_local_ip, is_on_default_route};
 use node_base::options::fleet::FleetOptions;
 use parking_lot::{Mutex, MutexGuard};
-use tls::{Dialer, LoadError, MeshCredentials, ServerCheck, date};
+use tls::{LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
 
 /// What a removed node logs and reports.
@@ -85,6 +86,7 @@ struct Inner {
     /// Follows `credentials`, for the readers that need only this and must not copy it.
     trust: watch::Sender<Arc<Trust>>,
     tls: Arc<MeshCredentials>,
+    link: ServerLink,
     removed: watch::Sender<bool>,
     problems: Mutex<Problems>,
     counters: Counters,
@@ -114,11 +116,14 @@ impl LocalIdentity {
         }
         profile.tls_names.clone_from(&options.tls_names);
         profile.servers.clone_from(&options.servers);
+        let trust = watch::Sender::new(Arc::new(credentials.trust.clone()));
+        let tls = credentials.to_tls()?;
         Ok(Some(Self(Arc::new(Inner {
             profile: credentials.profile.clone(),
             directory,
-            trust: watch::Sender::new(Arc::new(credentials.trust.clone())),
-            tls: credentials.to_tls()?,
+            link: ServerLink::new(tls.clone(), trust.subscribe(), options.servers.clone()),
+            trust,
+            tls,
             credentials: watch::Sender::new(credentials),
             removed: watch::Sender::new(false),
             problems: Mutex::default(),
@@ -161,9 +166,9 @@ impl LocalIdentity {
         })
     }
 
-    /// A dialer for the ports of servers.
-    pub fn dialer(&self) -> Dialer {
-        Dialer::mesh(self.tls(), self.server_check())
+    /// This node's connections to the servers.
+    pub fn link(&self) -> &ServerLink {
+        &self.0.link
     }
 
     /// The newest gossip keys that this node has seen.

@@ -6,14 +6,16 @@ use std::time::{Duration, Instant};
 use control_api::identity::fleet_client::FleetClient;
 use mesh_gossip::{Beacon, Gossip};
 use mesh_identity::{Addresses, Announcement, Restoration, Trust, client};
+use mesh_link::Session;
 use model::{HostPort, MeshId};
 use node_base::net::routes::is_local_ip;
 use tokio::net::lookup_host;
-use tokio::time::{sleep, timeout};
-use tonic::transport::Endpoint;
+use tokio::time::sleep;
+use tonic::Status;
 
+use crate::identity::errors;
 use crate::identity::keeper::renewal::{Goal, consider};
-use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, BACKOFF, pause, shuffled_servers};
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, BACKOFF, pause};
 use crate::identity::local::LocalIdentity;
 
 /// The time between two contacts with a silent server, and between two announcements that are
@@ -205,31 +207,34 @@ pub(super) async fn report_address(identity: &LocalIdentity, address: &HostPort)
         .await
         .map(|it| it.mesh_id)
     {
-        for server in shuffled_servers(identity) {
-            let sent = Box::pin(send_address(identity, &server.address, address));
-            if let Ok(Some(())) = timeout(ATTEMPT_TIMEOUT, sent).await {
-                reported_to = Some(mesh_id);
-                break;
-            }
+        let send = |session| send_address(identity, session, address);
+        if Box::pin(identity.link().call_any(ATTEMPT_TIMEOUT, send))
+            .await
+            .is_ok()
+        {
+            reported_to = Some(mesh_id);
         }
         pause(identity, backoff.next_delay()).await;
     }
 }
 
-async fn send_address(identity: &LocalIdentity, server: &HostPort, own: &HostPort) -> Option<()> {
-    let endpoint = Endpoint::from_shared(format!("https://{server}")).ok()?;
-    let mut client = FleetClient::new(endpoint.connect_with_connector_lazy(identity.dialer()));
+async fn send_address(
+    identity: &LocalIdentity,
+    session: Session,
+    own: &HostPort,
+) -> Result<(), Status> {
+    let mut client = FleetClient::new(session);
     let addresses = Addresses {
         gossip: Some(own.clone()),
         ..Addresses::default()
     };
     let response = client
         .update_addresses(addresses.to_api())
-        .await
-        .ok()?
+        .await?
         .into_inner();
-    let trust = Trust::from_json(&response.trust).ok()?;
+    let trust = Trust::from_json(&response.trust).map_err(errors::invalid)?;
+    let certificate = response.certificate.parse().map_err(errors::invalid)?;
     identity
-        .accept_renewal(response.certificate.parse().ok()?, trust)
-        .ok()
+        .accept_renewal(certificate, trust)
+        .map_err(errors::invalid)
 }

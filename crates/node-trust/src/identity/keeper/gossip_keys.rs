@@ -8,17 +8,16 @@ use futures_util::future::join_all;
 use mesh_identity::{GossipKeys, Trust};
 use model::HostPort;
 use tokio::time::timeout;
-use tonic::transport::Endpoint;
 
-use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, shuffled_servers};
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, other_servers};
 use crate::identity::local::LocalIdentity;
 
 /// Takes the newest keys. A server that knows of this node's removal sends none.
 pub(super) async fn catch_up(identity: &LocalIdentity) {
-    let attempts = shuffled_servers(identity)
+    let attempts = other_servers(identity)
         .into_iter()
         .map(|server| async move {
-            let fetching = Box::pin(fetch(identity, &server.address));
+            let fetching = Box::pin(fetch(identity, &server));
             if let Ok(Some(keys)) = timeout(ATTEMPT_TIMEOUT, fetching).await {
                 identity.update_gossip_keys(keys);
             }
@@ -27,8 +26,7 @@ pub(super) async fn catch_up(identity: &LocalIdentity) {
 }
 
 async fn fetch(identity: &LocalIdentity, server: &HostPort) -> Option<GossipKeys> {
-    let endpoint = Endpoint::from_shared(format!("https://{server}")).ok()?;
-    let mut client = IdentityClient::new(endpoint.connect_with_connector_lazy(identity.dialer()));
+    let mut client = IdentityClient::new(identity.link().connect(server).await.ok()?);
     let mut stream = client
         .watch(WatchRequest::default())
         .await

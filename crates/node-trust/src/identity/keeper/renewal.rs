@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use mesh_identity::client::{self, Renewal};
 use mesh_identity::{Certificate, Credentials, RenewalSchedule, Trust, unix_now};
+use mesh_link::DialError;
+use model::HostPort;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::identity::keeper::gossip_keys;
 use crate::identity::keeper::local_ca::LocalCa;
-use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, pause, shuffled_servers};
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, other_servers, pause};
 use crate::identity::local::LocalIdentity;
 
 /// How long a server goes without a leader before it asks the others whether it has missed a
@@ -103,17 +105,15 @@ pub(super) enum Goal {
 async fn renew_remotely(identity: &LocalIdentity, goal: Goal) -> Result<(), String> {
     let mut last_error = "no other server is known".to_owned();
     let (mut refusals, mut responses) = (0, 0);
-    for server in shuffled_servers(identity) {
-        let credentials = identity.credentials();
-        let renewal = client::renew_from(vec![server.address], &credentials, ATTEMPT_TIMEOUT);
-        let result = match Box::pin(renewal).await {
+    for server in other_servers(identity) {
+        let is_listed = identity.trust().client_addresses().any(|it| *it == server);
+        let result = match Box::pin(request(identity, server)).await {
             Ok(renewal) => {
                 responses += 1;
                 consider(identity, renewal, goal)
             }
             Err(error) => {
                 // A copy of the mesh, in which this node does not exist, may be at a fallback address.
-                let is_listed = server.id.is_some();
                 refusals += usize::from(is_listed && matches!(error, client::Error::Refused(_)));
                 Err(error.to_string())
             }
@@ -139,6 +139,39 @@ async fn renew_remotely(identity: &LocalIdentity, goal: Goal) -> Result<(), Stri
         identity.set_removed(false);
     }
     Err(last_error)
+}
+
+/// Uses the link, unless an expired certificate or a missed rotation may have failed its handshake.
+/// A connection without a certificate, which follows the trust anchor, then takes its place.
+async fn request(identity: &LocalIdentity, server: HostPort) -> Result<Renewal, client::Error> {
+    let connected = identity.link().connect(&server).await;
+    let credentials = identity.credentials();
+    match connected {
+        Ok(session) => {
+            Box::pin(client::renew_on(
+                session,
+                server,
+                &credentials,
+                ATTEMPT_TIMEOUT,
+            ))
+            .await
+        }
+        Err(DialError::Handshake(_)) => {
+            Box::pin(client::renew_from(
+                vec![server],
+                &credentials,
+                ATTEMPT_TIMEOUT,
+            ))
+            .await
+        }
+        Err(error) => {
+            let reason = error.to_string();
+            Err(client::Error::Unreachable(vec![client::Failure {
+                server,
+                reason,
+            }]))
+        }
+    }
 }
 
 pub(super) fn consider(

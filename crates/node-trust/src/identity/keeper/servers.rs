@@ -1,11 +1,9 @@
-//! Delays between attempts to reach the servers, and the order in which to try them.
+//! Delays between attempts to reach the servers, and which of them to ask.
 
 use std::time::Duration;
 
 use lifecycle::Backoff;
-use mesh_identity::{IdentityId, Server};
 use model::HostPort;
-use rand::seq::SliceRandom as _;
 
 use crate::identity::local::LocalIdentity;
 
@@ -25,30 +23,11 @@ pub(super) async fn pause(identity: &LocalIdentity, delay: Duration) {
     }
 }
 
-/// A server to ask.
-pub(super) struct Target {
-    /// `None` for an address from `--server`.
-    pub(super) id: Option<IdentityId>,
-    pub(super) address: HostPort,
-}
-
-/// The other servers in random order, which spreads the agents over them, and then the fallbacks.
-pub(super) fn shuffled_servers(identity: &LocalIdentity) -> Vec<Target> {
-    let (trust, own) = (identity.trust(), identity.profile().id);
-    let target = |server: &Server| {
-        let address = server.addresses.client.clone()?;
-        (server.id != own).then_some(Target {
-            id: Some(server.id),
-            address,
-        })
-    };
-    let mut targets: Vec<_> = trust.servers.iter().filter_map(target).collect();
-    targets.shuffle(&mut rand::rng());
-    targets.extend(
-        identity
-            .fallback_servers()
-            .into_iter()
-            .map(|address| Target { id: None, address }),
-    );
-    targets
+/// The addresses of the link, in its order, without this node's own.
+pub(super) fn other_servers(identity: &LocalIdentity) -> Vec<HostPort> {
+    let (trust, mut servers) = (identity.trust(), identity.link().servers());
+    let own = trust.server(identity.profile().id);
+    let own = own.and_then(|it| it.addresses.client.as_ref());
+    servers.retain(|it| Some(it) != own);
+    servers
 }

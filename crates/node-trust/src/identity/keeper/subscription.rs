@@ -6,41 +6,48 @@ use std::time::Duration;
 use control_api::identity::identity_client::IdentityClient;
 use control_api::identity::{WatchRequest, WatchResponse};
 use mesh_identity::{GossipKeys, Trust};
+use mesh_link::{Failover, Session};
 use model::NodeId;
-use tokio::time::timeout;
-use tonic::transport::Endpoint;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
 
 use crate::identity::keeper::renewal;
-use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, BACKOFF, Target, pause, shuffled_servers};
+use crate::identity::keeper::servers::{ATTEMPT_TIMEOUT, pause};
 use crate::identity::local::LocalIdentity;
 
-/// How often the server is pinged, and how long it has to respond.
+/// A silent server is pinged after this long, and left after as long again.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Follows one server for as long as it responds, and then the next.
 pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
-    let mut backoff = BACKOFF;
-    let mut last_tried = None;
+    let (mut failover, mut was_denied) = (identity.link().failover(), false);
     loop {
-        let (mut was_subscribed, trust) = (false, identity.trust());
-        let mut servers = shuffled_servers(identity);
-        servers.sort_by_key(|server| (server.id.is_none(), server.id == last_tried));
-        for server in servers {
-            last_tried = server.id;
-            let Err(error) = follow(identity, node_id, &server, &mut was_subscribed).await;
-            tracing::debug!(server = %server.address, why = error, "the identity watch ended");
-            // Former servers would each take a timeout.
-            if trust.servers != identity.trust().servers {
-                break;
-            }
+        if let Ok(connection) = failover.select().await {
+            let following = follow(identity, node_id, connection.session.clone(), &mut failover);
+            let status = tokio::select! {
+                Err(status) = following => status,
+                () = connection.session.silence(KEEP_ALIVE_INTERVAL) => no_response(),
+            };
+            was_denied |= matches!(
+                status.code(),
+                Code::PermissionDenied | Code::Unauthenticated
+            );
+            let why = status.message();
+            tracing::debug!(server = %connection.server, why, "the identity watch ended");
         }
-        if was_subscribed {
-            backoff.reset();
-        } else {
-            // The servers may have dropped this agent's root, or removed the agent.
+        let delay = failover.failed();
+        if !failover.has_exhausted() {
+            sleep(delay).await;
+            continue;
+        }
+        // The servers may have removed this agent, or dropped its root.
+        if std::mem::take(&mut was_denied)
+            || identity.is_removed()
+            || identity.link().has_failed_handshake()
+        {
             renewal::catch_up(identity).await;
         }
-        pause(identity, backoff.next_delay()).await;
+        pause(identity, delay).await;
     }
 }
 
@@ -48,36 +55,22 @@ pub(super) async fn run(identity: &LocalIdentity, node_id: NodeId) {
 async fn follow(
     identity: &LocalIdentity,
     node_id: NodeId,
-    server: &Target,
-    was_subscribed: &mut bool,
-) -> Result<Infallible, String> {
-    let endpoint = Endpoint::from_shared(format!("https://{}", server.address));
-    let channel = endpoint
-        .map_err(|error| error.to_string())?
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_INTERVAL)
-        .connect_with_connector_lazy(identity.dialer());
-    let mut client = IdentityClient::new(channel);
+    session: Session,
+    failover: &mut Failover,
+) -> Result<Infallible, Status> {
+    let mut client = IdentityClient::new(session);
     let request = WatchRequest { node_id: node_id.0 };
     let response = timeout(ATTEMPT_TIMEOUT, client.watch(request)).await;
-    let response = response.map_err(|_| "no response".to_owned())?;
-    let mut stream = response
-        .map_err(|status| status.message().to_owned())?
-        .into_inner();
-    loop {
-        let message = stream
-            .message()
-            .await
-            .map_err(|status| status.message().to_owned())?;
-        apply(identity, &message.ok_or("the server closed the stream")?)?;
-        *was_subscribed = true;
-        if server
-            .id
-            .is_some_and(|id| identity.trust().removals.get(id).is_some())
-        {
-            return Err("the server was removed".to_owned());
-        }
+    let mut stream = response.map_err(|_| no_response())??.into_inner();
+    while let Some(message) = stream.message().await? {
+        apply(identity, &message).map_err(Status::internal)?;
+        failover.succeeded();
     }
+    Err(Status::unavailable("the server closed the stream"))
+}
+
+fn no_response() -> Status {
+    Status::unavailable("no response")
 }
 
 fn apply(identity: &LocalIdentity, response: &WatchResponse) -> Result<(), String> {
