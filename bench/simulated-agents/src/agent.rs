@@ -1,4 +1,4 @@
-//! The connections of one simulated agent. Timeouts and delays follow those of a real one.
+//! The streams of one simulated agent, on the same `ServerLink` as those of a real one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,45 +9,33 @@ use control_api::agent::{FollowRequest, SubscribeRequest};
 use control_api::identity::identity_client::IdentityClient;
 use control_api::identity::{WatchRequest, WatchResponse};
 use control_api::report::reporting_client::ReportingClient;
-use mesh_identity::Credentials;
+use mesh_identity::{Credentials, Trust};
+use mesh_link::{Connection, Failover, ServerLink, Session};
 use model::{HostPort, NodeId};
 use serde_json::json;
-use tls::Dialer;
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tls::MeshCredentials;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{sleep, timeout};
 use tokio_stream::StreamExt;
-use tonic::Streaming;
-use tonic::transport::{Channel, Endpoint};
+use tonic::{Status, Streaming};
 
 use crate::relay::{self, Progress};
 use crate::tally::Tally;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 const FEED_TIMEOUT: Duration = Duration::from_secs(8);
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(4);
 
 pub(crate) struct Agent {
-    dialer: Dialer,
-    servers: Vec<HostPort>,
+    tls: Arc<MeshCredentials>,
+    trust: watch::Sender<Arc<Trust>>,
+    link: ServerLink,
+    /// The server that relays the other cells to it.
+    source: Option<HostPort>,
     id: NodeId,
     /// Its identity, as gossip encodes it.
     identity: String,
     progress: watch::Sender<Progress>,
     tally: Arc<Tally>,
-}
-
-/// What a connection is for.
-#[derive(Clone, Copy)]
-enum Purpose {
-    Feed,
-    Identity,
-    /// The identity watch, only until the server has recorded the node id.
-    FirstStart,
-    /// Reports and the relay, with the server at this index.
-    Server(usize),
 }
 
 impl Agent {
@@ -64,9 +52,14 @@ impl Agent {
             "gossip_addr": gossip,
             "version": env!("CARGO_PKG_VERSION"),
         });
+        let tls = credentials.to_tls()?;
+        let trust = watch::Sender::new(Arc::new(credentials.trust.clone()));
+        let link = ServerLink::new(Arc::clone(&tls), trust.subscribe(), Vec::new());
         Ok(Self {
-            dialer: credentials.dialer()?,
-            servers: credentials.trust.client_addresses().cloned().collect(),
+            source: link.servers().pop(),
+            tls,
+            trust,
+            link,
             id,
             identity: identity.to_string(),
             progress: watch::Sender::default(),
@@ -76,73 +69,67 @@ impl Agent {
 
     /// Has the servers record the node id, as a real agent does right after its join.
     pub(crate) async fn start_once(self: Arc<Self>) {
-        while Box::pin(self.follow(Purpose::FirstStart, &Semaphore::new(1)))
-            .await
-            .is_err()
-        {
-            sleep(RETRY_DELAY_MAX).await;
-        }
-    }
-
-    pub(crate) fn connect(
-        self: &Arc<Self>,
-        connections: &mut JoinSet<()>,
-        handshakes: &Arc<Semaphore>,
-    ) {
-        let servers = (0..self.servers.len()).map(Purpose::Server);
-        for purpose in servers.chain([Purpose::Feed, Purpose::Identity]) {
-            connections.spawn(Arc::clone(self).stay_connected(purpose, Arc::clone(handshakes)));
-        }
-    }
-
-    async fn stay_connected(self: Arc<Self>, purpose: Purpose, handshakes: Arc<Semaphore>) {
-        let mut delay = RETRY_DELAY;
-        loop {
-            sleep(delay.mul_f64(rand::random_range(0.5..=1.0))).await;
-            let started = Instant::now();
-            // The driver notices a connection that never opens.
-            let _ = Box::pin(self.follow(purpose, &handshakes)).await;
-            delay = match started.elapsed() > RETRY_DELAY_MAX {
-                true => RETRY_DELAY,
-                false => RETRY_DELAY_MAX.min(2 * delay),
-            };
-        }
-    }
-
-    async fn follow(&self, purpose: Purpose, handshakes: &Semaphore) -> anyhow::Result<()> {
-        let index = match purpose {
-            Purpose::Server(index) => index,
-            _ => rand::random_range(0..self.servers.len()),
+        // A link of its own leaves the first `run` the budget of a process that has just started.
+        let link = ServerLink::new(Arc::clone(&self.tls), self.trust.subscribe(), Vec::new());
+        let record = async {
+            while link
+                .call_any(WATCH_TIMEOUT, |it| self.watch_trust(it))
+                .await
+                .is_err()
+            {
+                sleep(WATCH_TIMEOUT).await;
+            }
         };
-        let mut endpoint = Endpoint::from_shared(format!("http://{}", self.servers[index]))?;
-        if !matches!(purpose, Purpose::Feed) {
-            endpoint =
-                (endpoint.http2_keep_alive_interval(KEEP_ALIVE)).keep_alive_timeout(KEEP_ALIVE);
-        }
-        let connecting = endpoint.connect_with_connector(self.dialer.clone());
-        let permit = handshakes.acquire().await?;
-        let channel = timeout(CONNECT_TIMEOUT, connecting).await??;
-        drop(permit);
-        match purpose {
-            Purpose::Feed => self.follow_feed(channel).await,
-            Purpose::FirstStart => self.watch_identity(channel).await.map(drop),
-            Purpose::Identity => {
-                let mut updates = self.watch_identity(channel).await?;
-                let _open = self.tally.open();
-                while updates.message().await?.is_some() {}
-                Ok(())
-            }
-            Purpose::Server(index) => {
-                let mut reporting = ReportingClient::new(channel.clone());
-                let _calls = reporting.attach(tokio_stream::pending()).await?;
-                let _open = self.tally.open();
-                let is_source = self.id.0 as usize % self.servers.len() == index;
-                relay::exchange(channel, &self.identity, &self.progress, is_source).await
-            }
+        tokio::select! {
+            () = link.clone().run() => {}
+            () = record => {}
         }
     }
 
-    async fn follow_feed(&self, channel: Channel) -> anyhow::Result<()> {
+    /// Never returns. Dropping it closes the connections, as a restart of the servers would.
+    pub(crate) async fn run(self: Arc<Self>, starts: Arc<Semaphore>) {
+        let mut permit = starts.acquire_owned().await.ok();
+        // Errors are ignored, because the driver notices a stream that never opens.
+        let feed = Box::pin(async {
+            let mut failover = self.link.failover();
+            loop {
+                let _ = self.follow_feed(&mut failover, &mut permit).await;
+                sleep(failover.failed()).await;
+            }
+        });
+        let trust = Box::pin(async {
+            let mut failover = self.link.failover();
+            loop {
+                let _ = self.follow_trust(&mut failover).await;
+                sleep(failover.failed()).await;
+            }
+        });
+        let agent = Arc::clone(&self);
+        let attach = move |connection| Arc::clone(&agent).attach(connection);
+        let attachments = self.link.clone().attach_to_each(attach);
+        let ((), (), (), ()) = tokio::join!(self.link.clone().run(), feed, trust, attachments);
+    }
+
+    async fn attach(self: Arc<Self>, connection: Connection) -> Result<(), Status> {
+        let mut reporting = ReportingClient::new(connection.session.clone());
+        let _calls = reporting.attach(tokio_stream::pending()).await?;
+        let _open = self.tally.open();
+        let is_source = self.source == Some(connection.server);
+        relay::exchange(
+            connection.session,
+            &self.identity,
+            &self.progress,
+            is_source,
+        )
+        .await
+    }
+
+    async fn follow_feed(
+        &self,
+        failover: &mut Failover,
+        permit: &mut Option<OwnedSemaphorePermit>,
+    ) -> anyhow::Result<()> {
+        let session = failover.select().await.map_err(anyhow::Error::msg)?.session;
         let request = SubscribeRequest {
             data_key: vec![7; 32].into(),
             ..SubscribeRequest::default()
@@ -152,12 +139,14 @@ impl Agent {
             used_services: Vec::new(),
         });
         let requests = requests.chain(tokio_stream::pending());
-        let mut client = SelectiveFeedClient::new(channel);
+        let mut client = SelectiveFeedClient::new(session);
         let mut pages = timeout(FEED_TIMEOUT, client.follow(requests))
             .await??
             .into_inner();
         let _open = self.tally.open();
         while let Some(page) = timeout(FEED_TIMEOUT, pages.message()).await?? {
+            *permit = None;
+            failover.succeeded();
             let revision = page.position.map_or(0, |it| it.config_revision);
             if revision > self.progress.borrow().revision {
                 self.progress.send_modify(|it| it.revision = revision);
@@ -167,9 +156,26 @@ impl Agent {
         Ok(())
     }
 
-    async fn watch_identity(&self, channel: Channel) -> anyhow::Result<Streaming<WatchResponse>> {
-        let (mut client, node_id) = (IdentityClient::new(channel), self.id.0);
-        let watching = client.watch(WatchRequest { node_id });
-        Ok(timeout(CONNECT_TIMEOUT, watching).await??.into_inner())
+    async fn follow_trust(&self, failover: &mut Failover) -> anyhow::Result<()> {
+        let session = failover.select().await.map_err(anyhow::Error::msg)?.session;
+        let mut updates = timeout(WATCH_TIMEOUT, self.watch_trust(session.clone())).await??;
+        let _open = self.tally.open();
+        loop {
+            let update = tokio::select! {
+                update = updates.message() => update?,
+                () = session.silence(WATCH_TIMEOUT) => None,
+            };
+            let Some(update) = update else { return Ok(()) };
+            failover.succeeded();
+            if !update.trust.is_empty() {
+                let trust = Trust::from_json(&update.trust)?;
+                self.trust.send_replace(Arc::new(trust));
+            }
+        }
+    }
+
+    async fn watch_trust(&self, session: Session) -> Result<Streaming<WatchResponse>, Status> {
+        let (mut client, node_id) = (IdentityClient::new(session), self.id.0);
+        Ok(client.watch(WatchRequest { node_id }).await?.into_inner())
     }
 }

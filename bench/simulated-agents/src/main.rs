@@ -1,11 +1,11 @@
 //! Simulates many agents in one process, against real servers. `bench/agents --simulated` runs it.
 //!
-//! Each agent joins with its own identity, and keeps the five connections of a real one. It runs no
-//! proxy and no gossip; one socket responds to the servers' pings for all.
+//! Each agent joins with its own identity, and keeps the link and the streams of a real one. It runs
+//! no proxy and no gossip; one socket responds to the servers' pings for all.
 //!
 //! After the joins it reads commands from stdin, and responds to each with one line of JSON:
-//! `connect N` replaces all connections, with at most N handshakes at a time, and `report` changes
-//! nothing.
+//! `connect N` replaces all connections, with at most N agents waiting for their feed at a time, and
+//! `report` changes nothing.
 
 mod agent;
 mod relay;
@@ -44,7 +44,7 @@ struct Arguments {
     /// The number in the name of the first agent
     #[arg(long)]
     first: u32,
-    /// The number of agents. Each takes five open files
+    /// The number of agents. Each takes an open file for each server
     #[arg(long)]
     count: u32,
     /// The address that responds to pings
@@ -69,11 +69,11 @@ async fn main() -> anyhow::Result<()> {
     let mut commands = BufReader::new(tokio::io::stdin()).lines();
     while let Some(command) = commands.next_line().await? {
         if let Some(limit) = command.strip_prefix("connect ") {
-            let handshakes = Arc::new(Semaphore::new(limit.parse()?));
+            let starts = Arc::new(Semaphore::new(limit.parse()?));
             connections.shutdown().await;
-            agents
-                .iter()
-                .for_each(|it| it.connect(&mut connections, &handshakes));
+            for agent in &agents {
+                connections.spawn(Arc::clone(agent).run(Arc::clone(&starts)));
+            }
         }
         writeln!(std::io::stdout(), "{}", tally.report())?;
     }

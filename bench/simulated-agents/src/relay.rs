@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use control_api::agent::relay_client::RelayClient;
 use control_api::agent::{AgentUpdate, Interest, Node};
+use mesh_link::Session;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
+use tonic::Status;
 
 /// As on a real agent, an acknowledgement waits this long, and a further time for each cell number.
 const STATE_DELAY: Duration = Duration::from_millis(100);
@@ -25,13 +26,13 @@ pub(crate) struct Progress {
 
 /// Follows assignments and acknowledges revisions until the stream ends.
 pub(crate) async fn exchange(
-    channel: Channel,
+    session: Session,
     identity: &str,
     progress: &watch::Sender<Progress>,
     is_source: bool,
-) -> anyhow::Result<()> {
+) -> Result<(), Status> {
     let (updates, outgoing) = mpsc::channel(1);
-    let response = RelayClient::new(channel)
+    let response = RelayClient::new(session)
         .exchange(ReceiverStream::new(outgoing))
         .await?;
     let mut incoming = response.into_inner();
@@ -53,7 +54,7 @@ pub(crate) async fn exchange(
     };
     tokio::select! {
         ended = receive => ended,
-        ended = send(&updates, identity, progress.subscribe(), is_source) => ended,
+        ended = send(&updates, identity, progress.subscribe(), is_source) => ended.map_err(|_| Status::cancelled("the stream is closed")),
     }
 }
 

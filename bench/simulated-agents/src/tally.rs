@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 
 #[derive(Default)]
 pub(crate) struct Tally {
-    /// The connections on which the server has responded.
+    /// The open streams. Those for reports and the relay to one server count as one.
     open: AtomicU32,
     /// For each config revision, how many agents have received it, and the Unix time of the last.
     revisions: Mutex<BTreeMap<u64, (u32, f64)>>,
 }
 
-/// Counts a connection until it is dropped.
+/// Counts a stream until it is dropped.
 pub(crate) struct Open<'a>(&'a Tally);
 
 impl Tally {
@@ -31,7 +31,7 @@ impl Tally {
         (*agents, *last) = (*agents + 1, now.unwrap_or_default().as_secs_f64());
     }
 
-    /// The open connections, and the newest revision with its agents and time.
+    /// The open streams, and the newest revision with its agents and time.
     pub(crate) fn report(&self) -> Value {
         let revisions = self.revisions.lock();
         let (revision, (agents, time)) = revisions.last_key_value().unwrap_or((&0, &(0, 0.0)));
