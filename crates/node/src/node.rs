@@ -36,7 +36,7 @@ use node_trust::secrets::data_keys::Transit;
 use parking_lot::Mutex;
 use proxy_server::health_check::HealthChecker;
 use store_raft::Store;
-use store_server::StoreServer;
+use store_server::{PeerChannels, StoreServer};
 use telemetry::Registry;
 use tokio::sync::watch;
 
@@ -53,6 +53,7 @@ pub(crate) struct Node {
     /// Set in a mesh with the built-in CA.
     pub(crate) identity: Option<NodeIdentity>,
     pub(crate) gossip: Arc<Gossip>,
+    pub(crate) peer_channels: PeerChannels,
     pub(crate) reporters: Reporters,
     /// This node's verdicts on the health of endpoints.
     pub(crate) verdicts: watch::Receiver<Arc<Reports>>,
@@ -152,12 +153,13 @@ impl Node {
         let running_config = data_plane.active.borrow().compiled.checked();
         let store = watch::Sender::new(StoreState::Opening);
         let verdicts = watch::Sender::default();
+        let peer_channels = PeerChannels::new(certificates.dialer());
         let reporters = Reporters::new(
             Arc::clone(&info),
             data_plane.local_reports(verdicts.subscribe(), info.options.target()),
             StoreHandle::new(&store),
             gossip.peers(),
-            certificates.dialer(),
+            peer_channels.clone(),
         );
         let node = Self {
             config_cache: ConfigCache::starting_from(running_config),
@@ -167,6 +169,7 @@ impl Node {
             certificates,
             identity,
             gossip,
+            peer_channels,
             reporters,
             verdicts: verdicts.subscribe(),
             relayed_hosts: watch::Sender::default(),

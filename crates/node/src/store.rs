@@ -144,11 +144,13 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
         liveness.clone(),
         options.limits.clone(),
         shutdown.clone(),
+        node.peer_channels.clone(),
     );
     tasks::start_store_server(node, store, &server);
     let oidc_sessions = tasks::start_oidc(node, &server);
     tasks::start_rollouts(node, &server, ports.status());
-    (node.tasks).spawn("member liveness", liveness.run(store.clone()));
+    let polls = liveness.run(store.clone(), node.peer_channels.clone());
+    node.tasks.spawn("member liveness", polls);
     let secure = node.identity.as_ref().map(|identity| {
         let keys = &node.data_plane.data_keys;
         let authority =
@@ -156,15 +158,7 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
         (identity, authority)
     });
     ports.open_to_peers(&server);
-    tracing::info!(
-        name = %options.name,
-        id = %node.info.id,
-        data_dir = %options.data_dir.display(),
-        client_addr = %options.addresses.client.advertise,
-        peer_addr = %options.addresses.peer.advertise,
-        gossip_addr = %node.gossip.address(),
-        "node started"
-    );
+    log_start(node);
     let serve_clients = async {
         catch_up(store, node.previously_applied.unwrap_or(0)).await;
         let adoption = node.adoption(&server);
@@ -201,6 +195,19 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
         () = store.stopped_by_disk() => {}
         () = serve_clients => {}
     }
+}
+
+fn log_start(node: &Node) {
+    let options = &node.info.options;
+    tracing::info!(
+        name = %options.name,
+        id = %node.info.id,
+        data_dir = %options.data_dir.display(),
+        client_addr = %options.addresses.client.advertise,
+        peer_addr = %options.addresses.peer.advertise,
+        gossip_addr = %node.gossip.address(),
+        "node started"
+    );
 }
 
 fn forwarding(

@@ -105,7 +105,15 @@ pub(crate) async fn single_member(dir: &Path, shutdown: Shutdown) -> (Store, Sto
     let mut status = store.status_watch();
     status.wait_for(|now| now.leader.is_some()).await.unwrap();
     let (node, limits) = (Arc::new(PermissiveNode), Limits::default());
-    let server = StoreServer::new(store.clone(), node.clone(), node, limits, shutdown);
+    let channels = crate::forward::client::PeerChannels::new(None);
+    let server = StoreServer::new(
+        store.clone(),
+        node.clone(),
+        node,
+        limits,
+        shutdown,
+        channels,
+    );
     (store, server)
 }
 

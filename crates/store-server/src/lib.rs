@@ -31,6 +31,7 @@ mod write;
 pub use auth::guard::caller_of;
 pub use auth::passwords::{PasswordError, hash_password};
 pub use corruption::state_error;
+pub use forward::client::PeerChannels;
 pub use forward::data_keys::share_keys;
 pub use gateway::{MetricsText, Operation, reject, rejection};
 pub use limits::{

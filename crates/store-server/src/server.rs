@@ -27,7 +27,7 @@ use tonic::metadata::MetadataMap;
 use crate::auth::authorizer::Authorizer;
 use crate::auth::guard::GuardedServices;
 use crate::compaction;
-use crate::forward::client::LeaderClient;
+use crate::forward::client::{LeaderClient, PeerChannels};
 use crate::gateway::{self, MetricsText, Pages};
 use crate::lease::clock::LeaseClock;
 use crate::limits::{Limits, REQUEST_SLACK};
@@ -85,11 +85,9 @@ impl StoreServer {
         liveness: Arc<dyn Liveness>,
         limits: Limits,
         shutdown: Shutdown,
+        channels: PeerChannels,
     ) -> Self {
-        let leader = Arc::new(LeaderClient::new(
-            store.status_watch(),
-            store.peer_tls().cloned(),
-        ));
+        let leader = Arc::new(LeaderClient::new(store.status_watch(), channels));
         let versions = ClusterVersion::new(store.clone(), liveness.clone());
         let lease_clock = LeaseClock::default();
         let reader = Reader::new(store.clone(), leader.clone(), limits.clone());

@@ -3,7 +3,6 @@
 //! Gossip is the source only while every holder of the gossip key is a member. A secure mesh has
 //! agents, which could forge any node's gossip, so its servers ask each other's peer ports.
 
-mod introducer;
 mod peer_port;
 
 use std::sync::Arc;
@@ -12,10 +11,9 @@ use std::time::{Duration, Instant};
 use mesh_gossip::Peers;
 use model::{NodeId, Version};
 use store_raft::{Role, Store};
-use store_server::{Liveness, MemberState};
+use store_server::{Liveness, MemberState, PeerChannels};
 use tokio::sync::watch;
 
-use self::introducer::Introducer;
 use self::peer_port::PeerPortLiveness;
 
 /// The time between calls to the peer ports on the leader, and on any member while there is none.
@@ -48,13 +46,12 @@ impl MemberLiveness {
     }
 
     /// Polls the peer ports while the mesh is secure. Never returns.
-    pub async fn run(self: Arc<Self>, store: Store) {
-        let introducer = Introducer::new(store.peer_tls().cloned());
+    pub async fn run(self: Arc<Self>, store: Store, channels: PeerChannels) {
         let mut statuses = store.status_watch();
         loop {
             if (self.is_secure)() {
                 let peers = Arc::clone(&self.gossip.peers.borrow());
-                self.peer_port.poll(&store, &introducer, &peers).await;
+                self.peer_port.poll(&store, &channels, &peers).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             let is_urgent = statuses.wait_for(|it| it.role == Role::Leader || it.leader.is_none());

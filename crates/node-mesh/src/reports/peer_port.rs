@@ -1,6 +1,5 @@
 //! `Reports.Get` between servers, at both ends.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,16 +7,12 @@ use control_api::report::reports_client::ReportsClient;
 use control_api::report::{GetRequest, GetResponse, reports_server};
 use model::{MeshId, NodeName};
 use node_base::state::info::NodeInfo;
-use parking_lot::{Mutex, MutexGuard};
-use tls::Dialer;
-use tonic::transport::{Channel, Endpoint};
+use store_server::PeerChannels;
 use tonic::{Request, Response, Status};
 
 use super::local::LocalReports;
 use super::wire::{FetchError, MESSAGE_BYTES_MAX};
 
-/// The limit of cached connections. Beyond it all are dropped: servers are few, so most are stale.
-const CHANNELS_MAX: usize = 64;
 /// The metadata key for the caller's mesh id, as in every call between servers.
 const MESH_KEY: &str = "skein-mesh-id";
 
@@ -66,59 +61,22 @@ fn request_of<T>(mesh: Option<MeshId>, message: T) -> Request<T> {
     request
 }
 
-/// Keeps a connection to each peer port whose last call succeeded. They are not Raft's, so that a
-/// large report delays no heartbeat.
-pub(super) struct PeerClients {
-    tls: Option<Dialer>,
-    channels: Mutex<HashMap<String, Channel>>,
-}
-
-impl PeerClients {
-    pub(super) fn new(tls: Option<Dialer>) -> Self {
-        Self {
-            tls,
-            channels: Mutex::default(),
-        }
+/// The report of the server at `address`, which must be `name`.
+pub(super) async fn get(
+    channels: &PeerChannels,
+    mesh: Option<MeshId>,
+    name: &NodeName,
+    address: &str,
+    parts: Bytes,
+) -> Result<Bytes, FetchError> {
+    let client = ReportsClient::new(channels.get(address)?);
+    let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let request = request_of(mesh, GetRequest { parts });
+    let response = client.get(request).await?.into_inner();
+    if response.node != name.as_str() {
+        return Err(FetchError::Call(format!("another node is at {address}")));
     }
-
-    /// The report of the server at `address`, which must be `name`.
-    pub(super) async fn get(
-        &self,
-        mesh: Option<MeshId>,
-        name: &NodeName,
-        address: &str,
-        parts: Bytes,
-    ) -> Result<Bytes, FetchError> {
-        // Taken out, so that a call that times out leaves no broken connection behind.
-        let cached = self.channels().remove(address);
-        let channel = cached.map_or_else(|| self.connect(address), Ok)?;
-        let client = ReportsClient::new(channel.clone());
-        let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let request = request_of(mesh, GetRequest { parts });
-        let response = client.get(request).await?.into_inner();
-        if response.node != name.as_str() {
-            return Err(FetchError::Call(format!("another node is at {address}")));
-        }
-        let mut channels = self.channels();
-        if channels.len() >= CHANNELS_MAX {
-            channels.clear();
-        }
-        channels.insert(address.to_owned(), channel);
-        Ok(response.report)
-    }
-
-    fn connect(&self, address: &str) -> Result<Channel, FetchError> {
-        let endpoint = Endpoint::from_shared(format!("http://{address}"));
-        let endpoint = endpoint.map_err(|_| FetchError::Call("its address is invalid".into()))?;
-        Ok(match &self.tls {
-            Some(dialer) => endpoint.connect_with_connector_lazy(dialer.clone()),
-            None => endpoint.connect_lazy(),
-        })
-    }
-
-    fn channels(&self) -> MutexGuard<'_, HashMap<String, Channel>> {
-        self.channels.lock()
-    }
+    Ok(response.report)
 }
 
 #[cfg(test)]

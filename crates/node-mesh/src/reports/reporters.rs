@@ -17,13 +17,13 @@ use model::NodeName;
 use node_base::blocking;
 use node_base::state::info::NodeInfo;
 use node_base::state::store::StoreHandle;
-use tls::Dialer;
+use store_server::PeerChannels;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::agents::{AttachedAgents, ReportingService};
 use super::local::LocalReports;
-use super::peer_port::{PeerClients, ReportService};
+use super::peer_port::{self, ReportService};
 use super::traffic_log::unix_ms;
 use super::wire::{self, FetchError, MESSAGES};
 
@@ -60,7 +60,7 @@ pub struct Reporters {
     local: LocalReports,
     store: StoreHandle,
     peers: watch::Receiver<Arc<Peers>>,
-    servers: Arc<PeerClients>,
+    servers: PeerChannels,
     agents: AttachedAgents,
     includes_unseen: bool,
 }
@@ -73,20 +73,19 @@ enum Source {
 }
 
 impl Reporters {
-    /// `tls` is the dialer for peer ports.
     pub fn new(
         info: Arc<NodeInfo>,
         local: LocalReports,
         store: StoreHandle,
         peers: watch::Receiver<Arc<Peers>>,
-        tls: Option<Dialer>,
+        servers: PeerChannels,
     ) -> Self {
         Self {
             info,
             local,
             store,
             peers,
-            servers: Arc::new(PeerClients::new(tls)),
+            servers,
             agents: AttachedAgents::default(),
             includes_unseen: false,
         }
@@ -284,7 +283,7 @@ impl Reporters {
         let json = match &source {
             Source::Local => return Ok((self.local.report(request).await, round_trip())),
             Source::PeerPort(address) => {
-                let call = self.servers.get(self.info.mesh_id(), name, address, parts);
+                let call = peer_port::get(&self.servers, self.info.mesh_id(), name, address, parts);
                 timeout_at(deadline, call).await
             }
             Source::Agent => timeout_at(deadline, self.agents.get(name, parts)).await,

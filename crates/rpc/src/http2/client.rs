@@ -11,13 +11,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use futures_util::{FutureExt, TryFutureExt};
 use http_body::{Body as _, Frame};
 use parking_lot::Mutex;
 use proxy_http2::{AnyThread, Reason, RequestLine, StreamError};
 use tls::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::uri::{InvalidUri, PathAndQuery};
@@ -58,6 +59,8 @@ struct Target {
     uri: Uri,
     dialer: Dialer,
     settings: ChannelSettings,
+    /// Drives the connection, whichever thread makes the first call.
+    runtime: Option<Handle>,
     /// The latest attempt to connect.
     link: Mutex<Option<Connecting>>,
 }
@@ -88,6 +91,7 @@ impl Channel {
             uri: format!("http://{address}").parse()?,
             dialer: dialer.cloned().unwrap_or_else(Dialer::plain),
             settings,
+            runtime: Handle::try_current().ok(),
             link: Mutex::default(),
         })))
     }
@@ -179,7 +183,13 @@ impl Target {
             return current.clone();
         }
         let connecting = connect(self.dialer.clone(), self.uri.clone(), self.settings);
-        let connecting = connecting.map_err(Arc::new).boxed().shared();
+        let _entered = self.runtime.as_ref().map(Handle::enter);
+        let connecting = tokio::spawn(connecting).map(|joined| {
+            joined
+                .unwrap_or_else(|error| Err(error.into()))
+                .map_err(Arc::new)
+        });
+        let connecting = connecting.boxed().shared();
         tokio::spawn(connecting.clone().map(drop));
         latest.insert(connecting).clone()
     }

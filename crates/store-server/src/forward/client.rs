@@ -4,6 +4,7 @@
 //! while one that may have arrived has an unknown outcome. Retrying is left to the caller.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use model::{ConfigRevision, MeshId, NodeId};
@@ -18,6 +19,7 @@ use store_api::{errors, skeinpb as pb};
 use store_mvcc::Proposal;
 use store_raft::{Leader, RaftStatus, convert};
 use tls::Dialer;
+use tokio::runtime::{EnterGuard, Handle};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Request, Status};
@@ -39,23 +41,63 @@ const CHANNEL_SETTINGS: ChannelSettings = ChannelSettings {
     ping_timeout: Duration::from_secs(2),
 };
 /// The limit of cached connections. Beyond it all are dropped: members are few, so most are stale.
-const CHANNELS_MAX: usize = 64;
+const CHANNELS_MAX: usize = 1024;
+
+/// One connection to each peer port, for forwarded requests, liveness checks and reports. Raft has
+/// its own, so that a large response delays no heartbeat. Clones share them.
+#[derive(Clone)]
+pub struct PeerChannels {
+    channels: Arc<Mutex<HashMap<String, Channel>>>,
+    tls: Option<Dialer>,
+    runtime: Option<Handle>,
+}
+
+impl PeerChannels {
+    /// The connections run on the current runtime, so that no caller's thread delays the others.
+    pub fn new(tls: Option<Dialer>) -> Self {
+        Self {
+            channels: Arc::default(),
+            tls,
+            runtime: Handle::try_current().ok(),
+        }
+    }
+
+    /// The channel to `peer_addr`, which connects when first used.
+    ///
+    /// # Errors
+    /// The address is malformed.
+    pub fn get(&self, peer_addr: &str) -> Result<Channel, Status> {
+        let mut channels = self.channels.lock();
+        if let Some(channel) = channels.get(peer_addr) {
+            return Ok(channel.clone());
+        }
+        if channels.len() >= CHANNELS_MAX {
+            channels.clear();
+        }
+        let _entered = self.enter();
+        let channel = connect(peer_addr, self.tls.as_ref())?;
+        channels.insert(peer_addr.to_owned(), channel.clone());
+        Ok(channel)
+    }
+
+    fn enter(&self) -> Option<EnterGuard<'_>> {
+        self.runtime.as_ref().map(Handle::enter)
+    }
+}
 
 /// Connections to current and former leaders, by peer address.
 pub(crate) struct LeaderClient {
-    channels: Mutex<HashMap<String, Channel>>,
+    channels: PeerChannels,
     senders: Mutex<HashMap<String, ProposalSender>>,
     status: watch::Receiver<RaftStatus>,
-    tls: Option<Dialer>,
 }
 
 impl LeaderClient {
-    pub(crate) fn new(status: watch::Receiver<RaftStatus>, tls: Option<Dialer>) -> Self {
+    pub(crate) fn new(status: watch::Receiver<RaftStatus>, channels: PeerChannels) -> Self {
         Self {
-            channels: Mutex::default(),
+            channels,
             senders: Mutex::default(),
             status,
-            tls,
         }
     }
 
@@ -134,16 +176,7 @@ impl LeaderClient {
     }
 
     fn client(&self, peer_addr: &str) -> Result<ForwardClient<Channel>, Status> {
-        let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(peer_addr) {
-            return Ok(client(channel.clone()));
-        }
-        if channels.len() >= CHANNELS_MAX {
-            channels.clear();
-        }
-        let channel = connect(peer_addr, self.tls.as_ref())?;
-        channels.insert(peer_addr.to_owned(), channel.clone());
-        Ok(client(channel))
+        self.channels.get(peer_addr).map(client)
     }
 
     /// The proposal stream to that node, opened if needed.
@@ -155,6 +188,7 @@ impl LeaderClient {
         senders.retain(|_, relay| !relay.has_ended());
         let client = self.client(peer_addr)?;
         let request = self.request(());
+        let _entered = self.channels.enter();
         let sender =
             ProposalSender::open(peer_addr.to_owned(), client, self.status.clone(), request);
         senders.insert(peer_addr.to_owned(), sender.clone());

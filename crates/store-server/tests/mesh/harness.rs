@@ -213,6 +213,7 @@ impl Node {
             gossip,
             limits,
             requested.clone(),
+            store_server::PeerChannels::new(store.peer_tls().cloned()),
         );
         runtime.spawn(server.watch_task());
         runtime.spawn(server.autopilot_task());

@@ -9,11 +9,13 @@ use futures_util::future::join_all;
 use mesh_gossip::Peers;
 use model::{NodeId, Version};
 use parking_lot::{Mutex, MutexGuard};
-use store_raft::{Member, Store};
-use store_server::{Liveness, MemberState};
+use store_api::skeinpb::IntroduceRequest;
+use store_api::skeinpb::forward_client::ForwardClient;
+use store_raft::{Member, Store, convert};
+use store_server::{Liveness, MemberState, PeerChannels};
 
-use crate::membership::liveness::introducer::Introducer;
-
+/// The timeout of one call, including the TLS handshake on a slow link.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member is dead when calls have failed for this long.
 const DEAD_AFTER: Duration = Duration::from_secs(3);
 /// It also takes this many failed calls, because one may time out while this process is paused.
@@ -44,7 +46,7 @@ struct Response {
 
 impl PeerPortLiveness {
     /// Calls every other member once, and gives the store the addresses of those that have moved.
-    pub(super) async fn poll(&self, store: &Store, introducer: &Introducer, peers: &Peers) {
+    pub(super) async fn poll(&self, store: &Store, channels: &PeerChannels, peers: &Peers) {
         let status = store.status();
         let mut calls = Vec::new();
         for member in status.members() {
@@ -53,7 +55,7 @@ impl PeerPortLiveness {
             }
             calls.push(async move {
                 let started = Instant::now();
-                let response = call(introducer, member, peers).await;
+                let response = call(channels, member, peers).await;
                 let version = response.as_ref().map(|response| response.version);
                 let mut members = self.members();
                 let history = members.entry(member.id).or_default();
@@ -85,8 +87,8 @@ impl Liveness for PeerPortLiveness {
 
 /// The recorded address takes precedence: a gossiped one may be a relay, which passes the TLS
 /// handshake on to the member and then drops Raft's messages.
-async fn call(introducer: &Introducer, member: &Member, peers: &Peers) -> Option<Response> {
-    if let Some(version) = introducer.version(member.id, &member.peer_addr).await {
+async fn call(channels: &PeerChannels, member: &Member, peers: &Peers) -> Option<Response> {
+    if let Some(version) = introduce(channels, member.id, &member.peer_addr).await {
         let moved_to = None;
         return Some(Response { version, moved_to });
     }
@@ -95,9 +97,18 @@ async fn call(introducer: &Introducer, member: &Member, peers: &Peers) -> Option
         return None;
     }
     Some(Response {
-        version: introducer.version(member.id, &gossiped).await?,
+        version: introduce(channels, member.id, &gossiped).await?,
         moved_to: Some(gossiped),
     })
+}
+
+/// The version of the node at `address`, if it responds and is node `id`.
+async fn introduce(channels: &PeerChannels, id: NodeId, address: &str) -> Option<Version> {
+    let mut client = ForwardClient::new(channels.get(address).ok()?);
+    let reply = tokio::time::timeout(CALL_TIMEOUT, client.introduce(IntroduceRequest {}));
+    let reply = reply.await.ok()?.ok()?.into_inner();
+    reply.node.filter(|node| node.node_id == id.0)?;
+    convert::version_from_pb(reply.version?).ok()
 }
 
 impl History {
