@@ -22,6 +22,7 @@ use control_api::report::views_server::ViewsServer;
 use control_api::v1::config_server::ConfigServer;
 use control_api::v1::mesh_server::MeshServer;
 use lifecycle::{Executor, Shutdown, ShutdownTrigger, Tasks};
+use mesh_identity::{Role, SpiffeId};
 use node_base::audit::record_calls;
 use node_base::net::certificates::Certificates;
 use node_base::net::gate::Gate;
@@ -133,6 +134,7 @@ impl Api {
             calls_max: CLIENT_CALLS_MAX,
             mismatches: client_mismatches,
             abusive: abusive_clients,
+            is_agent: |client| client.certificate().is_some_and(|it| is_agent(&it.uri)),
         };
         let handler = self.during_adoption(Transition::client_port, handler, &client);
         let server = Arc::default();
@@ -147,6 +149,7 @@ impl Api {
             calls_max: PEER_CALLS_MAX,
             mismatches: peer_mismatches,
             abusive: abusive_peers,
+            is_agent: |_| false,
         };
         let (stop_peer, peer_shutdown) = ShutdownTrigger::new();
         let handler = match &self.guards {
@@ -383,6 +386,12 @@ impl Servers {
         self.stop_peer.request();
         let _ = timeout(PEER_CLOSE_GRACE, self.peer).await;
     }
+}
+
+fn is_agent(spiffe_id: &str) -> bool {
+    spiffe_id
+        .parse::<SpiffeId>()
+        .is_ok_and(|id| id.role == Role::Agent)
 }
 
 /// Registers the counters of connections that use the wrong protocol. These are not logged, because

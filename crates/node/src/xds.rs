@@ -74,6 +74,7 @@ pub(crate) fn start(
         calls_max: CALLS_MAX,
         mismatches: Counter::default(),
         abusive: Counter::default(),
+        is_agent: |_| false,
     };
     for listener in std::mem::take(&mut startup.sockets.xds) {
         let listener = listener.into_std()?;

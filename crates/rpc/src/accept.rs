@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::handshakes;
+use crate::threads::{self, HANDSHAKES};
 
 /// The listen backlog, capped by `somaxconn`. The usual 128 fills within milliseconds when many
 /// clients connect at once, and a client whose SYN is dropped retries only after a second.
@@ -53,7 +53,10 @@ impl AcceptQueue {
     pub(crate) async fn next(&mut self) -> io::Result<Connection> {
         if self.started == STARTS_PER_YIELD {
             self.started = 0;
-            let turn = handshakes::run(self.has_tls, tokio::task::yield_now());
+            let turn = threads::run(
+                self.has_tls.then_some(&HANDSHAKES),
+                tokio::task::yield_now(),
+            );
             self.pause = Some(tokio::task::yield_now().then(|()| turn).map(drop).boxed());
         }
         if let Some(pause) = &mut self.pause {

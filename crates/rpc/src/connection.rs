@@ -56,6 +56,10 @@ impl<S> Connection<S> {
             budget,
         }
     }
+
+    pub(crate) fn stream_mut(&mut self) -> &mut S {
+        &mut self.stream
+    }
 }
 
 impl<S: AsyncRead + Unpin> Connection<S> {

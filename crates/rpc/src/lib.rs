@@ -10,7 +10,6 @@ mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gzip;
-mod handshakes;
 mod http2;
 mod identity;
 mod memory;
@@ -20,6 +19,7 @@ mod mismatch;
 mod observer;
 mod serve;
 mod service;
+mod threads;
 mod timeout;
 
 pub use connection::Protocols;

@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use lifecycle::Shutdown;
 use prometheus_client::metrics::counter::Counter;
 use socket2::{SockRef, TcpKeepalive};
-use tls::{Acceptor, ServerStream};
+use tls::{Acceptor, ClientIdentity, ServerStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
@@ -23,13 +23,13 @@ use tonic::codegen::http;
 
 use crate::accept::AcceptQueue;
 use crate::connection::{Connection, Protocols};
-use crate::handshakes;
 use crate::http2::server::{self, CloseReason};
 use crate::identity::with_identity;
 use crate::memory::backlog::TrackedRequestBody;
 use crate::memory::budget::{CONNECTION, ConnectionBudget, PortBudget};
 use crate::mismatch::MismatchCounter;
 use crate::service::{Handler, InfallibleFuture};
+use crate::threads::{self, AGENTS, HANDSHAKES};
 
 /// The idle time before TCP keep-alive probes start. A watch over HTTP/1.1 can be idle indefinitely
 /// and has no pings of its own.
@@ -76,6 +76,8 @@ pub struct Port {
     /// Counts connections that are closed for flooding, or for holding memory that other clients
     /// need.
     pub abusive: Counter,
+    /// Selects the clients whose connections move to the agents' thread after the handshake.
+    pub is_agent: fn(&ClientIdentity) -> bool,
 }
 
 /// Serves the connections of `listener` with `handler` until `shutdown` is requested. Returns when
@@ -99,6 +101,7 @@ pub async fn serve(
             mismatches: MismatchCounter::new(&port.mismatches),
             budget: ConnectionBudget::new(&budget),
             shutdown: connection_shutdown.clone(),
+            grace_end: Instant::now() + SHUTDOWN_GRACE,
         };
         connections.spawn(accepted.run(stream));
     };
@@ -133,11 +136,13 @@ impl Port {
             calls_max: CALLS_MAX,
             mismatches: Counter::default(),
             abusive: Counter::default(),
+            is_agent: |_| false,
         }
     }
 }
 
 /// One connection of a port.
+#[derive(Clone)]
 struct Accepted {
     port: Port,
     client: SocketAddr,
@@ -145,14 +150,14 @@ struct Accepted {
     mismatches: MismatchCounter,
     budget: ConnectionBudget,
     shutdown: Shutdown,
+    grace_end: Instant,
 }
 
 impl Accepted {
     /// Serves the connection, and reports the client if it had to be disconnected.
     async fn run(self, stream: TcpStream) {
-        let serving = CLIENT.scope(self.client, self.serve_connection(stream));
         let abuse = tokio::select! {
-            ended = CONNECTION.scope(self.budget.clone(), serving) => match ended {
+            ended = self.serve_connection(stream) => match ended {
                 Ok(()) | Err(CloseReason::Lost) => return,
                 Err(CloseReason::Malformed) => return self.mismatches.record(),
                 Err(CloseReason::RapidReset) => "cancels calls too fast",
@@ -186,23 +191,44 @@ impl Accepted {
         }
     }
 
+    async fn drain(&self) {
+        self.shutdown.clone().requested().await;
+        sleep_until(self.grace_end).await;
+    }
+
     async fn serve_connection(&self, stream: TcpStream) -> Result<(), CloseReason> {
-        let (grace_end, mut shutdown) = (Instant::now() + SHUTDOWN_GRACE, self.shutdown.clone());
-        let mut drain = pin!(async move {
-            shutdown.requested().await;
-            sleep_until(grace_end).await;
-        });
         let stream = self.open(stream);
         let identity = stream.client_identity();
         let (mismatches, budget) = (self.mismatches.clone(), self.budget.clone());
         let mut connection = Connection::new(stream, self.port.protocols, mismatches, budget);
         let opening = async move { Some((connection.is_http2().await.ok()?, connection)) };
+        let thread = self.port.tls.is_some().then_some(&HANDSHAKES);
         let opened = tokio::select! {
             biased;
-            opened = handshakes::run(self.port.tls.is_some(), Box::pin(opening)) => opened,
-            () = &mut drain => return Ok(()),
+            opened = threads::run(thread, Box::pin(opening)) => opened,
+            () = self.drain() => return Ok(()),
         };
-        let (is_http2, connection) = opened.flatten().ok_or(CloseReason::Lost)?;
+        let (is_http2, mut connection) = opened.flatten().ok_or(CloseReason::Lost)?;
+        let (accepted, is_agent) = (self.clone(), (self.port.is_agent)(&identity));
+        let serving = async move {
+            if is_agent {
+                // If this fails, the port's runtime keeps polling the socket for readiness.
+                let _ = connection.stream_mut().move_to_current_runtime();
+            }
+            accepted.serve_calls(connection, is_http2, identity).await
+        };
+        let serving = CONNECTION.scope(self.budget.clone(), CLIENT.scope(self.client, serving));
+        let ended = threads::run(is_agent.then_some(&AGENTS), serving.boxed()).await;
+        ended.unwrap_or(Err(CloseReason::Lost))
+    }
+
+    async fn serve_calls(
+        &self,
+        connection: Connection<ServerStream>,
+        is_http2: bool,
+        identity: ClientIdentity,
+    ) -> Result<(), CloseReason> {
+        let drain = self.drain();
         let is_mesh_port = self.port.tls.as_ref().is_some_and(Acceptor::is_mesh);
         let handler = with_identity(Arc::clone(&self.handler), &identity, is_mesh_port);
         // Boxed, so that a connection allocates the state of only one protocol.
@@ -283,6 +309,36 @@ mod tests {
         assert!(TcpStream::connect(address).await.is_err());
     }
 
+    #[tokio::test]
+    async fn an_agent_is_served_while_the_runtime_of_the_port_is_blocked() {
+        use std::io::{Read, Write};
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
+        let (_stop, shutdown) = ShutdownTrigger::new();
+        let port = Port {
+            is_agent: |_| true,
+            ..Port::plain(Protocols::Http1Or2)
+        };
+        tokio::spawn(serve(listener, port, Arc::new(Hello), shutdown));
+        let first = tokio::task::spawn_blocking(move || {
+            client
+                .write_all(b"GET /a HTTP/1.1\r\nhost: a\r\n\r\n")
+                .unwrap();
+            client.peek(&mut [0]).unwrap();
+            client
+        });
+        let (mut client, mut responses) = (first.await.unwrap(), String::new());
+        client
+            .write_all(b"GET /a HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+            .unwrap();
+        client.read_to_string(&mut responses).unwrap();
+        assert_eq!(responses.matches("HTTP/1.1 200 ").count(), 2);
+    }
+
     /// Never responds, and revokes every client.
     struct Revoking;
 
@@ -291,7 +347,7 @@ mod tests {
             Box::pin(std::future::pending())
         }
 
-        fn revoked(&self, _: &tls::ClientIdentity) -> Option<crate::Revoked> {
+        fn revoked(&self, _: &ClientIdentity) -> Option<crate::Revoked> {
             Some(Box::pin(async {}))
         }
     }

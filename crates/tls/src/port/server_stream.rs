@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
@@ -85,6 +86,20 @@ impl ServerStream {
             permit,
         });
         Self(State::Handshaking(handshake), identity)
+    }
+
+    /// Registers the socket of an established connection with the calling thread's runtime.
+    ///
+    /// # Errors
+    /// The process is out of file descriptors. The stream is then unchanged.
+    pub fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let socket = match &mut self.0 {
+            State::Plain(socket) => socket,
+            State::Tls(stream) => stream.get_mut().0,
+            State::Handshaking(_) | State::Closed => return Ok(()),
+        };
+        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        Ok(())
     }
 
     /// Drives the handshake. Once ready, the stream is either established or closed.
