@@ -9,7 +9,7 @@ use rcgen::{
 };
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::{
     Acceptor, Anchor, ClientIdentity, Credentials, Dialer, KeyHash, MeshCredentials, MeshMaterial,
@@ -321,4 +321,26 @@ async fn certificate_files_and_mesh_credentials_share_a_port() {
         rejection(either(false), &only_files).await,
         ServerRejection::Untrusted
     );
+}
+
+#[tokio::test]
+async fn a_client_that_has_hung_up_gets_no_server_hello() {
+    let root = Root::new("root", None);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, dialer) = (listener.local_addr().unwrap(), root.enrollment());
+    let mut hello = Vec::with_capacity(1 << 14);
+    let record = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_buf(&mut hello).await.unwrap();
+    };
+    let uri = format!("https://{address}").parse().unwrap();
+    drop(tokio::join!(dialer.dial(uri), record));
+
+    let mut client = TcpStream::connect(address).await.unwrap();
+    client.write_all(&hello).await.unwrap();
+    client.shutdown().await.unwrap();
+    let (stream, _) = listener.accept().await.unwrap();
+    let mut stream = ServerStream::accept(stream, &root.port(), || ());
+    stream.read_u8().await.unwrap_err();
+    client.read_u8().await.unwrap_err();
 }

@@ -11,6 +11,7 @@ use std::sync::LazyLock;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Sleep;
@@ -208,6 +209,11 @@ impl PendingHandshake {
     ) -> Progress {
         Progress::Next(match Pin::new(&mut *hello).poll(context) {
             Poll::Pending => return Progress::Pending(Step::Hello(hello)),
+            // The key exchange and the signature come next.
+            Poll::Ready(Ok(start)) if has_hung_up(&start.io) => {
+                self.report_failure();
+                CLOSED
+            }
             Poll::Ready(Ok(start)) => {
                 let selection = self.acceptor.select(start.client_hello().server_name());
                 let accept = start.into_stream(selection.config.clone());
@@ -248,6 +254,12 @@ impl PendingHandshake {
             on_failure();
         }
     }
+}
+
+/// Asks the kernel, because a busy runtime learns of it late.
+fn has_hung_up(stream: &TcpStream) -> bool {
+    let mut sockets = [PollFd::new(stream, PollFlags::RDHUP)];
+    rustix::event::poll(&mut sockets, Some(&Timespec::default())) == Ok(1)
 }
 
 fn reject(mut stream: TcpStream, reply: &'static [u8], context: &mut Context<'_>) -> Progress {
