@@ -138,8 +138,9 @@ impl Driver {
                     engine.gossip(self.exchanges.next_interval());
                 }
                 () = sleep_until(push_at) => engine.gossip(self.exchanges.push(clock::now())),
-                () = sleep_until(list_at) => {}
-                () = self.channels.relayed.filled.notified() => {
+                () = sleep_until(list_at) => self.view.relay(self.channels.relayed.take()),
+                // While a list is due, changes wait for it instead of waking this thread one by one.
+                () = self.channels.relayed.filled.notified(), if list_at.is_none() => {
                     self.view.relay(self.channels.relayed.take());
                 }
                 Ok(()) = self.channels.removed.changed() => {

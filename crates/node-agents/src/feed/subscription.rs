@@ -42,9 +42,10 @@ impl Subscription {
     pub(super) async fn next(&mut self) -> Result<pb::SubscribeResponse, Status> {
         let response = self.next_response().await?;
         // Closing a removed agent's connection takes a moment, in which it must learn nothing new.
-        match self.store.image().get(self.record_key.as_bytes()) {
-            Some(_) => Ok(response),
-            None => Err(Status::unauthenticated(
+        let key = self.record_key.as_bytes();
+        match self.store.check_image(|image| image.get(key).is_some()) {
+            true => Ok(response),
+            false => Err(Status::unauthenticated(
                 "skein: this agent was removed from the mesh",
             )),
         }
@@ -95,7 +96,8 @@ impl Subscription {
     }
 
     fn heartbeat(&mut self) -> Result<pb::SubscribeResponse, Status> {
-        if self.store.status().is_progressing() && self.store.corruption().is_none() {
+        if self.store.status_watch().borrow().is_progressing() && self.store.corruption().is_none()
+        {
             self.heartbeats_without_quorum = 0;
         } else {
             self.heartbeats_without_quorum += 1;

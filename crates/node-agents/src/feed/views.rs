@@ -13,7 +13,12 @@ use tokio::sync::watch;
 use crate::feed::catalog::Catalog;
 use crate::feed::view::View;
 
-type SharedView = tokio::sync::Mutex<Arc<View>>;
+struct SharedView {
+    /// Wakes all waiting agents at once. Passing a lock along would take each of them a turn through
+    /// the run queue, one after the other.
+    current: watch::Sender<Arc<View>>,
+    advancing: Arc<tokio::sync::Mutex<()>>,
+}
 
 /// The views of the classes that have a subscriber.
 #[derive(Default)]
@@ -44,7 +49,10 @@ impl Views {
             .and_then(Weak::upgrade)
             .unwrap_or_else(|| {
                 views.retain(|_, view| view.strong_count() > 0);
-                let view = Arc::new(SharedView::new(Arc::new(View::new(audience.class.clone()))));
+                let view = Arc::new(SharedView {
+                    current: watch::Sender::new(Arc::new(View::new(audience.class.clone()))),
+                    advancing: Arc::default(),
+                });
                 views.insert(audience.clone(), Arc::downgrade(&view));
                 view
             })
@@ -82,12 +90,23 @@ impl ViewStream {
                 is_ahead: catalog.is_ahead(),
             };
             let shared = self.shared.insert(self.views.of(&audience));
-            let mut view = Arc::clone(shared).lock_owned().await;
-            if view.catalog.sequence < catalog.sequence {
-                let agent = self.agent.clone();
+            let mut current = shared.current.subscribe();
+            let sequence = catalog.sequence;
+            let advanced =
+                async { drop(current.wait_for(|it| it.catalog.sequence >= sequence).await) };
+            let permit = tokio::select! {
+                biased;
+                () = advanced => None,
+                permit = Arc::clone(&shared.advancing).lock_owned() => Some(permit),
+            };
+            let view = Arc::clone(&shared.current.borrow());
+            if view.catalog.sequence < sequence {
+                let (agent, shared) = (self.agent.clone(), Arc::clone(shared));
                 let advance = move || {
-                    *view = Arc::new(view.advanced(catalog, &agent));
-                    Arc::clone(&view)
+                    let view = Arc::new(view.advanced(catalog, &agent));
+                    shared.current.send_replace(Arc::clone(&view));
+                    drop(permit);
+                    view
                 };
                 return blocking::run(advance).await;
             }
@@ -96,7 +115,7 @@ impl ViewStream {
             if view.catalog.terms.class_of(&self.agent) == audience.class
                 && view.catalog.is_for(&self.agent.node)
             {
-                return Arc::clone(&view);
+                return view;
             }
         }
     }
