@@ -124,7 +124,8 @@ impl AgentStream {
                     self.in_flight.insert(self.last_id, reply);
                     return Some(ReportCall { id: self.last_id, parts });
                 }
-                reply = self.replies.message() => {
+                // A client whose first message is awaited counts as stalled, and may be evicted.
+                reply = self.replies.message(), if self.last_id > 0 => {
                     let reply = reply.ok()??;
                     if let Some(caller) = self.in_flight.remove(&reply.id) {
                         // The caller may have timed out.
