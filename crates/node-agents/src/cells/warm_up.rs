@@ -35,13 +35,15 @@ pub async fn begin(gossip: &Gossip) {
 
 /// Waits for the `expected` agents, and then declares the peer list complete.
 pub(super) async fn wait(gossip: &Gossip, store: &Store, mut expected: BTreeSet<NodeId>) -> Absent {
-    let (peers, mut last_arrival) = (gossip.peers(), Instant::now());
-    while !expected.is_empty() && last_arrival.elapsed() < QUIET_TIME {
+    // Counted in polls, because no agent can report while this process stalls.
+    let (peers, mut quiet) = (gossip.peers(), Duration::ZERO);
+    while !expected.is_empty() && quiet < QUIET_TIME {
         sleep(POLL_INTERVAL).await;
+        quiet += POLL_INTERVAL;
         let (current, before) = (peers.borrow().clone(), expected.len());
         expected.retain(|id| current.peer(*id).is_none());
         if expected.len() < before {
-            last_arrival = Instant::now();
+            quiet = Duration::ZERO;
         }
     }
     gossip.set_incomplete(false);
