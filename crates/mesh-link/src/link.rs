@@ -11,18 +11,16 @@ use model::HostPort;
 use parking_lot::Mutex;
 use rpc::Session;
 use tls::{Dialer, MeshCredentials, PeerCertificate, ServerCheck};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::budget::Budget;
 use crate::dial::{CONNECT_TIMEOUT, DialError, dial};
+use crate::relayed::{RelayedCall, RelayedCalls};
 use crate::table::{Server, Table};
 
 /// How long a server may be silent before the next is tried beside it.
 pub(crate) const STAGGER: Duration = Duration::from_millis(250);
-/// Leaves the rest of a connection's window to the node's own streams.
-const RELAYED_CALLS_MAX: usize = 16_000;
-const _: () = assert!(RELAYED_CALLS_MAX + 256 < Session::STALLED_CALLS_MAX);
 
 /// A node's connections to the servers' client ports. Clones share them.
 #[derive(Debug, Clone)]
@@ -35,7 +33,7 @@ struct Shared {
     fallbacks: Vec<HostPort>,
     table: watch::Sender<Table>,
     budget: Mutex<Budget>,
-    relayed_calls: Arc<Semaphore>,
+    relayed_calls: Mutex<RelayedCalls>,
 }
 
 /// Occupies a server's entry in the table, from the start of a dial until it is dropped.
@@ -60,7 +58,7 @@ impl ServerLink {
             fallbacks,
             table: watch::Sender::default(),
             budget: Mutex::new(Budget::new(burst)),
-            relayed_calls: Arc::new(Semaphore::new(RELAYED_CALLS_MAX)),
+            relayed_calls: Mutex::new(RelayedCalls::new()),
         }));
         link.update_addresses();
         link
@@ -121,8 +119,8 @@ impl ServerLink {
     }
 
     /// The permit for a call whose response another process may leave unread. `None` at the limit.
-    pub fn admit_relayed_call(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.0.relayed_calls).try_acquire_owned().ok()
+    pub fn admit_relayed_call(&self, service: &str) -> Option<RelayedCall> {
+        self.0.relayed_calls.lock().admit(service)
     }
 
     pub(crate) fn table(&self) -> &watch::Sender<Table> {

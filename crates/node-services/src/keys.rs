@@ -2,7 +2,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `relay` | The node's side: passing a local connection's calls to a server |
+//! | `relay`, `unread` | The node's side: passing a local connection's calls to a server, and limiting their memory |
 //! | `envelope`, `body` | A relayed call, and its response stream |
 //! | `access`, `account` | The server's side: what the call may do, and the etcd user that it runs as |
 
@@ -11,3 +11,4 @@ pub(crate) mod account;
 mod body;
 pub mod envelope;
 pub(crate) mod relay;
+mod unread;

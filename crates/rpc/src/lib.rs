@@ -30,6 +30,7 @@ pub use identity::{CommonName, peer};
 pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;
 pub use memory::budget::held::HeldMemory;
+pub use memory::budget::tenant::handle_as_tenant;
 pub use methods::{
     answers_stream, asks_stream, both_stream, buffer_request, peek_request, replace_request, unary,
 };

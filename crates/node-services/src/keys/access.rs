@@ -109,7 +109,8 @@ impl KeyAccess {
         head.extensions.insert(OwnLeasesOnly);
         let mut blank = Call::default();
         blank.headers_mut().clone_from(&head.headers);
-        let responding = self.store_services.handle(Call::from_parts(head, body));
+        let (tenant, call) = (account::name(&claim.service), Call::from_parts(head, body));
+        let responding = rpc::handle_as_tenant(&tenant, &*self.store_services, call);
         let mut revoked = Box::pin(self.revocation(claim));
         tokio::select! {
             response = responding => body::until(response, revoked),

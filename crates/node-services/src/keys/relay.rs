@@ -18,7 +18,7 @@ use tonic::codegen::Service as _;
 use tonic::codegen::http::{Request, Response, header};
 use tonic::{Code, Status};
 
-use super::{body, envelope};
+use super::{account, body, envelope, unread};
 
 /// How long a server may take to accept a connection, and to respond to the probe.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -71,12 +71,10 @@ impl Relay {
         if head_bytes(&call) > HEAD_BYTES_MAX {
             return refuse(&blank, "skein: the request's headers are too large");
         }
-        let Some(permit) = link.admit_relayed_call() else {
-            return refuse(
-                &blank,
-                "skein: the services of this node have too many open calls",
-            );
+        let Some(permit) = link.admit_relayed_call(&account::name(&self.service)) else {
+            return refuse(&blank, "skein: this service has too many open calls");
         };
+        let permits = permit.unread_permits();
         let mut session = connection.session;
         let sent = session.call(call);
         let mut silence = Box::pin(async move {
@@ -89,7 +87,7 @@ impl Relay {
             _ = &mut silence => None,
         };
         let response = match response {
-            Some(response) => body::until(response, silence),
+            Some(response) => body::until(response.map(|it| unread::limited(it, permits)), silence),
             None => rejection(&blank, lost()),
         };
         let code = Status::from_header_map(response.headers()).map(|it| it.code());

@@ -34,6 +34,9 @@ const CONNECTIONS_MAX: usize = 256;
 /// Concurrent calls per connection; further calls queue in the client.
 const CALLS_MAX: u32 = 10_000;
 
+/// The bytes of one response that wait for a client which does not read its socket.
+const SEND_BUFFER_BYTES: usize = 16 << 10;
+
 /// The connections that wait for the services thread. Further ones are closed.
 const QUEUE_MAX: usize = 1024;
 
@@ -200,7 +203,10 @@ impl Connections {
             respond(relay, request.map(Body::new))
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
-        builder.http2().max_concurrent_streams(CALLS_MAX);
+        builder
+            .http2()
+            .max_concurrent_streams(CALLS_MAX)
+            .max_send_buf_size(SEND_BUFFER_BYTES);
         let _ = builder
             .serve_connection(TokioIo::new(stream), service)
             .await;

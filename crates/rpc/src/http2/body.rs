@@ -36,6 +36,8 @@ pub(super) struct BodySender {
     unsent: Option<Bytes>,
     /// The data may carry a reservation, so it is kept for as long as the stream holds a copy.
     is_reserved: bool,
+    /// The bytes that the stream has accepted since this was last reset.
+    pub(super) sent: usize,
 }
 
 impl BodySender {
@@ -44,6 +46,7 @@ impl BodySender {
             body,
             unsent: None,
             is_reserved: false,
+            sent: 0,
         }
     }
 
@@ -54,7 +57,10 @@ impl BodySender {
                 let is_last = self.body.is_end_stream();
                 while !data.is_empty() {
                     match ready!(stream.poll_send(context, data, is_last)) {
-                        Ok(count) => data.advance(count),
+                        Ok(count) => {
+                            data.advance(count);
+                            self.sent += count;
+                        }
                         Err(_) => return Poll::Ready(()),
                     }
                 }

@@ -13,6 +13,7 @@
 //!   with the most is evicted.
 
 pub(crate) mod held;
+pub(crate) mod tenant;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -89,6 +90,7 @@ struct ConnectionState {
     /// The connection is about to close, so its memory is treated as free.
     is_evicted: AtomicBool,
     eviction: Notify,
+    tenants: Mutex<BTreeMap<String, Weak<Self>>>,
 }
 
 /// The memory budget that all connections of a port share.
@@ -319,7 +321,7 @@ impl ConnectionState {
 
     fn evict(&self) {
         self.is_evicted.store(true, Ordering::Relaxed);
-        self.eviction.notify_one();
+        self.eviction.notify_waiters();
     }
 
     /// Returns the new number of open calls on the whole port.
@@ -357,6 +359,7 @@ impl ConnectionBudget {
             calls: AtomicUsize::default(),
             is_evicted: AtomicBool::default(),
             eviction: Notify::new(),
+            tenants: Mutex::default(),
         });
         registry
             .connections
@@ -365,7 +368,6 @@ impl ConnectionBudget {
     }
 
     /// Runs `poll` as if it were a call of this connection.
-    #[cfg(test)]
     pub(crate) fn polling<T>(&self, poll: impl FnOnce() -> T) -> T {
         CONNECTION.sync_scope(self.clone(), poll)
     }
@@ -446,7 +448,10 @@ impl ConnectionBudget {
 
     /// Completes when this connection is evicted.
     pub(crate) async fn evicted(&self) {
-        self.0.eviction.notified().await;
+        let notified = self.0.eviction.notified();
+        if !self.0.is_evicted.load(Ordering::Relaxed) {
+            notified.await;
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use tonic::codegen::http::{self, StatusCode, Uri, header};
 use crate::http2::Stream;
 use crate::http2::body::{self, BodySender};
 use crate::memory::backlog::{BacklogGuard, TrackedRequestBody};
+use crate::memory::budget::ConnectionBudget;
 use crate::service::{Answering, Call, Handler, ResetOnShutdown};
 
 /// The overhead of a field in a header map.
@@ -45,6 +46,8 @@ pub(super) struct RunningCall {
     step: Step,
     /// Completes when the response must be cut off.
     reset: Option<BoxFuture<'static, ()>>,
+    /// The response's own budget, if it has one, and its eviction.
+    tenant: Option<(ConnectionBudget, BoxFuture<'static, ()>)>,
     _metadata: Option<BacklogGuard>,
 }
 
@@ -79,6 +82,7 @@ impl RunningCall {
             stream,
             step: Step::Handling(responding),
             reset: None,
+            tenant: None,
             _metadata,
         }
     }
@@ -94,6 +98,12 @@ impl RunningCall {
                         let mut shutdown = reset.0.clone();
                         self.reset = Some(Box::pin(async move { shutdown.requested().await }));
                     }
+                    if let Some(budget) = response.extensions().get::<ConnectionBudget>().cloned() {
+                        self.tenant = Some((
+                            budget.clone(),
+                            Box::pin(async move { budget.evicted().await }),
+                        ));
+                    }
                     match send_head(&self.stream, response) {
                         Ok(Some(body)) => self.step = Step::Sending(BodySender::new(body)),
                         Ok(None) => return Poll::Ready(Outcome::Responded),
@@ -107,7 +117,17 @@ impl RunningCall {
                         self.stream.reset(Reason::CANCEL);
                         return Poll::Ready(Outcome::Responded);
                     }
-                    ready!(sender.poll(&self.stream, context));
+                    match &mut self.tenant {
+                        None => ready!(sender.poll(&self.stream, context)),
+                        Some((budget, evicted)) => {
+                            let sent = budget.polling(|| sender.poll(&self.stream, context));
+                            budget.record_progress(std::mem::take(&mut sender.sent));
+                            if sent.is_pending() {
+                                ready!(evicted.as_mut().poll(context));
+                                self.stream.reset(Reason::CANCEL);
+                            }
+                        }
+                    }
                     return Poll::Ready(Outcome::Responded);
                 }
             }
