@@ -130,6 +130,13 @@ class Mesh:
         if (text := response.read()) and response.status != 200:
             raise BenchError(f"a config write failed: {text.decode()}")
 
+    def restart_servers(self) -> None:
+        """Kills all servers, and starts them again."""
+        for node in self.nodes[:SERVERS]:
+            node.process.kill()
+        for node in self.nodes[:SERVERS]:
+            node.process = self.stage.start(node.name, node.process.popen.args, node.process.log)
+
     def _start(self, name: str, *subcommand: str) -> Node:
         high, low = divmod(len(self.nodes), 250)
         ip, data = f"127.1.{high}.{low + 1}", self.folder / name

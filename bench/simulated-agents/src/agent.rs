@@ -28,7 +28,7 @@ const FEED_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) struct Agent {
     tls: Arc<MeshCredentials>,
     trust: watch::Sender<Arc<Trust>>,
-    link: ServerLink,
+    pub(crate) link: ServerLink,
     /// The server that relays the other cells to it.
     source: Option<HostPort>,
     id: NodeId,

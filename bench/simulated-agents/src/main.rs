@@ -75,7 +75,8 @@ async fn main() -> anyhow::Result<()> {
                 connections.spawn(Arc::clone(agent).run(Arc::clone(&starts)));
             }
         }
-        writeln!(std::io::stdout(), "{}", tally.report())?;
+        let dials = agents.iter().map(|it| it.link.dials()).sum();
+        writeln!(std::io::stdout(), "{}", tally.report(dials))?;
     }
     Ok(())
 }

@@ -31,12 +31,12 @@ impl Tally {
         (*agents, *last) = (*agents + 1, now.unwrap_or_default().as_secs_f64());
     }
 
-    /// The open streams, and the newest revision with its agents and time.
-    pub(crate) fn report(&self) -> Value {
+    /// The open streams, the dials, and the newest revision with its agents and time.
+    pub(crate) fn report(&self, dials: u64) -> Value {
         let revisions = self.revisions.lock();
         let (revision, (agents, time)) = revisions.last_key_value().unwrap_or((&0, &(0, 0.0)));
         let open = self.open.load(Ordering::Relaxed);
-        json!({"open": open, "revision": revision, "agents": agents, "time": time})
+        json!({"open": open, "dials": dials, "revision": revision, "agents": agents, "time": time})
     }
 }
 

@@ -112,6 +112,11 @@ impl ServerLink {
         })
     }
 
+    /// The number of dials so far.
+    pub fn dials(&self) -> u64 {
+        self.table().borrow().dials
+    }
+
     /// Whether the last dial of some server ended with [`DialError::Handshake`].
     pub fn has_failed_handshake(&self) -> bool {
         let has_failed = |it: &Server| matches!(it.error, Some(DialError::Handshake(_)));

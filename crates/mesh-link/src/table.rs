@@ -8,7 +8,7 @@ use crate::dial::DialError;
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     pub(crate) servers: Vec<Server>,
-    dials: u64,
+    pub(crate) dials: u64,
 }
 
 #[derive(Debug)]
