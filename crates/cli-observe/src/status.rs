@@ -1,5 +1,7 @@
 //! `skein status`: the role and config state of every node, as seen by the node that responds.
 
+mod sites;
+
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
@@ -10,6 +12,7 @@ use cli_base::error::CommandError;
 use cli_base::output::table::Table;
 use cli_base::output::{Output, Report, age};
 use control_api::{change, v1};
+use mesh_report::sites::SiteLoss;
 use mesh_report::view::Xds;
 use model::{MeshId, NodeId};
 use serde::Serialize;
@@ -52,9 +55,14 @@ impl MeshCommand for Status {
             true => tokio::join!(voters(session), last_rollout(session), xds_clients(session)),
             false => (Vec::new(), None, None),
         };
+        let sites = sites::examine(session, &status, &voters).await;
         let now = age::unix_seconds(SystemTime::now());
         let report = StatusReport::new(status, &voters, now).with_rollout(rollout);
-        output.show(&StatusReport { xds, ..report })
+        output.show(&StatusReport {
+            sites,
+            xds,
+            ..report
+        })
     }
 }
 
@@ -105,6 +113,8 @@ struct StatusReport {
     history_bytes: u64,
     quota_bytes: u64,
     nodes: Vec<Node>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sites: Vec<SiteLoss>,
     rollout: Option<Rollout>,
     #[serde(skip_serializing_if = "Option::is_none")]
     xds: Option<Xds>,
@@ -290,6 +300,7 @@ impl StatusReport {
             history_bytes: response.history_bytes,
             quota_bytes: response.quota_bytes,
             nodes: response.nodes.into_iter().map(Node::from).collect(),
+            sites: Vec::new(),
             rollout: None,
             xds: None,
             now,
@@ -439,6 +450,7 @@ impl Report for StatusReport {
         }
         table.write(out)?;
         writeln!(out, "{}", self.tolerance())?;
+        sites::write(&self.sites, out)?;
         if let Some(rollout) = &self.rollout {
             writeln!(out, "{}", rollout.summary())?;
         }

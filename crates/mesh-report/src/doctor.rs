@@ -2,9 +2,11 @@
 
 mod can_stop;
 mod instances;
+mod links;
 mod logins;
 mod ports;
 mod settings;
+mod sites;
 mod storage;
 mod xds;
 
@@ -85,6 +87,10 @@ pub struct NodeFacts {
     pub version: String,
     /// Its part in the store.
     pub role: NodeRole,
+    /// Its zone; empty if it has none.
+    pub zone: String,
+    /// Whether it is a live agent of another zone that the measuring node cannot dial.
+    pub only_dials_out: bool,
     /// Whether it runs service instances.
     pub has_instances: bool,
     /// Whether gossip has lost it, and it does not respond otherwise either.
@@ -136,6 +142,7 @@ impl Probe {
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let checks = [
         quorum,
+        sites::check,
         nodes,
         ports::check,
         config,
@@ -146,7 +153,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         storage::disks,
         storage::logs,
         storage::backups,
-        links,
+        links::check,
         certificates,
         services,
         instances::check,
@@ -411,36 +418,6 @@ fn fsync(facts: &Facts) -> Vec<Finding> {
     check.finish(match facts.servers().map(|it| it.2.fsync_p99_ms).max() {
         None | Some(0) => "no server has synced its log recently".to_owned(),
         Some(p99) => format!("the 99th percentile of log syncs is at most {p99} ms"),
-    })
-}
-
-fn links(facts: &Facts) -> Vec<Finding> {
-    let mut check = Check::new("links");
-    let from = &facts.measured_from;
-    let others = || facts.servers().filter(|it| it.0.name != *from);
-    let milliseconds = |probe: &Probe| probe.round_trip.as_secs_f64() * 1000.0;
-    for (node, probe, store) in others() {
-        let (round_trip, timeout) = (milliseconds(probe), store.election_timeout_ms);
-        if round_trip * 5.0 > timeout as f64 {
-            let message = format!(
-                "a round trip from {from} takes {round_trip:.0} ms, and the election timeout is \
-                 {timeout} ms"
-            );
-            let remedy = "fix the link, or raise --election-timeout to ten round trips";
-            let outcome = failure_if(round_trip >= timeout as f64);
-            check.add(outcome, Some(node), message, remedy);
-        }
-    }
-    let timeouts = facts.servers().map(|it| it.2.election_timeout_ms);
-    if timeouts.collect::<BTreeSet<_>>().len() > 1 {
-        let message = "the servers have different election timeouts".to_owned();
-        let remedy = "give all servers the same --election-timeout";
-        check.add(Outcome::Warning, None, message, remedy);
-    }
-    let slowest = others().map(|it| milliseconds(it.1)).reduce(f64::max);
-    check.finish(match slowest {
-        Some(time) => format!("the slowest round trip from {from} to a server takes {time:.1} ms"),
-        None => "there is no other server to measure".to_owned(),
     })
 }
 

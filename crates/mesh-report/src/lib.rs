@@ -10,6 +10,7 @@ pub mod impact;
 pub mod merge;
 pub mod report;
 mod search;
+pub mod sites;
 pub mod view;
 
 /// Starts the text of a node's warning about a `files` root that it cannot serve.

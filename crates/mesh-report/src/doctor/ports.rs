@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Check, Facts, NodeFacts, NodeRole, failure_if};
 use crate::report::{Dial, DialTarget, Port};
-use crate::view::Finding;
+use crate::view::{Finding, Outcome};
 
 /// The most nodes that dial one port, so that the work grows with the mesh, not with its square.
 const DIALERS_MAX: usize = 8;
@@ -92,6 +92,8 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             .into_iter()
             .partition(|(_, dial)| dial.error.is_some());
         passed += reached.len();
+        let is_expected = |from: &NodeFacts| to.only_dials_out && from.zone != to.zone;
+        let failed = Vec::from_iter(failed.into_iter().filter(|it| !is_expected(it.0)));
         let Some((
             _,
             Dial {
@@ -122,6 +124,14 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             message,
             &remedy,
         );
+    }
+    for node in facts
+        .live_nodes()
+        .filter(|it| it.only_dials_out && it.has_instances)
+    {
+        let message = "can only dial out, so other zones do not call its instances".to_owned();
+        let remedy = "if they should, open its gossip and service ports, and check --advertise";
+        check.add(Outcome::Warning, Some(node), message, remedy);
     }
     check.finish(match passed {
         0 => "there is no other node to dial".to_owned(),

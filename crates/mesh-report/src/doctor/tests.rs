@@ -91,6 +91,39 @@ fn a_slow_link_is_no_clock_offset() {
     assert_eq!(slow, ["links Failure n2"]);
 }
 
+fn in_three_zones() -> Facts {
+    let mut facts = healthy();
+    for node in &mut facts.nodes {
+        node.zone.clone_from(&node.name);
+    }
+    facts
+}
+
+#[test]
+fn a_zone_with_most_voters_is_reported() {
+    let mut facts = in_three_zones();
+    assert_eq!(sites::check(&facts)[0].outcome, Outcome::Ok);
+    facts.nodes[1].zone = "n1".to_owned();
+    let messages = Vec::from_iter(sites::check(&facts).into_iter().map(|it| it.message));
+    assert_eq!(messages, ["the loss of zone n1 would leave no quorum"]);
+}
+
+#[test]
+fn a_slow_link_between_two_other_servers_yields_the_timeout_to_set() {
+    let mut facts = in_three_zones();
+    checkup(&mut facts, 1).dials.push(Dial {
+        target: DialTarget {
+            port: Port::Peer,
+            node: "n3".to_owned(),
+        },
+        address: String::new(),
+        error: None,
+        round_trip_ms: Some(230),
+    });
+    let remedy = links::check(&facts).remove(0).remedy.unwrap();
+    assert!(remedy.contains("--election-timeout 2500ms"), "{remedy}");
+}
+
 #[test]
 fn one_slow_sync_is_no_slow_disk() {
     let disk = |fsyncs, p99| {
@@ -141,6 +174,7 @@ fn checkup(facts: &mut Facts, node: usize) -> &mut Checkup {
 /// Records that the node at index `from` dialed a port of n2.
 fn dial_n2(facts: &mut Facts, from: usize, port: Port, error: Option<&str>) {
     checkup(facts, from).dials.push(Dial {
+        round_trip_ms: None,
         target: DialTarget {
             port,
             node: "n2".into(),

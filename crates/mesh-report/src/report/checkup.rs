@@ -47,6 +47,9 @@ pub struct Dial {
     pub address: String,
     /// Why it was not reached.
     pub error: Option<String>,
+    /// How long it took to reach. Version 0.3 does not report it.
+    #[serde(default)]
+    pub round_trip_ms: Option<u32>,
 }
 
 /// The results of one node.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::select_ok;
 use mesh_gossip::{Peers, ProbeError};
@@ -22,6 +22,8 @@ use tokio::time::timeout;
 const DIALS_MAX: usize = 64;
 /// The most addresses of one host name that are tried.
 const ADDRESSES_MAX: usize = 4;
+/// The concurrent connects to a peer port, so that a lost SYN is not taken for a slow link.
+const PEER_CONNECTS: usize = 3;
 
 /// Where this node learns the addresses that others advertise.
 pub struct AddressBook {
@@ -101,12 +103,13 @@ pub(super) async fn dial(target: DialTarget, address: HostPort, limit: Duration)
     Dial {
         target,
         address,
+        round_trip_ms: reached.as_ref().ok().map(|it| it.as_millis() as u32),
         error: reached.err().map(|error| error.to_string()),
     }
 }
 
-/// Succeeds if any address of the host responds. No data is sent over TCP.
-async fn reach(port: Port, address: &str, limit: Duration) -> io::Result<()> {
+/// Returns the time until any address of the host responds. No data is sent over TCP.
+async fn reach(port: Port, address: &str, limit: Duration) -> io::Result<Duration> {
     let attempt = |address| async move {
         if port != Port::Gossip {
             return TcpStream::connect(address).await.map(drop);
@@ -119,9 +122,12 @@ async fn reach(port: Port, address: &str, limit: Duration) -> io::Result<()> {
             })
     };
     let resolved = lookup_host(address).await?.take(ADDRESSES_MAX);
+    let copies = if port == Port::Peer { PEER_CONNECTS } else { 1 };
+    let resolved = resolved.flat_map(|address| std::iter::repeat_n(address, copies));
     let attempts: Vec<_> = resolved.map(|address| Box::pin(attempt(address))).collect();
     if attempts.is_empty() {
         return Err(io::Error::other("the name has no address"));
     }
-    select_ok(attempts).await.map(drop)
+    let started = Instant::now();
+    select_ok(attempts).await.map(|_| started.elapsed())
 }

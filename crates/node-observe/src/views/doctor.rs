@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use control_api::v1;
 use mesh_report::doctor::{Facts, NodeFacts, NodeRole, Probe, examine, examine_stop, plan_dials};
 use mesh_report::report::ReportRequest;
+use mesh_report::sites;
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
 use model::NodeName;
 use node_base::blocking;
@@ -245,6 +246,8 @@ fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
                 _ => NodeRole::Learner,
             },
             is_down,
+            zone: node.zone.clone(),
+            only_dials_out: node.warnings.iter().any(|it| it.about == sites::INBOUND),
             has_instances: hosts.contains_key(&node.name),
             is_unseen: node.state() == v1::ConfigState::Unspecified,
             is_stale: node.state() == v1::ConfigState::Stale,
