@@ -30,6 +30,7 @@ use crate::peers::Peers;
 use crate::relayed::{RelayQueue, SelfReport};
 use crate::shares::{PeerShares, SHARES_KEY};
 use crate::transport::ping::Protocol;
+use crate::transport::return_paths::Announcer;
 use crate::transport::socket::Link;
 
 pub use exchanges::SEED_CALLS_MAX;
@@ -90,6 +91,7 @@ pub(crate) struct Driver {
     /// When the reports were last published; `None` once they have lapsed.
     reported: Option<Instant>,
     rejects: Rejects,
+    announcer: Announcer,
 }
 
 impl Driver {
@@ -109,6 +111,7 @@ impl Driver {
             outbox: Outbox::default(),
             reported: Some(clock::now()),
             rejects: Rejects::default(),
+            announcer: Announcer::default(),
         }
     }
 
@@ -240,6 +243,11 @@ impl Driver {
         self.collect_pings();
         let outgoing = self.view.detector.start_round();
         self.send(outgoing);
+        let announcements = self
+            .announcer
+            .round(self.local.address, &self.channels.peers.borrow());
+        self.send(announcements);
+        self.link.return_paths.lock().expire(now);
         engine.gossip(self.exchanges.next_former_peer());
         let lapsed = self.reported.take_if(|at| now - *at > REPORT_LEASE);
         if lapsed.is_some() && self.outbox.has_reports() {
@@ -265,6 +273,8 @@ impl Driver {
     fn read_state(&mut self) -> BTreeMap<&'static str, String> {
         let local = self.channels.local_state.borrow_and_update().clone();
         self.view.set_mesh_id(local.mesh_id);
+        self.announcer
+            .set_identity(serde_json::from_str(&local.identity).ok());
         let mut values = BTreeMap::from([(IDENTITY_KEY, local.identity.clone())]);
         if self.is_with_servers() {
             values.insert(STATE_KEY, local.state.clone());

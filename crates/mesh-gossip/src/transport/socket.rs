@@ -29,6 +29,7 @@ use crate::transport::fragment::{MESSAGE_MAX, Reassembler, Reassembly, split};
 use crate::transport::network::DatagramSocket;
 use crate::transport::ping::{IncarnationId, PingMessage};
 use crate::transport::rate_limit::TokenBucket;
+use crate::transport::return_paths::{ANNOUNCEMENT, ReturnPaths};
 
 /// Capacity of the reject queue. Further rejects are dropped, since one is enough.
 const REJECTS_MAX: usize = 8;
@@ -89,6 +90,7 @@ pub(crate) struct Link {
     /// The running engine's incarnation, for which pings are answered.
     incarnation: Mutex<Option<IncarnationId>>,
     for_detector: Mutex<Heard>,
+    pub(crate) return_paths: Mutex<ReturnPaths>,
     /// Notified when suspects have arrived.
     pub(crate) suspected: Notify,
     boot: BootId,
@@ -117,6 +119,7 @@ impl Link {
             keys: Mutex::new(keys),
             incarnation: Mutex::default(),
             for_detector: Mutex::default(),
+            return_paths: Mutex::default(),
             suspected: Notify::new(),
             boot: BootId(rand::random()),
             datagrams: AtomicU64::new(0),
@@ -155,6 +158,13 @@ impl Link {
     /// Sends a message of the failure detector without waiting. One that the socket cannot take is
     /// lost.
     pub(crate) fn send_ping(&self, to: SocketAddr, message: &PingMessage) {
+        let destinations = self.return_paths.lock().destinations(to);
+        for to in destinations {
+            self.send_ping_once(to, message);
+        }
+    }
+
+    fn send_ping_once(&self, to: SocketAddr, message: &PingMessage) {
         let number = self.messages.fetch_add(1, Ordering::Relaxed);
         let (keys, mut datagram) = (self.keys(), Vec::new());
         for (header, bytes) in split(number, &message.encode()) {
@@ -185,6 +195,10 @@ impl Link {
             PingMessage::Suspects(ids) if heard.suspects.len() < HEARD_MAX => {
                 heard.suspects.extend(ids);
                 self.suspected.notify_one();
+            }
+            PingMessage::ForwardedPing(id, advertised) if id.generation == ANNOUNCEMENT => {
+                let mut paths = self.return_paths.lock();
+                paths.record(id.node, advertised, from, clock::now());
             }
             _ => {}
         }
@@ -295,7 +309,10 @@ impl Socket for SealedSocket {
             self.record_drop(DropReason::Oversized, to);
             return Ok(());
         }
-        self.link.send(to, &self.message, &mut self.outbound).await;
+        let destinations = self.link.return_paths.lock().destinations(to);
+        for to in destinations {
+            self.link.send(to, &self.message, &mut self.outbound).await;
+        }
         Ok(())
     }
 
