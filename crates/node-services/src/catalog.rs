@@ -12,7 +12,7 @@ use proxy_config::compiled::{CompiledConfig, Endpoint, Labels, Service, ServiceP
 use proxy_server::{ProxyServer, ServiceListeners};
 use tokio::sync::watch;
 
-use crate::health::Conditions;
+use crate::health::{Conditions, Unreachable};
 
 /// Cheap to clone. No call blocks.
 #[derive(Clone)]
@@ -21,6 +21,7 @@ pub struct Catalog {
     pub active: watch::Receiver<Arc<ActiveConfig>>,
     pub listeners: watch::Receiver<Arc<ServiceListeners>>,
     pub(crate) conditions: watch::Receiver<Conditions>,
+    pub(crate) unreachable: watch::Sender<Unreachable>,
 }
 
 /// A registered instance.
@@ -57,6 +58,11 @@ impl Catalog {
             .flat_map(|it| self.instances_of(it));
         let instances = listed.filter_map(|it| it.endpoint.instance);
         instances.map(|it| (it.node.to_string(), it.via)).collect()
+    }
+
+    /// The nodes of other zones that this one cannot dial, each with a warning for the status.
+    pub fn unreachable(&self) -> Unreachable {
+        self.unreachable.borrow().clone()
     }
 
     pub fn config(&self) -> Arc<CompiledConfig> {

@@ -3,21 +3,29 @@
 //! Only an instance's own node can reach it, so that node's verdict is the only one. It travels as
 //! an ordinary health report on the Service's outbound cluster, and so needs no store. An agent
 //! learns only of the failures in other cells.
+//!
+//! Gossip does not show that a node of another zone accepts connections, and without servers it
+//! shows nothing of other cells. In both cases this node [`dials`] the instance's node.
+
+mod dials;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use mesh_gossip::{Liveness, Peers};
+use mesh_gossip::{Liveness, Peers, Via};
 use mesh_health::{ClusterMap, Health, ReceivedReport, Report, Reports, Verdict};
+use mesh_report::sites;
 use mesh_report::view::InstanceHealth;
 use model::NodeName;
 use node_proxy::discovery::health::HostedHealth;
-use proxy_config::compiled::{Cluster, CompiledConfig, Instance, Service};
+use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, Instance, ResourceName, Service};
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 
+pub(crate) use self::dials::Unreachable;
+use self::dials::{Dial, Dials, Target};
 use crate::instances::{Phase, RESUME_TIME, Table, holder};
 
 /// The condition of each instance, by outbound cluster and endpoint address.
@@ -39,14 +47,30 @@ pub struct HealthTracker {
     conditions: watch::Sender<Conditions>,
     reports: Reports,
     health: ClusterMap<BTreeMap<SocketAddr, Health>>,
+    zone: Option<String>,
+    /// Until this is set, there is nothing to query.
+    has_remote_instances: bool,
+    outage: Option<Outage>,
+    dials: Dials,
+    unreachable: watch::Sender<Unreachable>,
+}
+
+/// Selects the instances to query while no server relays their health.
+#[derive(PartialEq)]
+struct Outage {
+    /// The nodes that gossip still covers.
+    peers: BTreeSet<NodeName>,
+    used: BTreeSet<ResourceName>,
 }
 
 impl HealthTracker {
     pub fn new(
         node: NodeName,
+        zone: Option<String>,
         table: watch::Receiver<Table>,
         relayed: watch::Receiver<Hosts>,
         conditions: watch::Sender<Conditions>,
+        unreachable: watch::Sender<Unreachable>,
     ) -> Self {
         Self {
             node,
@@ -58,10 +82,17 @@ impl HealthTracker {
             conditions,
             reports: Reports::default(),
             health: ClusterMap::default(),
+            zone,
+            has_remote_instances: false,
+            outage: None,
+            dials: Dials::default(),
+            unreachable,
         }
     }
 
-    fn judge(&mut self, key: Arc<str>, cluster: Option<&Cluster>) {
+    fn judge(&mut self, proxy: &ProxyServer, key: Arc<str>) {
+        let cluster = proxy.cluster(&key);
+        let cluster = cluster.as_deref();
         let (mut conditions, mut report) = (BTreeMap::new(), Report::default());
         if let Some((cluster, target)) = cluster.and_then(|it| Some((it, it.service.as_ref()?))) {
             let table = self.table.borrow();
@@ -78,8 +109,13 @@ impl HealthTracker {
                     if let Some(verdict) = verdict {
                         report.verdicts.insert(endpoint.address, verdict);
                     }
+                    let is_failing = verdict == Some(Verdict::Unhealthy);
+                    proxy
+                        .hosted_instances()
+                        .set_failing(&target.name, &instance.id, is_failing);
                     verdict.map_or(InstanceHealth::Unknown, condition_of)
                 } else {
+                    self.has_remote_instances = true;
                     self.remote_condition(&key, instance, endpoint.address)
                 };
                 conditions.insert(endpoint.address, condition);
@@ -87,9 +123,93 @@ impl HealthTracker {
         }
         let has_verdicts = !report.verdicts.is_empty();
         set(&mut self.reports, &key, has_verdicts.then_some(report));
+        let dialed = self.apply_dials(&key, cluster, conditions.clone());
         let conditions = Some(conditions).filter(|it| !it.is_empty());
-        set(&mut self.health, &key, conditions.as_ref().map(health));
+        set(
+            &mut self.health,
+            &key,
+            (!dialed.is_empty()).then(|| health(&dialed)),
+        );
         (self.conditions).send_modify(|all| set(all, &key, conditions));
+    }
+
+    /// Treats the instances whose dial fails like those of a node that is down.
+    fn apply_dials(
+        &mut self,
+        key: &Arc<str>,
+        cluster: Option<&Cluster>,
+        mut conditions: BTreeMap<SocketAddr, InstanceHealth>,
+    ) -> BTreeMap<SocketAddr, InstanceHealth> {
+        let (mut wanted, mut usable, mut pending) = (BTreeSet::new(), Vec::new(), Vec::new());
+        let service = cluster.and_then(|it| it.service.as_ref());
+        for endpoint in cluster.iter().flat_map(|it| it.endpoints.iter()) {
+            let (Some(service), Some(condition)) = (service, conditions.get_mut(&endpoint.address))
+            else {
+                continue;
+            };
+            let connect = self
+                .connect_to(endpoint)
+                .filter(|_| *condition != InstanceHealth::NodeDown);
+            let query = self.query_for(&service.name, endpoint);
+            let is_reached = connect
+                .as_ref()
+                .map_or(Some(true), |it| self.dials.has_passed(it));
+            let response = query.as_ref().and_then(|it| self.dials.has_passed(it));
+            match response.or(is_reached) {
+                _ if !condition.is_eligible() => {}
+                Some(true) => usable.push(endpoint),
+                Some(false) => *condition = InstanceHealth::NodeDown,
+                None => pending.push(endpoint),
+            }
+            wanted.extend(connect.into_iter().chain(query));
+        }
+        // The wait for a first result must not empty a subset.
+        pending.retain(|new| usable.iter().any(|it| it.labels == new.labels));
+        conditions.extend(
+            pending
+                .iter()
+                .map(|it| (it.address, InstanceHealth::NodeDown)),
+        );
+        self.dials.want(Some(Arc::clone(key)), wanted);
+        conditions
+    }
+
+    fn connect_to(&self, endpoint: &Endpoint) -> Option<Dial> {
+        let instance = endpoint.instance.as_ref()?;
+        let is_remote = endpoint.zone.as_deref() != self.zone.as_deref();
+        (is_remote && instance.node != self.node).then(|| Dial {
+            node: instance.node.clone(),
+            target: Target::ServicePort,
+            address: instance.via,
+        })
+    }
+
+    fn query_for(&self, service: &ResourceName, endpoint: &Endpoint) -> Option<Dial> {
+        let (outage, instance) = (self.outage.as_ref()?, endpoint.instance.as_ref()?);
+        let is_known = instance.node == self.node || outage.peers.contains(&instance.node);
+        (!is_known && outage.used.contains(service)).then(|| Dial {
+            node: instance.node.clone(),
+            target: Target::Instance(instance.server_name(service)),
+            address: instance.via,
+        })
+    }
+
+    /// Adds the gossip ports of the agents in other zones, and starts all dials that are due.
+    fn dial(&mut self, peers: &Peers) {
+        let nodes = peers.alive().map(|it| &it.metadata.identity);
+        let agents = nodes.filter(|it| it.zone != self.zone && it.peer().is_none());
+        let ports = agents.filter_map(|agent| {
+            Some(Dial {
+                node: agent.name.clone(),
+                target: Target::GossipPort,
+                address: agent.gossip_addr?,
+            })
+        });
+        let ports = ports.collect();
+        self.dials.want(None, ports);
+        self.dials.start_due(Instant::now());
+        self.unreachable
+            .send_replace(self.dials.unreachable(&self.node));
     }
 
     fn remote_condition(
@@ -118,10 +238,18 @@ impl HostedHealth for HealthTracker {
         &self.health
     }
 
+    fn only_dials_out(&self, node: &NodeName) -> bool {
+        let unreachable = self.unreachable.borrow();
+        unreachable
+            .get(node)
+            .is_some_and(|it| it.about == sites::INBOUND)
+    }
+
     async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.table.changed() => self.table.mark_changed(),
             Ok(()) = self.relayed.changed() => {}
+            Some(()) = self.dials.ended() => {}
             else => std::future::pending().await,
         }
     }
@@ -136,10 +264,11 @@ impl HostedHealth for HealthTracker {
         let has_table_changed = self.table.borrow_and_update().has_changed();
         let resumed = self.resuming_until.take_if(|end| Instant::now() >= *end);
         let previous = std::mem::replace(&mut self.config, Arc::clone(config));
+        let mut stale = self.dials.take_changed();
         if config.services.is_empty() && self.health.is_empty() {
-            return;
+            return self.dial(peers);
         }
-        let mut stale: BTreeSet<Arc<str>> = updated.unwrap_or_default().iter().cloned().collect();
+        stale.extend(updated.unwrap_or_default().iter().cloned());
         let changes = config.services.changed_since(&previous.services);
         let changed = changes
             .flat_map(|change| [change.before, change.after])
@@ -149,7 +278,11 @@ impl HostedHealth for HealthTracker {
             stale.extend(self.reports.keys().cloned());
         }
         let hosts = hosts(peers, &self.relayed.borrow_and_update());
-        let is_incremental = updated.is_some() && resumed.is_none();
+        let outage = self
+            .has_remote_instances
+            .then(|| Outage::of(proxy, peers))
+            .flatten();
+        let is_incremental = updated.is_some() && resumed.is_none() && outage == self.outage;
         match changed_reports(&self.hosts, &hosts).filter(|_| is_incremental) {
             Some(keys) => stale.extend(keys),
             None => {
@@ -157,11 +290,27 @@ impl HostedHealth for HealthTracker {
                 stale.extend(self.health.keys().cloned());
             }
         }
-        self.hosts = hosts;
+        (self.hosts, self.outage) = (hosts, outage);
         for key in stale {
-            let cluster = proxy.cluster(&key);
-            self.judge(key, cluster.as_deref());
+            self.judge(proxy, key);
         }
+        self.dial(peers);
+    }
+}
+
+impl Outage {
+    /// `None` while a peer of cell 0 or of the relay is alive.
+    fn of(proxy: &ProxyServer, peers: &Peers) -> Option<Self> {
+        if peers.alive().any(|it| it.via != Via::Cell) {
+            return None;
+        }
+        let used = proxy.used_services().subscribe();
+        let used = used.borrow().keys().cloned().collect();
+        let peers = peers
+            .iter()
+            .map(|it| it.metadata.identity.name.clone())
+            .collect();
+        Some(Self { peers, used })
     }
 }
 

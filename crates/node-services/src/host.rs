@@ -52,6 +52,7 @@ pub struct ServiceHost {
     conditions: watch::Sender<Conditions>,
     identity: watch::Sender<Option<LocalIdentity>>,
     executor: Executor,
+    zone: Option<String>,
 }
 
 impl ServiceHost {
@@ -71,6 +72,7 @@ impl ServiceHost {
         let catalog = Catalog {
             listeners: proxy.service_listeners(),
             conditions: conditions.subscribe(),
+            unreachable: watch::Sender::default(),
             proxy,
             active,
         };
@@ -91,6 +93,7 @@ impl ServiceHost {
             conditions,
             identity: watch::Sender::default(),
             executor: Executor::start("services")?,
+            zone: options.zone.clone(),
         };
         host.executor.enter(|| {
             host.start_sessions(options, sessions);
@@ -106,7 +109,15 @@ impl ServiceHost {
     /// The source of instance health for one run of the health task.
     pub fn health(&self, relayed: watch::Receiver<Hosts>) -> HealthTracker {
         let (node, table) = (self.instances.node().clone(), self.instances.table());
-        HealthTracker::new(node, table, relayed, self.conditions.clone())
+        let (conditions, unreachable) = (self.conditions.clone(), self.catalog.unreachable.clone());
+        HealthTracker::new(
+            node,
+            self.zone.clone(),
+            table,
+            relayed,
+            conditions,
+            unreachable,
+        )
     }
 
     /// Whether a Service has instances elsewhere, but none with the labels of one here. Callers

@@ -50,6 +50,7 @@ pub use cluster::{
     AddressClaim, ClaimGuard, ClusterUpdates, InstanceSocket, LocalDialer, PortOwner, SocketSource,
     UsedServices,
 };
+pub use downstream::service_port::health_query::is_instance_usable;
 pub use downstream::tcp::forwarded::{ForwardError, ForwardedConnection};
 pub use files::status::{FileRoots, RootError};
 pub use filters::FilterError;

@@ -1,6 +1,6 @@
 //! Gossip cells, and what the servers relay between them.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, UdpSocket};
 
 use control_api::agent::relay_client::RelayClient;
 use control_api::agent::{AgentUpdate, Node as RelayedNode};
@@ -98,7 +98,7 @@ fn cells_form_by_zone_and_dissolve_when_the_size_is_raised() {
 }
 
 #[test]
-fn health_crosses_cells_through_any_server_and_stays_within_them_without_one() {
+fn health_crosses_cells_through_any_server_and_by_queries_without_one() {
     let mut mesh = SecureMesh::for_services_with(2, &[], SMALL_CELLS);
     let [host, near, far] = add_agents(&mut mesh, ["west", "west", "east"]);
     mesh.apply(SERVICES);
@@ -120,15 +120,24 @@ fn health_crosses_cells_through_any_server_and_stays_within_them_without_one() {
     mesh.wait_instances("api", 1);
 
     mesh.nodes[1].kill();
-    until("the other cell forgets the verdicts", || {
-        healthy_instances(&mesh.nodes[far]) == 3.0 && live_peers(&mesh.nodes[far]) == 0.0
+    until("the other cell has lost the servers", || {
+        live_peers(&mesh.nodes[far]) == 0.0
     });
+    assert_eq!(healthy_instances(&mesh.nodes[far]), 1.0);
+    let cell = cell_of(&mesh.nodes[near]);
     mesh.nodes[near].kill();
     mesh.nodes[near].start();
     c.fail_health_checks();
     until("a restarted member finds its cell", || {
         live_peers(&mesh.nodes[near]) == 1.0 && healthy_instances(&mesh.nodes[near]) == 0.0
     });
+    until("it reports its saved cell", || {
+        cell_of(&mesh.nodes[near]) == cell
+    });
+    until(
+        "the relayed verdicts expire, and queries never exclude all",
+        || healthy_instances(&mesh.nodes[far]) == 3.0,
+    );
 
     mesh.nodes[1].start();
     mesh.nodes[0].start();
@@ -152,7 +161,7 @@ fn callers_in_another_cell_avoid_a_node_that_is_down() {
 
     // A restarted server has never heard from the dead agent.
     mesh.nodes[0].kill();
-    until("the agent forgets the verdicts", || {
+    until("the agent has lost the server", || {
         live_peers(&mesh.nodes[east]) == 0.0
     });
     mesh.nodes[0].start();
@@ -162,6 +171,57 @@ fn callers_in_another_cell_avoid_a_node_that_is_down() {
     mesh.wait_instances("api", 1);
     assert_eq!(mesh.nodes[east].metric(registered), 2.0);
     assert_eq!(state(&mesh.nodes[0], "n2"), "DOWN");
+}
+
+#[test]
+fn without_servers_another_cell_notices_a_failing_instance_and_a_silent_machine() {
+    let mut mesh = SecureMesh::for_services_with(1, &[], SMALL_CELLS);
+    let [host, silent, caller] = add_agents(&mut mesh, ["west", "west", "east"]);
+    mesh.apply(SERVICES);
+    let [a, b] = ["a", "b"].map(|name| Upstream::start(name, (Ipv4Addr::LOCALHOST, 0)));
+    let _runs = [(host, &a), (host, &b), (silent, &b)]
+        .map(|(node, it)| mesh.nodes[node].instance("api", it.address.port(), &[]));
+    mesh.wait_instances("api", 3);
+    mesh.nodes[caller].call_until("web", "http://api.skein/", 200);
+
+    mesh.nodes[0].kill();
+    a.fail_health_checks();
+    mesh.nodes[silent].signal(rustix::process::Signal::STOP);
+    until("both are avoided", || {
+        healthy_instances(&mesh.nodes[caller]) == 1.0
+    });
+    mesh.nodes[silent].signal(rustix::process::Signal::CONT);
+    until("the machine is used again", || {
+        healthy_instances(&mesh.nodes[caller]) == 2.0
+    });
+}
+
+#[test]
+fn an_agent_that_no_datagram_reaches_at_its_address_is_synced_and_reported() {
+    let mut mesh = SecureMesh::start_with(1, &["--zone", "east"], SMALL_CELLS);
+    add_agents(&mut mesh, ["east", "east"]);
+    let unread = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let advertised = unread.local_addr().unwrap().to_string();
+    let token = mesh.token("agent", &["--label", "zone=office"]);
+    let office = mesh
+        .prepare_join(&token)
+        .with(&["--advertise-gossip-addr", &advertised]);
+    mesh.add(office);
+    until("the status has the reason", || {
+        let node = mesh.nodes[0].status_of("n4").unwrap_or_default();
+        node["state"] == "SYNCED" && node["warnings"][0]["subject"] == "inbound"
+    });
+    mesh.apply("{kind: Cluster, name: web, endpoints: ['127.0.0.1:1']}");
+    let status = mesh.skein(&["status", "-o", "json"]).json();
+    assert_eq!(
+        status["nodes"][3]["config_revision"],
+        status["config_revision"]
+    );
+    let site = |zone: &str, survives: bool| json!({"zone": zone, "quorum_survives": survives, "lost_services": []});
+    assert_eq!(
+        status["sites"],
+        json!([site("east", false), site("office", true)])
+    );
 }
 
 #[test]

@@ -27,6 +27,8 @@ use crate::cells::{saved, wire};
 
 /// Without a source for this long, the servers count as down and the other cells as unknown.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The relayed verdicts then last until this node has queried the instances itself.
+const HANDOVER_TIME: Duration = Duration::from_secs(4);
 
 /// The relay of one agent.
 pub struct Client {
@@ -71,7 +73,11 @@ impl Client {
 
     /// Moves gossip to the assigned cell, and notices the loss of all servers. Never returns.
     pub async fn run(self: Arc<Self>, info: Arc<NodeInfo>) {
-        tokio::join!(self.follow_assignment(&info), self.expire_without_source());
+        tokio::join!(
+            self.follow_assignment(&info),
+            self.expire_without_source(),
+            self.show_cell()
+        );
     }
 
     /// Exchanges updates with `server` until the stream ends. With a server that has no relay, it
@@ -147,6 +153,17 @@ impl Client {
         *known = servers;
     }
 
+    /// Follows gossip and not the assignments, because a restarted agent is in its saved cell.
+    async fn show_cell(&self) {
+        let mut own = self.gossip.self_report();
+        own.mark_changed();
+        while own.changed().await.is_ok() {
+            let cell = own.borrow_and_update().position.cell;
+            self.cell
+                .set(if cell.is_relayed() { cell.0 as i64 } else { 0 });
+        }
+    }
+
     async fn follow_assignment(&self, info: &Arc<NodeInfo>) {
         let (mut links, mut entered) = (self.links.subscribe(), None);
         // `self` keeps the sender alive.
@@ -156,7 +173,6 @@ impl Client {
                 let id = cell.id;
                 self.gossip.set_cell(cell);
                 if entered.replace(id) != Some(id) {
-                    self.cell.set(id.0 as i64);
                     if id.is_relayed() {
                         tracing::info!(cell = id.0, "gossiping in a cell");
                     } else {
@@ -182,13 +198,16 @@ impl Client {
             if timeout(SOURCE_TIMEOUT, found).await.is_ok() {
                 continue;
             }
-            self.hosts.send_replace(Hosts::new());
             let mut servers = self.servers().clone();
             for server in servers.values_mut() {
                 let has_left = server.liveness.filter(|it| *it == Liveness::Left);
                 server.liveness = has_left.or(Some(Liveness::Down));
             }
             self.set_servers(servers);
+            let found = links.wait_for(|it| it.source().is_some());
+            if timeout(HANDOVER_TIME, found).await.is_err() {
+                self.hosts.send_replace(Hosts::new());
+            }
         }
     }
 

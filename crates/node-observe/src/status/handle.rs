@@ -135,7 +135,7 @@ impl StatusHandle {
             true => voters::adopt_gossiped(&peers, &mut raft).unwrap_or_default(),
             false => voters::describe(&raft),
         };
-        let status = self.board.status(&Inputs {
+        let mut status = self.board.status(&Inputs {
             local: &self.metadata(),
             raft: &raft,
             voters: &quorum.voters,
@@ -145,11 +145,27 @@ impl StatusHandle {
             started: info.started,
             now: Instant::now(),
         });
+        self.warn_of_unreachable(&mut status);
         let voters: Vec<u64> = raft.voters.iter().map(|voter| voter.id.0).collect();
         MeshHealth {
             failure_tolerance: control_api::failure_tolerance(&status, &voters),
             status,
             raft,
+        }
+    }
+
+    fn warn_of_unreachable(&self, status: &mut v1::StatusResponse) {
+        for (name, Warning { about, fault }) in self.sources.services.catalog.unreachable() {
+            // The nodes are sorted by name, and one may be listed beside its dead predecessor.
+            let first = status
+                .nodes
+                .partition_point(|it| it.name.as_str() < name.as_str());
+            let mut named = status.nodes[first..]
+                .iter_mut()
+                .take_while(|it| it.name == name.as_str());
+            if let Some(node) = named.find(|it| it.state() != v1::ConfigState::Down) {
+                node.warnings.push(v1::Warning { about, fault });
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use mesh_gossip::{Gossip, Peers};
 use mesh_health::{ClusterMap, EndpointKey, Health, HealthView, Merger, Probed, Reports};
-use model::NodeId;
+use model::{NodeId, NodeName};
 use node_base::state::active_config::ActiveConfig;
 use proxy_config::Verdict;
 use proxy_config::compiled::{Cluster, CompiledConfig, Endpoint, HealthCheck};
@@ -47,6 +47,9 @@ pub trait HostedHealth: Send {
     /// What the load balancers use.
     fn health(&self) -> &ClusterMap<BTreeMap<SocketAddr, Health>>;
 
+    /// Whether `node` is an agent of another zone that can only dial out.
+    fn only_dials_out(&self, node: &NodeName) -> bool;
+
     /// Waits until an endpoint on this node changes, or one that the servers relay.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 }
@@ -80,8 +83,12 @@ impl<H: HostedHealth> HealthTask<H> {
             // `None` means that any cluster may have changed.
             let updated = cluster_updates.take();
             (self.hosted).update(&self.proxy, &config, &current_peers, updated.as_deref());
-            let members = current_peers.members();
-            let members = members.map(|it| it.metadata.identity.node_id).collect();
+            // What such an agent can reach says little about this node's network.
+            let members = current_peers
+                .members()
+                .filter(|it| !self.hosted.only_dials_out(&it.metadata.identity.name))
+                .map(|it| it.metadata.identity.node_id)
+                .collect();
             let stale = assignments.advance(config, members, updated.is_none());
             for key in &stale {
                 assignments.reassign(key, probes_of(&self.proxy, key));

@@ -4,6 +4,7 @@
 //! Its calls are served by `http::inbound`, while [`watch`] follows the identities of both sides.
 
 mod handshake;
+pub(crate) mod health_query;
 mod watch;
 
 use std::future::poll_fn;

@@ -38,6 +38,7 @@ pub(crate) struct InstanceState {
     started: AtomicU64,
     finished: AtomicU64,
     is_closed: AtomicBool,
+    is_failing: AtomicBool,
     closing: Notify,
 }
 
@@ -60,6 +61,7 @@ impl HostedInstances {
             started: AtomicU64::new(0),
             finished: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
+            is_failing: AtomicBool::new(false),
             closing: Notify::new(),
         });
         if let Some(replaced) = self.lock().insert(state.key(), state.clone()) {
@@ -67,6 +69,14 @@ impl HostedInstances {
         }
         let table = self.clone();
         HostedInstance { table, state }
+    }
+
+    /// Sets the response to health queries. Calls are delivered regardless, since one may name the
+    /// instance.
+    pub fn set_failing(&self, service: &ResourceName, id: &str, is_failing: bool) {
+        if let Some(state) = self.find(service.clone(), id) {
+            state.is_failing.store(is_failing, Ordering::Relaxed);
+        }
     }
 
     /// The instance with this id, unless it is closed.
@@ -139,6 +149,10 @@ impl InstanceState {
         if !self.is_closed() {
             closing.await;
         }
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
     }
 
     fn is_closed(&self) -> bool {

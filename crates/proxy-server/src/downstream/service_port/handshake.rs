@@ -12,6 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::health_query;
 use crate::cluster::limit_outage;
 use crate::context::{ActiveListener, Worker};
 use crate::downstream::handshake::read_client_hello;
@@ -61,7 +62,7 @@ pub(super) async fn accept(
             opening.handshake_succeeded();
             return Some(accepted);
         }
-        // A bare connect, such as a port check, is not a failure.
+        // A bare connect, such as a port check or a health query, is not a failure.
         Ok(Err(AcceptError::Handshake(HandshakeError::ClosedBeforeStart))) => return None,
         Ok(Err(error)) => error,
         Err(_) => AcceptError::TimedOut,
@@ -88,6 +89,12 @@ async fn handshake(worker: &Worker, mut stream: TcpStream) -> Result<Accepted, A
     let name = hello.server_name.as_deref().and_then(parse_server_name);
     let port = name.as_ref().and_then(|it| it.port);
     let instance = name.and_then(|it| worker.hosted_instances.find(it.service, it.id));
+    if hello.offers(health_query::ALPN) {
+        if instance.is_none_or(|it| it.is_failing()) {
+            let _ = stream.write_all(UNRECOGNIZED_NAME).await;
+        }
+        return Err(HandshakeError::ClosedBeforeStart.into());
+    }
     let Some(instance) = instance else {
         // The connection is closed either way.
         let _ = stream.write_all(UNRECOGNIZED_NAME).await;

@@ -1,0 +1,229 @@
+//! Dials other nodes in the background, where gossip cannot show that a call would succeed.
+//!
+//! Each node decides on its own evidence, so a site that is cut off keeps its own instances.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mesh_gossip::Warning;
+use mesh_report::sites;
+use model::NodeName;
+use proxy_server::is_instance_usable;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// It allows one lost packet.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between two queries of an instance. A port waits this long for each failure.
+const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVALS_MAX: u32 = 10;
+/// Further dials wait, the longest overdue first.
+const IN_FLIGHT_MAX: usize = 64;
+/// A node that is starting may fail once, which the status does not show.
+const REPORTED_FAILURES_MIN: u32 = 2;
+
+/// The nodes that this one cannot dial although they are not down, with the reason.
+pub(crate) type Unreachable = BTreeMap<NodeName, Warning>;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Dial {
+    pub(super) node: NodeName,
+    pub(super) target: Target,
+    pub(super) address: SocketAddr,
+}
+
+/// A port is dialed until it is first reached, and an instance for as long as it is wanted.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    /// Dialed from a new socket, for which a NAT has no mapping.
+    GossipPort,
+    ServicePort,
+    /// With its server name.
+    Instance(String),
+}
+
+/// The key of the cluster that wants a dial; `None` for the peer list.
+type Owner = Option<Arc<str>>;
+
+#[derive(Default)]
+pub(super) struct Dials {
+    wanted: BTreeMap<Owner, BTreeSet<Dial>>,
+    states: BTreeMap<Dial, State>,
+    in_flight: JoinSet<(Dial, bool)>,
+    /// The clusters with a changed result.
+    changed: BTreeSet<Arc<str>>,
+}
+
+struct State {
+    owners: BTreeSet<Owner>,
+    /// Since the last success; `None` before the first result.
+    failures: Option<u32>,
+    /// `None` while it is in flight, and for a port that was reached.
+    due: Option<Instant>,
+}
+
+impl Dials {
+    /// Replaces the dials that `owner` wants. Results that have no owner left are forgotten.
+    pub(super) fn want(&mut self, owner: Owner, dials: BTreeSet<Dial>) {
+        let before = self.wanted.remove(&owner).unwrap_or_default();
+        for dial in before.difference(&dials) {
+            if let Some(state) = self.states.get_mut(dial) {
+                state.owners.remove(&owner);
+                if state.owners.is_empty() {
+                    self.states.remove(dial);
+                }
+            }
+        }
+        for dial in dials.difference(&before) {
+            let state = self.states.entry(dial.clone()).or_insert_with(|| State {
+                owners: BTreeSet::new(),
+                failures: None,
+                due: Some(Instant::now()),
+            });
+            state.owners.insert(owner.clone());
+        }
+        if !dials.is_empty() {
+            self.wanted.insert(owner, dials);
+        }
+    }
+
+    /// `None` before its first result.
+    pub(super) fn has_passed(&self, dial: &Dial) -> Option<bool> {
+        Some(self.states.get(dial)?.failures? == 0)
+    }
+
+    pub(super) fn start_due(&mut self, now: Instant) {
+        let all = self.states.iter_mut();
+        let mut due = Vec::from_iter(all.filter(|(_, it)| it.due.is_some_and(|due| due <= now)));
+        due.sort_by_key(|(_, it)| it.due);
+        due.truncate(IN_FLIGHT_MAX - self.in_flight.len());
+        for (dial, state) in due {
+            state.due = None;
+            self.in_flight.spawn(dial.clone().run());
+        }
+    }
+
+    /// Waits until a dial ends. Returns `None` if none is in flight. Cancel-safe.
+    pub(super) async fn ended(&mut self) -> Option<()> {
+        let (dial, has_passed) = self.in_flight.join_next().await?.ok()?;
+        self.record(&dial, has_passed);
+        Some(())
+    }
+
+    /// The clusters with a changed result since the last call.
+    pub(super) fn take_changed(&mut self) -> BTreeSet<Arc<str>> {
+        while let Some(Ok((dial, has_passed))) = self.in_flight.try_join_next() {
+            self.record(&dial, has_passed);
+        }
+        std::mem::take(&mut self.changed)
+    }
+
+    /// `local` is this node.
+    pub(super) fn unreachable(&self, local: &NodeName) -> Unreachable {
+        let mut nodes = Unreachable::new();
+        // A node's gossip port sorts before its service port.
+        for (dial, state) in &self.states {
+            let (about, cause, protocol) = match (&dial.target, state.failures) {
+                (Target::GossipPort, Some(REPORTED_FAILURES_MIN..)) => {
+                    (sites::INBOUND, "it can only dial out", "UDP")
+                }
+                (Target::ServicePort, Some(REPORTED_FAILURES_MIN..)) => {
+                    (sites::SERVICE_PORT, "it is blocked", "TCP")
+                }
+                (Target::ServicePort, Some(0)) => {
+                    nodes.remove(&dial.node);
+                    continue;
+                }
+                _ => continue,
+            };
+            nodes.entry(dial.node.clone()).or_insert_with(|| Warning {
+                about: about.to_owned(),
+                fault: format!(
+                    "{cause} ({local} cannot reach {protocol} {}), so other zones route no calls \
+                     to this node",
+                    dial.address
+                ),
+            });
+        }
+        nodes
+    }
+
+    fn record(&mut self, dial: &Dial, has_passed: bool) {
+        let is_changed = self.has_passed(dial) != Some(has_passed);
+        let Some(state) = self.states.get_mut(dial) else {
+            return;
+        };
+        if is_changed {
+            self.changed.extend(state.owners.iter().flatten().cloned());
+        }
+        let failures = match has_passed {
+            true => 0,
+            false => state.failures.unwrap_or(0).saturating_add(1),
+        };
+        let intervals = match dial.target {
+            Target::Instance(_) => 1,
+            _ => failures.min(INTERVALS_MAX),
+        };
+        state.failures = Some(failures);
+        state.due = (intervals > 0).then(|| Instant::now() + INTERVAL * intervals);
+    }
+}
+
+impl Dial {
+    async fn run(self) -> (Self, bool) {
+        let attempt = async {
+            match &self.target {
+                Target::GossipPort => mesh_gossip::probe(self.address, TIMEOUT).await.is_ok(),
+                Target::ServicePort => TcpStream::connect(self.address).await.is_ok(),
+                Target::Instance(name) => is_instance_usable(self.address, name)
+                    .await
+                    .unwrap_or(false),
+            }
+        };
+        let has_passed = timeout(TIMEOUT, attempt).await.unwrap_or(false);
+        (self, has_passed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_closed_service_port_is_reported_and_dialed_until_it_opens() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let dial = Dial {
+            node: "n2".parse().unwrap(),
+            target: Target::ServicePort,
+            address: socket.local_addr().unwrap(),
+        };
+        let (mut dials, local) = (Dials::default(), "n1".parse::<NodeName>().unwrap());
+        let later = || Instant::now() + INTERVAL * INTERVALS_MAX;
+        dials.want(Some("api".into()), [dial.clone()].into());
+        for changes in [1, 0] {
+            assert!(dials.unreachable(&local).is_empty());
+            dials.start_due(later());
+            dials.ended().await.unwrap();
+            assert_eq!(dials.take_changed().len(), changes);
+        }
+        assert_eq!(
+            dials.unreachable(&local)[&dial.node].about,
+            sites::SERVICE_PORT
+        );
+
+        let _listener = socket.listen(1).unwrap();
+        for ended in [Some(()), None] {
+            dials.start_due(later());
+            assert_eq!(dials.ended().await, ended);
+        }
+        assert_eq!(dials.has_passed(&dial), Some(true));
+        dials.want(Some("api".into()), BTreeSet::new());
+        assert_eq!(dials.has_passed(&dial), None);
+    }
+}
