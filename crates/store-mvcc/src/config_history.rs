@@ -28,6 +28,8 @@ pub(crate) const SPAN_KEY: &str = "/skein/internal/history/span";
 pub(crate) const RESTORE_KEY: &str = "/skein/internal/history/restore";
 pub(crate) const IMPORT_KEY: &str = "/skein/internal/history/import";
 
+const PROTECTED: [&str; 2] = [PREFIX, RECORD_PREFIX];
+
 /// The first key after those below [`INTERNAL_PREFIX`].
 const INTERNAL_END: &[u8] = b"/skein/internal0";
 
@@ -36,7 +38,7 @@ const DIGITS: usize = 20;
 
 /// Whether a client's delete skips `key`, so that deleting the config can be undone.
 pub fn is_protected(key: &[u8]) -> bool {
-    key.starts_with(PREFIX.as_bytes()) || key.starts_with(RECORD_PREFIX.as_bytes())
+    PROTECTED.iter().any(|it| key.starts_with(it.as_bytes()))
 }
 
 /// Whether reads, compares and watches of `range` skip the [protected](is_protected) keys in it.
@@ -48,6 +50,12 @@ pub fn hides_keys(range: &KeyRange) -> bool {
         RangeEnd::Unbounded => false,
     };
     !is_within && range.intersects_prefix(INTERNAL_PREFIX.as_bytes())
+}
+
+/// The parts of `range` that it [hides](hides_keys).
+pub(crate) fn hidden_ranges(range: &KeyRange) -> impl Iterator<Item = KeyRange> {
+    let prefixes = hides_keys(range).then_some(PROTECTED).into_iter().flatten();
+    prefixes.filter_map(|prefix| range.intersection(&KeyRange::prefix(prefix)))
 }
 
 /// The key of a version's note.

@@ -19,7 +19,7 @@ pub(crate) mod historical;
 pub(crate) mod import;
 mod leases;
 pub(crate) mod query;
-mod tree_key;
+mod tree;
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ use crate::command::RangeOp;
 use crate::command::response::RangeResult;
 use crate::error::{CommandError, Compacted};
 use crate::image::import::Import;
-use crate::image::tree_key::TreeKey;
+use crate::image::tree::{LATEST, Tree};
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Leases;
@@ -53,9 +53,9 @@ pub struct Image {
     /// The part of `resident_bytes` that live keys use.
     pub(crate) live_bytes: u64,
     /// The current version of every existing key.
-    pub(crate) live: OrdMap<TreeKey, SharedKeyValue>,
+    pub(crate) live: Tree,
     /// The tombstones after the compact revision.
-    pub(crate) tombstones: OrdMap<KeyAt, SharedKeyValue>,
+    pub(crate) tombstones: Tree,
     /// The milestone versions after the compact revision. They cost about one byte per version,
     /// which is not accounted.
     pub(crate) milestones: OrdMap<KeyAt, SharedKeyValue>,
@@ -127,8 +127,8 @@ impl Default for Image {
             },
             resident_bytes: 0,
             live_bytes: 0,
-            live: OrdMap::new(),
-            tombstones: OrdMap::new(),
+            live: Tree::default(),
+            tombstones: Tree::default(),
             milestones: OrdMap::new(),
             history: Vector::new(),
             leases: Leases::default(),
@@ -195,7 +195,7 @@ impl Image {
 
     /// Whether there are no live keys.
     pub fn is_empty(&self) -> bool {
-        self.live.is_empty()
+        self.len() == 0
     }
 
     /// The current version of `key`.
@@ -208,16 +208,9 @@ impl Image {
         // A single key is by far the most common range, and a lookup costs half as much as a scan.
         let (single, scan) = match range.end() {
             RangeEnd::Only => (self.get(range.start()), None),
-            _ => (
-                None,
-                range
-                    .bounds()
-                    .map(|bounds| self.live.range::<_, [u8]>(bounds)),
-            ),
+            _ => (None, Some(self.live.range_at(range, LATEST))),
         };
-        single
-            .into_iter()
-            .chain(scan.into_iter().flatten().map(|(_, kv)| kv))
+        single.into_iter().chain(scan.into_iter().flatten())
     }
 
     /// Reads a range at the latest or an earlier revision.
@@ -231,14 +224,10 @@ impl Image {
     pub fn range(&self, op: &RangeOp) -> Result<RangeResult, CommandError> {
         op.validate()?;
         self.check_readable(&op.range)?;
-        if op.revision <= 0 || op.revision == self.meta.revision {
-            return Ok(query::run(op, self.live(&op.range)));
+        if op.revision > 0 && op.revision != self.meta.revision {
+            self.check_revision(op.revision)?;
         }
-        self.check_revision(op.revision)?;
-        Ok(query::run(
-            op,
-            self.view_at(op.revision, &[]).kvs(&op.range),
-        ))
+        Ok(query::run(self, op, &[]))
     }
 
     /// The changes of `from_revision` and all later revisions, oldest first. Empty if

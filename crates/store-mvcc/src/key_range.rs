@@ -1,7 +1,5 @@
 //! Key ranges, as defined by etcd's `key` and `range_end`.
 
-use std::ops::{Bound, RangeBounds};
-
 use bytes::Bytes;
 
 /// A contiguous range of keys.
@@ -111,17 +109,18 @@ impl KeyRange {
         later.starts_with(prefix) && self.contains(later)
     }
 
-    /// The range as bounds for a tree lookup, or `None` if it is empty.
-    pub(crate) fn bounds(&self) -> Option<impl RangeBounds<[u8]>> {
-        let start = &self.start[..];
-        match &self.end {
-            RangeEnd::Only => Some((Bound::Included(start), Bound::Included(start))),
-            RangeEnd::Before(end) if start < &end[..] => {
-                Some((Bound::Included(start), Bound::Excluded(&end[..])))
-            }
-            RangeEnd::Before(_) => None,
-            RangeEnd::Unbounded => Some((Bound::Included(start), Bound::Unbounded)),
-        }
+    /// The keys that are in both ranges, if there can be any.
+    pub(crate) fn intersection(&self, other: &Self) -> Option<Self> {
+        self.intersects(other).then(|| Self {
+            start: (&self.start).max(&other.start).clone(),
+            end: match (&self.end, &other.end) {
+                (RangeEnd::Only, _) | (_, RangeEnd::Only) => RangeEnd::Only,
+                (RangeEnd::Unbounded, end) | (end, RangeEnd::Unbounded) => end.clone(),
+                (RangeEnd::Before(left), RangeEnd::Before(right)) => {
+                    RangeEnd::Before(left.min(right).clone())
+                }
+            },
+        })
     }
 }
 

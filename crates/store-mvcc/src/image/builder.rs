@@ -9,7 +9,6 @@ use crate::auth::Auth;
 use crate::error::RebuildError;
 use crate::image::edit::Edit;
 use crate::image::gap::ends_gap;
-use crate::image::tree_key::TreeKey;
 use crate::image::{Image, ImageMeta};
 use crate::key_value::SharedKeyValue;
 use crate::lease::Lease;
@@ -37,7 +36,7 @@ impl Image {
         if kv.lease != 0 {
             self.leases.attach(kv.lease, &kv.key);
         }
-        self.live.insert(TreeKey::new(&kv.key), kv);
+        self.live.insert(&kv);
     }
 
     /// The versions in the history, in write order.

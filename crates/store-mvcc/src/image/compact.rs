@@ -68,7 +68,7 @@ impl Image {
                 self.resident_bytes -= prev.resident_bytes();
             }
             if change.kv.is_tombstone() {
-                self.tombstones.remove(&KeyAt::of(&change.kv));
+                self.tombstones.remove_tombstone(&change.kv);
             } else if change.kv.is_milestone() {
                 self.milestones.remove(&KeyAt::of(&change.kv));
             }

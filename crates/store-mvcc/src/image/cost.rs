@@ -3,8 +3,9 @@
 //! The estimate counts the keys that would be scanned, and stops when the budget is exceeded.
 
 use crate::command::{Command, Op, RangeOp, TxnOp};
-use crate::image::Image;
 use crate::image::import::Import;
+use crate::image::tree::LATEST;
+use crate::image::{Image, query};
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::lease::Lease;
 
@@ -19,8 +20,7 @@ fn charge<T>(budget: usize, kvs: impl Iterator<Item = T>) -> Budget {
 }
 
 impl Image {
-    /// Whether [`Image::range`] would scan more than [`SCAN_BUDGET`] keys. Stops counting at the
-    /// budget.
+    /// Whether [`Image::range`] would scan more than [`SCAN_BUDGET`] keys.
     pub fn is_expensive(&self, op: &RangeOp) -> bool {
         self.charge_range(SCAN_BUDGET, op).is_none()
     }
@@ -68,16 +68,17 @@ impl Image {
         match range.end() {
             // The most common range, and not worth a lookup.
             RangeEnd::Only => budget.checked_sub(1),
-            _ => charge(budget, self.live(range)),
+            _ => budget.checked_sub(self.live.count_at(range, LATEST)),
         }
     }
 
     fn charge_range(&self, budget: usize, op: &RangeOp) -> Budget {
         let is_past = op.revision > 0 && op.revision != self.meta.revision;
         match op.range.end() {
+            RangeEnd::Only => budget.checked_sub(1),
             // A historical range is reconstructed from the history.
-            RangeEnd::Before(_) | RangeEnd::Unbounded if is_past => None,
-            _ => self.charge_keys(budget, &op.range),
+            _ if is_past => None,
+            _ => budget.checked_sub(query::scanned_keys(self, op)),
         }
     }
 

@@ -17,7 +17,6 @@ use crate::command::history::HistoryOp;
 use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, TxnResult};
 use crate::command::{DeleteOp, Op, PutOp, RangeOp, TxnOp};
 use crate::config_history;
-use crate::image::tree_key::TreeKey;
 use crate::image::{Image, KeyAt, query};
 use crate::key_value::{KeyValue, SharedKeyValue};
 
@@ -151,14 +150,7 @@ impl<'a> Edit<'a> {
     }
 
     pub(crate) fn range(&self, op: &RangeOp) -> RangeResult {
-        if op.revision <= 0 {
-            query::run(op, self.image.live(&op.range))
-        } else {
-            query::run(
-                op,
-                self.image.view_at(op.revision, &self.events).kvs(&op.range),
-            )
-        }
+        query::run(self.image, op, &self.events)
     }
 
     /// Runs the branch of `txn` that `path` selects. `path` has one entry per transaction,
@@ -204,19 +196,20 @@ impl<'a> Edit<'a> {
     pub(crate) fn replace(&mut self, kv: SharedKeyValue) {
         let image = &mut *self.image;
         image.resident_bytes += kv.resident_bytes();
-        if self.revision > image.meta.compact_revision {
-            if kv.is_tombstone() {
-                image.tombstones.insert(KeyAt::of(&kv), kv.clone());
-            } else if kv.is_milestone() {
-                image.milestones.insert(KeyAt::of(&kv), kv.clone());
-            }
-        }
         let prev = if kv.is_tombstone() {
             image.live.remove(&kv.key[..])
         } else {
             image.live_bytes += kv.resident_bytes();
-            image.live.insert(TreeKey::new(&kv.key), kv.clone())
+            image.live.insert(&kv)
         };
+        if self.revision > image.meta.compact_revision {
+            if kv.is_tombstone() {
+                let created = prev.as_ref().map_or(self.revision, |it| it.create_revision);
+                image.tombstones.insert_tombstone(&kv, created);
+            } else if kv.is_milestone() {
+                image.milestones.insert(KeyAt::of(&kv), kv.clone());
+            }
+        }
         image.live_bytes -= prev.as_ref().map_or(0, |prev| prev.resident_bytes());
         let old_lease = prev.as_ref().map_or(0, |prev| prev.lease);
         if old_lease != kv.lease {

@@ -6,14 +6,13 @@
 //! target revision.
 
 use std::cmp::Ordering;
-use std::ops::Bound;
 
 use bytes::Bytes;
 
 use crate::changes::KeyEvent;
 use crate::image::cost::SCAN_BUDGET;
 use crate::image::{Image, KeyAt};
-use crate::key_range::{KeyRange, RangeEnd};
+use crate::key_range::KeyRange;
 use crate::key_value::{KeyValue, SharedKeyValue};
 
 /// An image's key-values at revision `at`, which must not be compacted.
@@ -46,9 +45,8 @@ impl Image {
         }
         let revisions = usize::try_from(self.revision() - from + 1).unwrap_or(0);
         let live_revisions = self.live(range).map(|kv| kv.mod_revision);
-        let tombstones = self.tombstones.range(tombstone_bounds(range, from));
-        let mut written =
-            live_revisions.chain(tombstones.map(|(tombstone_key, _)| tombstone_key.revision));
+        let tombstones = self.tombstones.tombstones_from(range, from);
+        let mut written = live_revisions.chain(tombstones.map(|kv| kv.mod_revision));
         let mut checked = written.by_ref().take(revisions.min(SCAN_BUDGET));
         checked.all(|revision| revision < from) && written.next().is_none()
     }
@@ -56,10 +54,7 @@ impl Image {
 
 impl<'a> HistoricalView<'a> {
     /// The key-values in `range`, ordered by key.
-    pub(crate) fn kvs(
-        self,
-        range: &KeyRange,
-    ) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
+    pub(crate) fn kvs(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> {
         let mut surviving = self.surviving(range).peekable();
         let mut deleted = self.deleted(range).peekable();
         // At most one generation of a key existed at `at`, so the two iterators share no key.
@@ -73,53 +68,30 @@ impl<'a> HistoricalView<'a> {
         })
     }
 
+    /// The length of [`Self::kvs`].
+    pub(crate) fn count(self, range: &KeyRange) -> usize {
+        self.image.live.count_at(range, self.at) + self.image.tombstones.count_at(range, self.at)
+    }
+
     /// The keys that existed at `at` and have not been deleted since.
-    fn surviving(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
-        let kvs = range
-            .bounds()
-            .map(|bounds| self.image.live.range::<_, [u8]>(bounds));
-        kvs.into_iter()
-            .flatten()
-            .filter_map(move |(_, kv)| self.version_of(kv))
+    fn surviving(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> {
+        let kvs = self.image.live.range_at(range, self.at);
+        kvs.filter_map(move |kv| self.version_of(kv))
     }
 
     /// The keys that existed at `at` and have been deleted since.
-    fn deleted(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
+    fn deleted(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> {
         self.tombstones(range)
-            .filter(move |tombstone| tombstone.mod_revision > self.at)
             .filter_map(move |tombstone| self.version_of(self.before(tombstone)?))
     }
 
-    /// The tombstones to examine. For each key, that is the first one after `at`, and possibly an
-    /// earlier one. Later ones end generations that did not exist at `at`.
-    fn tombstones(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> + use<'a> {
-        let tombstones = &self.image.tombstones;
-        let (start, end) = tombstone_bounds(range, self.at + 1);
-        let mut rest = tombstones.range((start, end.clone())).peekable();
-        std::iter::from_fn(move || {
-            let (tombstone_key, tombstone) = rest.next()?;
-            // A lock key can have thousands of tombstones, so skip the irrelevant ones in one step.
-            if rest
-                .peek()
-                .is_some_and(|(next, _)| next.key == tombstone_key.key)
-            {
-                let is_since = tombstone_key.revision > self.at;
-                let skip_to = KeyAt {
-                    key: tombstone_key.key.clone(),
-                    revision: if is_since { i64::MAX } else { self.at },
-                };
-                let after = (Bound::Excluded(skip_to), end.clone());
-                rest = tombstones.range(after).peekable();
-            }
-            Some(tombstone)
-        })
+    /// The tombstones of the generations that existed at `at`.
+    fn tombstones(self, range: &KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> {
+        self.image.tombstones.range_at(range, self.at)
     }
 
     /// The version that was current at `at`, in the same generation as `newer`.
     fn version_of(self, newer: &'a SharedKeyValue) -> Option<&'a SharedKeyValue> {
-        if newer.create_revision > self.at {
-            return None;
-        }
         let last = self.versions(newer).last();
         last.filter(|kv| kv.mod_revision <= self.at)
     }
@@ -158,23 +130,6 @@ impl<'a> HistoricalView<'a> {
         };
         events.get(kv.sub as usize)?.prev.as_ref()
     }
-}
-
-/// The index bounds for the tombstones in `range`. For the first key, they start at revision
-/// `from`.
-fn tombstone_bounds(range: &KeyRange, from: i64) -> (Bound<KeyAt>, Bound<KeyAt>) {
-    let key_at = |key: &Bytes, revision| KeyAt {
-        key: key.clone(),
-        revision,
-    };
-    let start = key_at(range.start(), from);
-    let end = match range.end() {
-        RangeEnd::Only => Bound::Included(key_at(range.start(), i64::MAX)),
-        // An inverted range is empty, but a tree rejects inverted bounds.
-        RangeEnd::Before(end) => Bound::Excluded(key_at(end, i64::MIN).max(start.clone())),
-        RangeEnd::Unbounded => Bound::Unbounded,
-    };
-    (Bound::Included(start), end)
 }
 
 #[cfg(test)]
@@ -222,7 +177,7 @@ mod tests {
             let image = machine.image();
             for at in oldest..=newest {
                 assert_eq!(read(&image, KeyRange::key("hot"), at), [at]);
-                let versions = image.view_at(at, &[]).versions(&image.live[&b"hot"[..]]);
+                let versions = image.view_at(at, &[]).versions(image.get(b"hot").unwrap());
                 let steps = versions.count();
                 assert!(steps <= max_steps, "{steps} to {at}");
             }

@@ -93,7 +93,7 @@ impl Import {
 
     /// The greatest key in the copy.
     pub fn last_key(&self) -> Option<&bytes::Bytes> {
-        self.copy.live.get_max().map(|(_, kv)| &kv.key)
+        self.copy.live.last().map(|kv| &kv.key)
     }
 
     fn begin(session: u64, source_id: u64, base_revision: i64) -> Result<Self, ImportError> {
@@ -249,13 +249,9 @@ impl Image {
             return Err(ImportError::invalid("the cluster version is too old"));
         }
         // The reserved keys are contiguous, so any other key is before or after all of them.
-        let ends = [self.live.get_min(), self.live.get_max()];
-        match ends
-            .into_iter()
-            .flatten()
-            .find(|(_, kv)| !is_reserved(&kv.key))
-        {
-            Some((_, kv)) => Err(ImportError::NotEmpty(printable(&kv.key))),
+        let ends = [self.live.values().next(), self.live.last()];
+        match ends.into_iter().flatten().find(|kv| !is_reserved(&kv.key)) {
+            Some(kv) => Err(ImportError::NotEmpty(printable(&kv.key))),
             None => Ok(()),
         }
     }

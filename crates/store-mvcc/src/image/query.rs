@@ -6,42 +6,64 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::changes::KeyEvent;
 use crate::command::response::RangeResult;
 use crate::command::{RangeOp, SortOrder, SortTarget};
 use crate::config_history;
+use crate::image::Image;
+use crate::image::tree::LATEST;
+use crate::key_range::KeyRange;
 use crate::key_value::{KeyValue, SharedKeyValue};
 
-/// Evaluates `op` over the visible key-values of its range, which must be ordered by key.
-pub(crate) fn run<'a>(
-    op: &RangeOp,
-    visible: impl Iterator<Item = &'a SharedKeyValue>,
-) -> RangeResult {
-    if config_history::hides_keys(&op.range) {
-        collect(
-            op,
-            visible.filter(|kv| !config_history::is_protected(&kv.key)),
-        )
+/// Evaluates `op`, whose revision must be readable. `pending` is as in [`Image::view_at`].
+pub(crate) fn run(image: &Image, op: &RangeOp, pending: &[KeyEvent]) -> RangeResult {
+    if op.revision <= 0 || (op.revision == image.revision() && pending.is_empty()) {
+        let count = |range: &KeyRange| image.live.count_at(range, LATEST);
+        return collect(op, image.live(&op.range), count);
+    }
+    let past = image.view_at(op.revision, pending);
+    collect(op, past.kvs(&op.range), |range| past.count(range))
+}
+
+/// The most keys that [`run`] scans at the latest revision.
+pub(crate) fn scanned_keys(image: &Image, op: &RangeOp) -> usize {
+    let count = |range: &KeyRange| image.live.count_at(range, LATEST);
+    if op.count_only {
+        0
+    } else if is_filtered(op) {
+        count(&op.range)
     } else {
-        collect(op, visible)
+        count(&op.range).min(fetch_limit(op).saturating_add(count_hidden(op, count)))
     }
 }
 
-fn collect<'a>(op: &RangeOp, visible: impl Iterator<Item = &'a SharedKeyValue>) -> RangeResult {
-    if op.count_only {
-        return RangeResult {
-            count: visible.count(),
-            ..RangeResult::default()
-        };
-    }
+fn count_hidden(op: &RangeOp, count: impl Fn(&KeyRange) -> usize) -> usize {
+    config_history::hidden_ranges(&op.range)
+        .map(|range| count(&range))
+        .sum()
+}
+
+/// `in_range` is ordered by key. Both it and `count` include hidden keys.
+fn collect<'a>(
+    op: &RangeOp,
+    in_range: impl Iterator<Item = &'a SharedKeyValue>,
+    count: impl Fn(&KeyRange) -> usize,
+) -> RangeResult {
+    let hides = config_history::hides_keys(&op.range);
     let wanted = fetch_limit(op);
-    let mut kvs = Vec::new();
-    let mut count = 0;
-    for kv in visible {
-        count += 1;
-        if kvs.len() < wanted && passes(op, kv) {
-            kvs.push(kv.clone());
-        }
-    }
+    let mut scanned = 0;
+    let mut kvs: Vec<SharedKeyValue> = in_range
+        .filter(|kv| !hides || !config_history::is_protected(&kv.key))
+        .inspect(|_| scanned += 1)
+        .filter(|kv| passes(op, kv))
+        .take(wanted)
+        .cloned()
+        .collect();
+    let count = if kvs.len() < wanted {
+        scanned
+    } else {
+        count(&op.range) - count_hidden(op, &count)
+    };
     sort(op, &mut kvs);
     let more = op.limit > 0 && kvs.len() > op.limit;
     if more {
@@ -55,22 +77,29 @@ fn collect<'a>(op: &RangeOp, visible: impl Iterator<Item = &'a SharedKeyValue>) 
     RangeResult { kvs, more, count }
 }
 
-/// How many key-values to collect: all of them if they are sorted or filtered, otherwise one more
-/// than the limit, to detect whether there are more.
+/// How many key-values to collect: all of them if they are sorted, otherwise one more than the
+/// limit, to detect whether there are more.
 fn fetch_limit(op: &RangeOp) -> usize {
-    let sorted = match op.order {
-        None | Some((_, SortOrder::None) | (SortTarget::Key, SortOrder::Ascend)) => false,
+    let sorts_all = match op.order {
+        None | Some((SortTarget::Key, SortOrder::None | SortOrder::Ascend)) => false,
+        // Without an order or a filter, etcd applies the limit before it sorts.
+        Some((_, SortOrder::None)) => is_filtered(op),
         Some(_) => true,
     };
-    let filtered = op.min_mod_revision != 0
-        || op.max_mod_revision != 0
-        || op.min_create_revision != 0
-        || op.max_create_revision != 0;
-    if op.limit == 0 || sorted || filtered {
+    if op.count_only {
+        0
+    } else if op.limit == 0 || sorts_all {
         usize::MAX
     } else {
         op.limit.saturating_add(1)
     }
+}
+
+fn is_filtered(op: &RangeOp) -> bool {
+    op.min_mod_revision != 0
+        || op.max_mod_revision != 0
+        || op.min_create_revision != 0
+        || op.max_create_revision != 0
 }
 
 fn passes(op: &RangeOp, kv: &KeyValue) -> bool {

@@ -1,0 +1,197 @@
+//! The nodes of the tree, and how writes split and merge them.
+//!
+//! A node is one allocation without spare capacity: a published image shares it, so a write has to
+//! copy it anyway.
+
+use std::mem;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::counts::Counts;
+use super::key::TreeKey;
+use crate::key_value::SharedKeyValue;
+
+/// The most entries or children in a node. Wider nodes make each write copy more.
+pub(super) const WIDTH_MAX: usize = 16;
+/// The fewest in any node but the root.
+pub(super) const WIDTH_MIN: usize = 4;
+
+/// The sort key of an entry: its key, then the revision that deleted it.
+pub(super) type Position<'a> = (&'a [u8], i64);
+
+/// One generation of a key.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Entry {
+    /// The current version, or the tombstone.
+    pub(super) kv: SharedKeyValue,
+    /// The revisions at which the key exists.
+    pub(super) lifetime: Range<i64>,
+}
+
+/// All leaves are at the same depth.
+#[derive(Debug, Clone)]
+pub(super) enum Node {
+    Leaf(Arc<[Entry]>),
+    Branch(Arc<[Child]>),
+}
+
+/// A subtree of a branch.
+#[derive(Debug, Clone)]
+pub(super) struct Child {
+    /// The least position that belongs to this subtree.
+    start: (TreeKey, i64),
+    pub(super) counts: Counts,
+    pub(super) node: Node,
+}
+
+impl Entry {
+    pub(super) fn position(&self) -> Position<'_> {
+        (&self.kv.key, self.lifetime.end)
+    }
+}
+
+impl Child {
+    pub(super) fn new((key, deleted): Position<'_>, node: Node) -> Self {
+        Self {
+            start: (TreeKey::new(key), deleted),
+            counts: node.counts(),
+            node,
+        }
+    }
+
+    fn start(&self) -> Position<'_> {
+        (self.start.0.bytes(), self.start.1)
+    }
+}
+
+impl Node {
+    pub(super) fn width(&self) -> usize {
+        match self {
+            Self::Leaf(entries) => entries.len(),
+            Self::Branch(children) => children.len(),
+        }
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        let none = Counts::default();
+        match self {
+            Self::Leaf(entries) => entries
+                .iter()
+                .fold(none, |sum, it| sum.plus(&Counts::of(&it.lifetime))),
+            Self::Branch(children) => children.iter().fold(none, |sum, it| sum.plus(&it.counts)),
+        }
+    }
+
+    pub(super) fn get(&self, position: Position<'_>) -> Option<&Entry> {
+        match self {
+            Self::Leaf(entries) => entries.get(search(entries, position).ok()?),
+            Self::Branch(children) => children[child_index(children, position)].node.get(position),
+        }
+    }
+
+    pub(super) fn last(&self) -> Option<&Entry> {
+        match self {
+            Self::Leaf(entries) => entries.last(),
+            Self::Branch(children) => children.last()?.node.last(),
+        }
+    }
+
+    /// Sets or removes the entry at `position`, and returns the old one. The caller splits or merges
+    /// this node if its width leaves the limits.
+    pub(super) fn set(&mut self, position: Position<'_>, new: Option<Entry>) -> Option<Entry> {
+        match self {
+            Self::Leaf(entries) => match (search(entries, position), new) {
+                (Ok(index), Some(new)) => {
+                    Some(mem::replace(&mut Arc::make_mut(entries)[index], new))
+                }
+                (Ok(index), None) => {
+                    let old = entries[index].clone();
+                    splice(entries, index..index + 1, []);
+                    Some(old)
+                }
+                (Err(index), new) => {
+                    splice(entries, index..index, [new?]);
+                    None
+                }
+            },
+            Self::Branch(children) => {
+                let index = child_index(children, position);
+                let child = &mut Arc::make_mut(children)[index];
+                let lifetime = new.as_ref().map(|new| new.lifetime.clone());
+                let old = child.node.set(position, new);
+                match (&old, lifetime) {
+                    (None, Some(added)) => child.counts = Counts::of(&added).plus(&child.counts),
+                    (Some(old), Some(lifetime)) if old.lifetime == lifetime => {}
+                    _ => child.counts = child.node.counts(),
+                }
+                rebalance(children, index);
+                old
+            }
+        }
+    }
+
+    /// The two halves of this node, whose subtree begins at `start`.
+    pub(super) fn split(&self, start: Position<'_>) -> [Child; 2] {
+        let (left, middle, right) = match self {
+            Self::Leaf(entries) => {
+                let (left, right) = entries.split_at(entries.len() / 2);
+                (
+                    Self::Leaf(left.into()),
+                    right[0].position(),
+                    Self::Leaf(right.into()),
+                )
+            }
+            Self::Branch(children) => {
+                let (left, right) = children.split_at(children.len() / 2);
+                (
+                    Self::Branch(left.into()),
+                    right[0].start(),
+                    Self::Branch(right.into()),
+                )
+            }
+        };
+        [Child::new(start, left), Child::new(middle, right)]
+    }
+
+    fn merge(&self, next: &Self) -> Self {
+        match (self, next) {
+            (Self::Leaf(left), Self::Leaf(right)) => {
+                Self::Leaf(left.iter().chain(&**right).cloned().collect())
+            }
+            (Self::Branch(left), Self::Branch(right)) => {
+                Self::Branch(left.iter().chain(&**right).cloned().collect())
+            }
+            _ => unreachable!("siblings have the same height"),
+        }
+    }
+}
+
+/// The child that `position` belongs to, or the nearest one.
+pub(super) fn child_index(children: &[Child], position: Position<'_>) -> usize {
+    children[1..].partition_point(|child| child.start() <= position)
+}
+
+fn search(entries: &[Entry], position: Position<'_>) -> Result<usize, usize> {
+    entries.binary_search_by(|entry| entry.position().cmp(&position))
+}
+
+/// Brings the width of one child back within the limits.
+fn rebalance(children: &mut Arc<[Child]>, mut index: usize) {
+    if children[index].node.width() < WIDTH_MIN {
+        index = index.saturating_sub(1);
+        let (left, right) = (&children[index], &children[index + 1]);
+        let merged = Child::new(left.start(), left.node.merge(&right.node));
+        splice(children, index..index + 2, [merged]);
+    }
+    let child = &children[index];
+    if child.node.width() > WIDTH_MAX {
+        let halves = child.node.split(child.start());
+        splice(children, index..index + 1, halves);
+    }
+}
+
+fn splice<T: Clone, const N: usize>(items: &mut Arc<[T]>, replaced: Range<usize>, new: [T; N]) {
+    let before = items[..replaced.start].iter().cloned();
+    let after = items[replaced.end..].iter().cloned();
+    *items = before.chain(new).chain(after).collect();
+}
