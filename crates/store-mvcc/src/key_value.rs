@@ -15,7 +15,8 @@ pub(crate) const MILESTONE_INTERVAL: i64 = 64;
 pub type SharedKeyValue = Arc<KeyValue>;
 
 /// The memory accounted to a key-value besides its key and value: the struct, its reference counts,
-/// its slot in the live or tombstone tree, and the headers of its two buffers.
+/// its slot in the live or tombstone tree, and the headers of its buffers. It decides whether a
+/// transaction reads too much, so members of all releases must agree on it.
 const KV_OVERHEAD: u64 = (size_of::<KeyValue>() + 2 * size_of::<usize>() + 64 + 64) as u64;
 
 /// One version of one key. A tombstone (the version that a delete leaves) has `version` 0, no

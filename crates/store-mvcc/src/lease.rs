@@ -111,8 +111,9 @@ impl Leases {
         }
     }
 
-    pub(crate) fn attach(&mut self, id: i64, key: &Bytes) {
-        self.attached.insert((id, key.clone()));
+    pub(crate) fn attach(&mut self, id: i64, key: &[u8]) {
+        // A clone would pin the value that the key has now.
+        self.attached.insert((id, Bytes::copy_from_slice(key)));
     }
 
     pub(crate) fn detach(&mut self, id: i64, key: &Bytes) {

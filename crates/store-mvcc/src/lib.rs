@@ -7,6 +7,7 @@
 //! values. The same log produces the same image on every member.
 
 mod auth;
+mod buffer;
 mod changes;
 mod command;
 pub mod config_history;
@@ -20,6 +21,7 @@ mod machine;
 pub use auth::{
     Access, Auth, AuthError, AuthOp, Caller, PasswordHash, Permission, Role, TokenKey, User,
 };
+pub use buffer::copy_key_and_value;
 pub use changes::{Changes, KeyEvent};
 pub use command::history::{HistoryOp, VersionOp};
 pub use command::import::{

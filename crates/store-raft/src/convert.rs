@@ -386,10 +386,10 @@ pub fn kv_to_pb(kv: &KeyValue) -> mvccpb::KeyValue {
 /// Decodes a key-value from a snapshot or the backend, which also store its sub-revision.
 pub(crate) fn stored_kv_from_pb(stored: pb::Row) -> Result<SharedKeyValue, ConvertError> {
     let kv = stored.kv.ok_or(ConvertError::Unknown("key-value"))?;
+    let (key, value) = store_mvcc::copy_key_and_value(&kv.key, &kv.value);
     Ok(SharedKeyValue::new(KeyValue {
-        // Copy, so that a small key-value does not pin the large buffer that it was read from.
-        key: Bytes::copy_from_slice(&kv.key),
-        value: Bytes::copy_from_slice(&kv.value),
+        key,
+        value,
         create_revision: kv.create_revision,
         mod_revision: kv.mod_revision,
         version: kv.version,

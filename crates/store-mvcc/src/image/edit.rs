@@ -12,6 +12,7 @@ use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision};
 use smallvec::SmallVec;
 
+use crate::buffer::copy_key_and_value;
 use crate::changes::{Changes, KeyEvent};
 use crate::command::history::HistoryOp;
 use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, TxnResult};
@@ -91,15 +92,15 @@ impl<'a> Edit<'a> {
 
     pub(crate) fn put(&mut self, op: &PutOp) -> PutResult {
         let current = self.image.live.get(&op.key[..]);
-        let value = match current {
-            Some(kv) if op.ignore_value => kv.value.clone(),
-            _ => Bytes::copy_from_slice(&op.value),
+        let (key, value) = match current {
+            Some(kv) if op.ignore_value => (kv.key.clone(), kv.value.clone()),
+            _ => copy_key_and_value(&op.key, &op.value),
         };
         let lease = match current {
             Some(kv) if op.ignore_lease => kv.lease,
             _ => op.lease,
         };
-        let kv = self.successor(current, &op.key);
+        let kv = self.successor(current, key);
         self.replace(Arc::new(KeyValue { value, lease, ..kv }));
         let prev = self.events.last().and_then(|change| change.prev.clone());
         PutResult {
@@ -108,10 +109,10 @@ impl<'a> Edit<'a> {
     }
 
     /// The version of `key` that follows `current`, without a value or a lease.
-    fn successor(&self, current: Option<&SharedKeyValue>, key: &[u8]) -> KeyValue {
-        let (key, create_revision, version) = match current {
-            Some(kv) => (kv.key.clone(), kv.create_revision, kv.version + 1),
-            None => (Bytes::copy_from_slice(key), self.revision, 1),
+    fn successor(&self, current: Option<&SharedKeyValue>, key: Bytes) -> KeyValue {
+        let (create_revision, version) = match current {
+            Some(kv) => (kv.create_revision, kv.version + 1),
+            None => (self.revision, 1),
         };
         KeyValue {
             key,
@@ -129,7 +130,7 @@ impl<'a> Edit<'a> {
             matching.retain(|kv| !config_history::is_protected(&kv.key));
         }
         for kv in &matching {
-            self.delete_key(kv.key.clone());
+            self.delete_key(&kv.key);
         }
         let deleted = matching.len();
         DeleteResult {
@@ -139,10 +140,11 @@ impl<'a> Edit<'a> {
     }
 
     /// Deletes a key that exists.
-    pub(crate) fn delete_key(&mut self, key: Bytes) {
+    pub(crate) fn delete_key(&mut self, key: &[u8]) {
         let (mod_revision, sub) = (self.revision, self.next_sub());
         self.replace(Arc::new(KeyValue {
-            key,
+            // A clone would pin the deleted value.
+            key: Bytes::copy_from_slice(key),
             mod_revision,
             sub,
             ..KeyValue::default()

@@ -100,7 +100,7 @@ impl Image {
     fn remove_lease(&mut self, id: i64) -> usize {
         let keys: Vec<Bytes> = self.lease_keys(id).cloned().collect();
         let mut edit = Edit::begin(self);
-        keys.iter().for_each(|key| edit.delete_key(key.clone()));
+        keys.iter().for_each(|key| edit.delete_key(key));
         edit.commit();
         self.leases.remove(id);
         keys.len()

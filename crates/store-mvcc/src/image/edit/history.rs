@@ -67,7 +67,7 @@ impl Edit<'_> {
     fn add_version(&mut self, number: ConfigRevision, version: &VersionOp) {
         for range in config_history::keys_through(version.trim_through) {
             let keys: Vec<Bytes> = self.image.live(&range).map(|kv| kv.key.clone()).collect();
-            keys.into_iter().for_each(|key| self.delete_key(key));
+            keys.into_iter().for_each(|key| self.delete_key(&key));
         }
         if version.trim_through < number {
             self.copy_previous_values(number);
@@ -108,16 +108,16 @@ impl Edit<'_> {
                     .get(delete.range.start())
                     .map(|kv| kv.key.clone())
                 {
-                    self.delete_key(key);
+                    self.delete_key(&key);
                 }
             }
             _ => {}
         }
     }
 
-    /// Puts a key without copying `value`, which must not share a request's buffer.
+    /// Puts a key without copying it or `value`, which must not share a request's buffer.
     fn write(&mut self, key: Bytes, value: Bytes) {
-        let kv = self.successor(self.image.get(&key), &key);
+        let kv = self.successor(self.image.get(&key), key);
         self.replace(Arc::new(KeyValue { value, ..kv }));
     }
 }

@@ -5,9 +5,8 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::{COUNTER_MAX, Import, is_reserved, printable};
+use crate::buffer::copy_key_and_value;
 use crate::command::import::{ImportedChanges, ImportedLease};
 use crate::error::ImportError;
 use crate::image::Image;
@@ -121,7 +120,7 @@ impl Import {
                 return Err(key_error(&kv.key, &problem));
             }
             match kv.is_tombstone() {
-                true => edit.delete_key(Bytes::copy_from_slice(&kv.key)),
+                true => edit.delete_key(&kv.key),
                 false => edit.replace(detached(kv, edit.next_sub())),
             }
         }
@@ -160,9 +159,10 @@ impl Import {
 
 /// Copies a key-value, so that the store does not pin the request's buffer.
 fn detached(kv: &KeyValue, sub: u32) -> SharedKeyValue {
+    let (key, value) = copy_key_and_value(&kv.key, &kv.value);
     Arc::new(KeyValue {
-        key: Bytes::copy_from_slice(&kv.key),
-        value: Bytes::copy_from_slice(&kv.value),
+        key,
+        value,
         sub,
         ..*kv
     })
