@@ -6,10 +6,12 @@
 
 use std::time::Duration;
 
-/// The pause for each stream that a dispatch woke: a few times what a response costs.
-const PAUSE_PER_STREAM: Duration = Duration::from_micros(16);
-/// A shorter pause is not worth a timer.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
+/// The pause for each stream that a dispatch woke. It must outlast what the responses cost a
+/// client, which also has streams on the other members: while that client is busy it does not
+/// write, so a shorter pause batches nothing and is given up.
+const PAUSE_PER_STREAM: Duration = Duration::from_micros(80);
+/// A smaller fan-out is not worth a delay.
+const STREAMS_MIN: u32 = 125;
 /// The most that a pause adds to the latency of an event.
 const PAUSE_MAX: Duration = Duration::from_millis(25);
 /// While pauses batch nothing, one is still tried after at most this many dispatches.
@@ -43,7 +45,7 @@ impl Pacing {
         }
         let streams = u32::try_from(dispatched.woken_streams).unwrap_or(u32::MAX);
         let pause = PAUSE_PER_STREAM.saturating_mul(streams);
-        if pause < PAUSE_MIN {
+        if streams < STREAMS_MIN {
             return None;
         }
         self.has_paused = self.unpaced == 0;
@@ -70,8 +72,23 @@ mod tests {
     fn only_a_large_fan_out_is_paced_and_never_for_long() {
         let pacing = &mut Pacing::default();
         assert!(pauses(pacing, 5, 100).is_empty());
-        assert_eq!(pauses(pacing, 5, 1_000), [Duration::from_millis(16); 1_000]);
+        assert_eq!(pauses(pacing, 5, 200), [Duration::from_millis(16); 1_000]);
         assert_eq!(pauses(pacing, 5, usize::MAX), [PAUSE_MAX; 1_000]);
+    }
+
+    #[test]
+    fn batches_for_a_writer_that_first_reads_the_responses_of_three_members() {
+        let (reading, put) = (1_000 * Duration::from_micros(15), Duration::from_millis(1));
+        let (mut pacing, mut revisions) = (Pacing::default(), 1);
+        for _ in 0..100 {
+            let pause = pacing.pause_after(Dispatched {
+                revisions,
+                woken_streams: 333,
+            });
+            let writing = pause.unwrap_or_default().saturating_sub(reading);
+            revisions = (writing.div_duration_f64(put) as i64).max(1);
+            assert!(revisions > 5);
+        }
     }
 
     #[test]
