@@ -16,8 +16,10 @@ use prost::Message;
 use store_api::skeinpb as pb;
 use store_mvcc::{Outcome, Proposal};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use crate::convert;
+use crate::linger::Linger;
 use crate::state_machine::Raft;
 use crate::status::counters::AtomicCounters;
 use crate::status::integrity::Integrity;
@@ -39,6 +41,9 @@ const ENTRY_PROPOSALS: usize = 1_024;
 /// The maximum number of in-flight entries. At the limit, proposals accumulate for the next entry.
 /// Two keep the disk and the network busy, and more would only make entries smaller.
 const ENTRIES_IN_FLIGHT: usize = 2;
+
+/// Under load, a small entry follows the previous one only after this long. See [`Linger`].
+const ENTRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An error from proposing. Every variant except `OutcomeUnknown` guarantees that nothing was
 /// proposed.
@@ -142,7 +147,8 @@ impl Proposer {
             counters: counters.clone(),
             queued,
             permits: permits.clone(),
-            next: None,
+            next: Vec::new(),
+            linger: Linger::new(ENTRY_INTERVAL),
             in_flight: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT)),
         };
         (
@@ -253,8 +259,9 @@ pub(crate) struct ProposerTask {
     queued: mpsc::Receiver<Queued>,
     /// Shows whether other proposals are pending.
     permits: Arc<Semaphore>,
-    /// The proposal that did not fit into the previous entry.
-    next: Option<Queued>,
+    /// Taken from the queue for the next entry. Their callers can still withdraw them.
+    next: Vec<Queued>,
+    linger: Linger,
     in_flight: Arc<Semaphore>,
 }
 
@@ -293,32 +300,38 @@ impl ProposerTask {
     /// Waits for a proposal, then takes as many queued ones as fit. Returns `None` when the queue
     /// is closed.
     async fn next_batch(&mut self) -> Option<(pb::Batch, Vec<Waiter>)> {
-        let mut candidate = match self.next.take() {
-            Some(next) => Some(next),
-            None => Some(self.queued.recv().await?),
-        };
+        if self.next.is_empty() {
+            let first = self.queued.recv().await?;
+            self.next.push(first);
+        }
+        self.linger.fill(&mut self.next, &mut self.queued).await;
         if self.permits.available_permits() < PROPOSALS_MAX - 1 {
             // Under concurrency, let tasks that are about to propose join this entry.
             tokio::task::yield_now().await;
         }
-        let mut batch = pb::Batch::default();
-        let mut waiters = Vec::new();
+        while self.next.len() < ENTRY_PROPOSALS
+            && let Ok(queued) = self.queued.try_recv()
+        {
+            self.next.push(queued);
+        }
         let mut bytes = 0;
+        let fitting = self.next.iter().take_while(|queued| {
+            bytes += queued.size;
+            bytes <= ENTRY_BYTES
+        });
+        let count = fitting.count().clamp(1, ENTRY_PROPOSALS);
+        self.linger.record(count, Instant::now());
+        let mut batch = pb::Batch::default();
+        batch.proposals.reserve(count);
+        let mut waiters = Vec::with_capacity(count);
         let mut needs = Version::FIRST;
-        while let Some(queued) = candidate {
-            let full = bytes + queued.size > ENTRY_BYTES || waiters.len() == ENTRY_PROPOSALS;
-            if full && !waiters.is_empty() {
-                self.next = Some(queued);
-                break;
-            }
+        for queued in self.next.drain(..count) {
             // If it is already claimed, its caller gave up.
             if !queued.claimed.swap(true, Ordering::AcqRel) {
-                bytes += queued.size;
                 needs = needs.max(queued.since);
                 batch.proposals.push(queued.encoded);
                 waiters.push(queued.responder);
             }
-            candidate = self.queued.try_recv().ok();
         }
         batch.needs = (needs > Version::FIRST).then(|| convert::version_to_pb(needs));
         Some((batch, waiters))

@@ -5,6 +5,7 @@
 //! clocks; leases are never used. openraft supplies the read index, and [`crate::transport::acks`]
 //! confirms the quorum.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +15,9 @@ use openraft::error::{LinearizableReadError, RaftError};
 use openraft::errors::ForwardToLeader;
 use planted::Bug;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
+use crate::linger::Linger;
 use crate::state_machine::Raft;
 use crate::status::counters::AtomicCounters;
 use crate::status::integrity::Integrity;
@@ -26,6 +28,9 @@ use crate::types::Types;
 /// The maximum number of readers waiting for a round. Beyond it, reads fail with
 /// [`ReadError::Overloaded`].
 pub const READERS_MAX: usize = 10_000;
+
+/// Under load, a small round follows the previous one only after this long. See [`Linger`].
+const ROUND_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An error from a linearizable read. Reads have no side effects, so all can be retried.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +53,10 @@ pub enum ReadError {
 }
 
 /// A reader that is waiting for a read index.
-pub(crate) type Waiter = oneshot::Sender<Result<u64, ReadError>>;
+pub(crate) struct Waiter {
+    deadline: Instant,
+    responder: oneshot::Sender<Result<u64, ReadError>>,
+}
 
 /// The sending side of the readers' queue.
 #[derive(Clone)]
@@ -86,16 +94,17 @@ impl Reads {
             return Ok(*self.applied.borrow());
         }
         let (responder, response) = oneshot::channel();
+        let deadline = Instant::now() + self.timeout;
         self.queue
-            .try_send(responder)
+            .try_send(Waiter {
+                deadline,
+                responder,
+            })
             .map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
                 mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
             })?;
-        match tokio::time::timeout(self.timeout, response).await {
-            Ok(result) => result.unwrap_or(Err(ReadError::Stopped)),
-            Err(_) => Err(no_quorum()),
-        }
+        response.await.unwrap_or(Err(ReadError::Stopped))
     }
 
     /// Waits until `index` is in the published image.
@@ -143,16 +152,16 @@ impl ReadIndexTask {
     /// Runs until the queue is closed.
     pub(crate) async fn run(mut self) {
         let mut waiters = Vec::new();
+        let mut linger = Linger::new(ROUND_INTERVAL);
         // A round serves only the readers that arrived before it started.
         while self.queued.recv_many(&mut waiters, READERS_MAX).await > 0 {
+            linger.fill(&mut waiters, &mut self.queued).await;
             // Let tasks that are about to read join this round.
             tokio::task::yield_now().await;
             waiters.extend(std::iter::from_fn(|| self.queued.try_recv().ok()));
             self.counters.record_read_round(waiters.len());
-            let result = self.round().await;
-            for waiter in waiters.drain(..) {
-                let _ = waiter.send(result.clone());
-            }
+            linger.record(waiters.len(), Instant::now());
+            respond(&mut waiters, self.round()).await;
         }
     }
 
@@ -171,7 +180,7 @@ impl ReadIndexTask {
                 };
                 let (voters, term) = (members.membership().get_joint_config(), read.leader_id.term);
                 let confirmed = self.acks.confirmed(me, voters, term, started);
-                let confirmed = tokio::time::timeout_at(started + self.timeout, confirmed).await;
+                let confirmed = timeout_at(started + self.timeout, confirmed).await;
                 confirmed.map(|()| read.index).map_err(|_| no_quorum())
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
@@ -181,6 +190,25 @@ impl ReadIndexTask {
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(no_quorum()),
             Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
+        }
+    }
+}
+
+/// Sends each waiter the round's result, or an error at its deadline. Deadlines rise along the
+/// queue, so one timer serves these waiters and those of the next round.
+async fn respond(waiters: &mut Vec<Waiter>, round: impl Future<Output = Result<u64, ReadError>>) {
+    let mut round = pin!(round);
+    while let Some(deadline) = waiters.first().map(|first| first.deadline) {
+        let (count, result) = match timeout_at(deadline, &mut round).await {
+            Ok(result) => (waiters.len(), result),
+            Err(_) => {
+                let now = Instant::now();
+                let expired = waiters.iter().take_while(|waiter| waiter.deadline <= now);
+                (expired.count(), Err(no_quorum()))
+            }
+        };
+        for waiter in waiters.drain(..count) {
+            let _ = waiter.responder.send(result.clone());
         }
     }
 }
@@ -195,4 +223,29 @@ fn leader(forward: ForwardToLeader<Types>) -> Option<Leader> {
         id: forward.leader_id?,
         peer_addr: info.peer_addr,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn each_reader_of_a_round_keeps_its_own_deadline() {
+        let mut waiters = Vec::new();
+        let [early, late] = [0, 3600].map(|seconds| {
+            let (responder, response) = oneshot::channel();
+            let deadline = Instant::now() + Duration::from_secs(seconds);
+            waiters.push(Waiter {
+                deadline,
+                responder,
+            });
+            response
+        });
+        let round = async {
+            assert_eq!(early.await.unwrap(), Err(no_quorum()));
+            Ok(7)
+        };
+        respond(&mut waiters, round).await;
+        assert_eq!(late.await.unwrap(), Ok(7));
+    }
 }
