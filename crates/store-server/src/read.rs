@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared, WeakShared};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use planted::Bug;
 use store_api::errors;
 use store_mvcc::Image;
-use store_raft::{ReadError, Role, Store};
+use store_raft::{RaftStatus, ReadError, Role, Store};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
@@ -30,23 +30,25 @@ struct Inner {
     store: Store,
     leader: Arc<LeaderClient>,
     limits: Limits,
-    /// The next call, which new reads join. The reference is weak because the call holds `Inner`;
-    /// the waiting reads keep it alive.
-    next: Mutex<Option<WeakShared<ReadIndexCall>>>,
+    status: watch::Receiver<RaftStatus>,
+    /// Runs the rounds, so that a reader on a busy runtime delays no other.
+    runtime: Handle,
+    /// The round that new reads join.
+    next: Mutex<Option<Round>>,
     /// Held while a call is in flight. Reads that start meanwhile join the next one.
     in_flight: tokio::sync::Mutex<()>,
 }
 
-/// A call for the leader's read index.
-type ReadIndexCall = BoxFuture<'static, Result<u64, Status>>;
-/// A call that several reads share.
-type Round = Shared<ReadIndexCall>;
+/// The result of catching up with the leader, once it is known. Several reads share it.
+type Round = watch::Receiver<Option<Result<(), Status>>>;
 
 impl Reader {
     pub(crate) fn new(store: Store, leader: Arc<LeaderClient>, limits: Limits) -> Self {
         let (next, in_flight) = (Mutex::default(), tokio::sync::Mutex::default());
         Self {
             inner: Arc::new(Inner {
+                status: store.status_watch(),
+                runtime: Handle::current(),
                 store,
                 leader,
                 limits,
@@ -69,86 +71,102 @@ impl Reader {
         &self,
         leader_deadline: LeaderDeadline,
     ) -> Result<Image, Status> {
+        self.read(leader_deadline, Image::clone).await
+    }
+
+    /// Runs a quick `read` on a [linearizable](Self::linearizable) image, without cloning that.
+    pub(crate) async fn read<T>(
+        &self,
+        leader_deadline: LeaderDeadline,
+        read: impl FnOnce(&Image) -> T,
+    ) -> Result<T, Status> {
         let store = &self.inner.store;
         corruption::check(store)?;
         let deadline = Instant::now() + self.inner.limits.request_deadline;
-        let mut status = store.status_watch();
+        let leadership = |now: &RaftStatus| (now.role, now.leader.as_ref().map(|it| it.id));
         loop {
-            let (role, leader) = {
-                let status = status.borrow_and_update();
-                (status.role, status.leader.clone())
-            };
+            let (role, leader) = leadership(&self.inner.status.borrow());
             let attempt = match role {
                 Role::Stopped => return Err(errors::stopped()),
                 Role::Leader => store.read_barrier().await.map_err(read_error),
                 _ if planted::is(Bug::StaleFollower) => Ok(()),
                 _ if leader.is_none() => Err(errors::no_leader()),
-                _ => {
-                    // A call to a dead leader can hang long after a new one has been elected.
-                    let other = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
-                    tokio::select! {
-                        attempt = self.catch_up(deadline) => attempt,
-                        Ok(_) = other => Err(errors::leader_changed()),
-                    }
-                }
+                _ => self.wait_for_round(deadline).await,
             };
             match attempt {
                 Ok(()) => {
-                    let image = store.image();
+                    let found = store.check_image(read);
                     corruption::check(store)?;
-                    return Ok(image);
+                    return Ok(found);
                 }
                 // Reads have no side effects, so every `Unavailable` is safe to retry.
                 Err(error) if error.code() != Code::Unavailable => return Err(error),
                 Err(error) if leader_deadline.is_expired() => return Err(error),
                 Err(_) => {}
             }
-            let leader_change = status.wait_for(|now| (now.role, &now.leader) != (role, &leader));
+            let mut status = store.status_watch();
+            let leader_change = status.wait_for(|now| leadership(now) != (role, leader));
             let _ = timeout_at(leader_deadline.next_attempt(), leader_change).await;
         }
     }
 
-    /// Gets the leader's read index and waits until this node has applied it.
-    async fn catch_up(&self, deadline: Instant) -> Result<(), Status> {
-        let round = self.join_round(deadline);
-        let index = round.await?;
-        self.inner
-            .store
-            .wait_applied(index)
-            .await
-            .map_err(read_error)
+    async fn wait_for_round(&self, deadline: Instant) -> Result<(), Status> {
+        let mut round = self.join_round(deadline);
+        // Without a result, the runtime has stopped.
+        let _ = round.changed().await;
+        let result = round.borrow().clone();
+        result.unwrap_or_else(|| Err(errors::stopped()))
     }
 
     fn join_round(&self, deadline: Instant) -> Round {
-        let mut next = self.inner.lock_next();
-        let pending = next.as_ref().and_then(WeakShared::upgrade);
-        pending.unwrap_or_else(|| {
-            let round = self
-                .inner
-                .clone()
-                .request_read_index(deadline)
-                .boxed()
-                .shared();
-            *next = round.downgrade();
+        let mut next = self.inner.next.lock();
+        let round = next.get_or_insert_with(|| {
+            let (result, round) = watch::channel(None);
+            let inner = Arc::clone(&self.inner);
+            // A task, because a shared future would wake every read at each of its steps.
+            self.inner.runtime.spawn(async move {
+                let caught_up = tokio::select! {
+                    caught_up = inner.catch_up(deadline) => caught_up,
+                    // `next` holds a receiver for as long as reads can join.
+                    () = result.closed() => return,
+                };
+                drop(inner);
+                let _ = result.send(Some(caught_up));
+            });
             round
-        })
+        });
+        round.clone()
     }
 }
 
 impl Inner {
-    fn lock_next(&self) -> MutexGuard<'_, Option<WeakShared<ReadIndexCall>>> {
-        self.next.lock()
-    }
-
-    async fn request_read_index(self: Arc<Self>, deadline: Instant) -> Result<u64, Status> {
-        let _guard = self.in_flight.lock().await;
+    /// Gets the leader's read index and waits until this node has applied it.
+    async fn catch_up(&self, deadline: Instant) -> Result<(), Status> {
+        let in_flight = self.in_flight.lock().await;
         // Let reads that are ready to run join this round.
         tokio::task::yield_now().await;
         // No read can join from here on, so the call is sent after all its reads started.
-        self.lock_next().take();
-        let leader = self.store.status_watch().borrow().leader.clone();
+        self.next.lock().take();
+        let mut status = self.status.clone();
+        let (role, leader) = {
+            let status = status.borrow();
+            (status.role, status.leader.clone())
+        };
+        if matches!(role, Role::Leader | Role::Stopped) {
+            return Err(errors::leader_changed());
+        }
         let leader = leader.ok_or_else(errors::no_leader)?;
-        self.leader.read_index(&leader, deadline).await
+        let applied = async {
+            let index = self.leader.read_index(&leader, deadline).await?;
+            drop(in_flight);
+            self.store.wait_applied(index).await.map_err(read_error)
+        };
+        // A call to a dead leader can hang long after a new one has been elected.
+        let other = status.wait_for(|now| (now.role, now.leader.as_ref()) != (role, Some(&leader)));
+        tokio::select! {
+            applied = applied => applied,
+            Ok(_) = other => Err(errors::leader_changed()),
+        }
     }
 }
 

@@ -105,22 +105,30 @@ impl KvService {
         self.reader.linearizable(leader_deadline).await
     }
 
+    /// Returns the revision that was read, and the result.
     async fn read_range(
         &self,
         request: pb::RangeRequest,
         caller: &Caller,
         leader_deadline: LeaderDeadline,
-    ) -> Result<(Image, RangeResult), Status> {
+    ) -> Result<(i64, RangeResult), Status> {
         let consistency = Consistency::of(&request);
+        let is_quick = request.range_end.is_empty() && request.revision == 0;
         // The sort options are the only enum fields of a range, so nothing else can be invalid.
         let op = convert::range_from_pb(request).map_err(|_| errors::invalid_sort_option())?;
         op.validate().map_err(|error| command_error(&error))?;
-        let image = self.image(consistency, leader_deadline).await?;
-        // Authorize on the same image that is read.
-        let authorized = image.auth().check_read(caller, &op.range);
-        authorized.map_err(auth_error)?;
-        let result = offload::range(&image, &op).map_err(|error| command_error(&error))?;
-        Ok((image, result))
+        let read = |image: &Image| -> Result<(i64, RangeResult), Status> {
+            // Authorize on the same image that is read.
+            let authorized = image.auth().check_read(caller, &op.range);
+            authorized.map_err(auth_error)?;
+            let result = offload::range(image, &op).map_err(|error| command_error(&error))?;
+            Ok((image.revision(), result))
+        };
+        match consistency {
+            _ if !is_quick => read(&self.image(consistency, leader_deadline).await?),
+            Consistency::Serializable { .. } => self.store.check_image(read),
+            Consistency::Linearizable => self.reader.read(leader_deadline, read).await?,
+        }
     }
 
     async fn write(
@@ -180,8 +188,8 @@ impl Kv for KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let (request, caller, leader_deadline) = self.split_request(request);
-        let (image, result) = self.read_range(request, &caller, leader_deadline).await?;
-        let header = Some(self.headers.at(image.revision()));
+        let (revision, result) = self.read_range(request, &caller, leader_deadline).await?;
+        let header = Some(self.headers.at(revision));
         Ok(held::read(
             result.kvs.len(),
             pb::RangeResponse {
@@ -202,8 +210,8 @@ impl Kv for KvService {
                  use Range",
             ));
         }
-        let (image, result) = self.read_range(request, &caller, leader_deadline).await?;
-        let header = self.headers.at(image.revision());
+        let (revision, result) = self.read_range(request, &caller, leader_deadline).await?;
+        let header = self.headers.at(revision);
         let store = self.store.clone();
         let memory = rpc::HeldMemory::charge(size_of_val(&result.kvs[..]));
         let chunks = chunks(result, header);

@@ -24,8 +24,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct DeferredRequests {
     requests: VecDeque<RequestUnion>,
-    /// Finishes when the requests can proceed. It is a separate task because other reads share its
-    /// call to the leader, and must not stall with a session whose client does not read.
+    /// Finishes when the requests can proceed. It is a separate task so that it does not stall
+    /// with a session whose client does not read.
     catch_up: Option<JoinHandle<()>>,
 }
 
