@@ -255,6 +255,9 @@ impl Writer {
     /// Waits until this node has applied a forwarded write, as etcd's members do before they
     /// respond. Clients expect to read and watch their own writes on the same node.
     async fn wait_for_local_apply(&self, revision: i64, leader_deadline: LeaderDeadline) {
+        if self.inner.store.check_image(Image::revision) >= revision {
+            return;
+        }
         let mut images = self.inner.store.images();
         let applied = images.wait_for(|image| image.revision() >= revision);
         // The client must not time out on a write that has succeeded.
@@ -315,11 +318,10 @@ impl Writer {
             limits,
             ..
         } = &*self.inner;
-        let command = {
-            let image = store.image();
-            check_writable(&image, &caller, &command)?;
-            lease_clock.stamp(command, &image, limits)
-        };
+        let command = store.check_image(|image| {
+            check_writable(image, &caller, &command)
+                .map(|()| lease_clock.stamp(command, image, limits))
+        })?;
         if matches!(command, Command::Import(_)) {
             Box::pin(versions.initialize()).await;
         }
@@ -328,8 +330,8 @@ impl Writer {
             .map_err(WriteError::Final)?;
         let alarms = match &context {
             // Like a read, a rollback is blocked by `CORRUPT` but not by `NOSPACE`.
-            Some(context) if context.is_rollback => alarms::check_read(&store.image()),
-            _ => alarms::check_write(&store.image(), &caller, &command),
+            Some(context) if context.is_rollback => store.check_image(alarms::check_read),
+            _ => store.check_image(|image| alarms::check_write(image, &caller, &command)),
         };
         alarms.map_err(WriteError::Final)?;
         quota

@@ -66,6 +66,12 @@ impl Authorizer {
             let result = image.check_command(caller, command);
             result.map_err(auth_error)
         };
+        if self
+            .store
+            .check_image(|image| !image.auth().is_enabled() && check(image).is_ok())
+        {
+            return Ok(());
+        }
         self.check_with_recheck(&self.store.image(), check, leader_deadline)
             .await
     }

@@ -116,8 +116,8 @@ impl Forward for ForwardService {
     ) -> Result<Response<Self::ProposeManyStream>, Status> {
         self.check_mesh(&request)
             .map_err(|status| Proposed::No.mark(status))?;
-        let service = self.clone();
-        let propose = move |proposal| service.clone().propose(proposal);
+        let service = Arc::new(self.clone());
+        let propose = move |proposal| Arc::clone(&service).propose(proposal);
         let responses = receiver::reply_stream(request.into_inner(), propose);
         Ok(Response::new(responses.boxed()))
     }
@@ -222,7 +222,7 @@ impl Forward for ForwardService {
 
 impl ForwardService {
     /// Admits and proposes one forwarded proposal.
-    async fn propose(self, proposal: pb::Proposal) -> pb::ProposeReply {
+    async fn propose(self: Arc<Self>, proposal: pb::Proposal) -> pb::ProposeReply {
         let result = match self.propose_checked(proposal).await {
             Ok(written) => {
                 let reply = reply(written, self.store.status_watch().borrow().term);
