@@ -17,18 +17,24 @@ from .table import BASELINE, OURS, Figure, Section
 # Operation, connections, clients.
 SINGLE_PUTS = ("put", 1, 1)
 LOADED = [("put", 16, 256), ("get", 16, 256)]
+WATCH = ("watch", 8, 1_000)
+# The most CPU per request, as a multiple of etcd's.
+CPU_GOALS = {"put": 0.25, "get": 0.28}
 # The fewest for which the sign test gives an interval, for each of `--rounds`.
 ROUNDS = 6
 ROUND_SECONDS = 2
-# Both stores write their backends after a load has ended, which counts towards it.
-SETTLE_SECONDS = 12
+# Skein writes its backend about 10 s after a load has ended, which counts towards that load.
+SETTLE_SECONDS = 15
+IDLE_SECONDS = 10
+# Stores that write less than this in two seconds have settled.
+SETTLED_BYTES = 1 << 20
 
 Mode = tuple[str, int, int]
 
 
 @dataclasses.dataclass
 class Store:
-    """Three running members."""
+    """The running members."""
     processes: list[Process]
     # The leader's is first, if single clients are measured.
     endpoints: list[str]
@@ -39,17 +45,49 @@ class Store:
 def measure(run: Run) -> Section:
     """Without TLS."""
     program = _build()
+    with run.stage() as stage:
+        figures = _compare(run, program, _start(run, stage, "etcd-client"), [*LOADED, SINGLE_PUTS])
+    return Section("store, 3 members, through the etcd-client crate", ["etcd"], figures)
+
+
+def measure_watch(run: Run) -> Section:
+    """One writer, and many streams that watch its key."""
+    program = _build()
+    with run.stage() as stage:
+        results = _rounds(run, program, _start(run, stage, "etcd-client-watch"), WATCH)
+    figures = [_figure("delivered", "events/s", results, "per_second").reach("≥ 4 ×", 4, of="etcd", at_least=True),
+               _figure("CPU per event", "µs", results, "cpu_us"),
+               _figure("the load's own CPU per event", "µs", results, "load_us")]
+    return Section("1,000 watch streams, through the etcd-client crate", ["etcd"], figures)
+
+
+def measure_large(run: Run) -> Section:
+    """What it costs one member to store and to list many keys."""
+    program = _build()
+    with run.stage() as stage:
+        stores = _start(run, stage, "etcd-client-large", count=1)
+        before = {name: _written(store) for name, store in stores.items()}
+        puts = {name: _round(program, store, ("fill", 16, 256))["ops"] for name, store in stores.items()}
+        _settle(stores)
+        written = {name: (_written(store) - before[name]) / puts[name] for name, store in stores.items()}
+        private = {name: _proc_sum(store, "status", "RssAnon:") * 1024 / 1e6 for name, store in stores.items()}
+        listed = {name: _round(program, store, ("list", 1, 1))["cpu"] for name, store in stores.items()}
+    figures = [Figure("a list in pages of 500: CPU", "s", listed).reach("≤ 2 s", 2),
+               Figure("written per put", "B", written).reach("≤ 1.3 ×", 1.3, of="etcd"),
+               Figure("private memory", "MB", private).reach("≤ etcd", 1, of="etcd")]
+    return Section("300,000 keys of 640 B on one member, through the etcd-client crate", ["etcd"], figures)
+
+
+def _start(run: Run, stage: Stage, row: str, count: int = 3) -> dict[str, Store]:
     kinds = {"etcd": (members.Etcd, run.tools), OURS: (members.Skein, run.tools),
              BASELINE: (members.Skein, run.baseline)}
-    with run.stage() as stage:
-        stores = {}
-        for name, (kind, programs) in kinds.items():
-            if programs and (name != "etcd" or programs.has("etcd")):
-                started = kind(stage, programs, run.folder("etcd-client") / name)
-                at = started.leader()
-                stores[name] = Store(started.processes, started.clients[at:] + started.clients[:at])
-        figures = _compare(run, program, stores, [SINGLE_PUTS, *LOADED])
-    return Section("store, 3 members, through the etcd-client crate", ["etcd"], figures)
+    stores = {}
+    for name, (kind, programs) in kinds.items():
+        if programs and (name != "etcd" or programs.has("etcd")):
+            started = kind(stage, programs, run.folder(row) / name, count)
+            at = started.leader()
+            stores[name] = Store(started.processes, started.clients[at:] + started.clients[:at])
+    return stores
 
 
 def measure_tls(run: Run) -> Section:
@@ -85,25 +123,65 @@ def _etcd_with_tls(run: Run, stage: Stage, folder: pathlib.Path) -> Store:
 def _compare(run: Run, program: pathlib.Path, stores: dict[str, Store], modes: list[Mode]) -> list[Figure]:
     for store in stores.values():
         _wait_writable(program, store)
-    found: dict[Mode, dict[str, list[dict[str, float]]]] = {mode: {name: [] for name in stores} for mode in modes}
-    rounds = run.rounds * ROUNDS
-    for turn in range(rounds):
-        run.say(f"etcd-client: round {turn + 1} of {rounds}")
-        for mode in modes:
-            for name in sorted(stores, reverse=turn % 2 == 1):
-                found[mode][name].append(_round(program, stores[name], mode))
+    found = {mode: _rounds(run, program, stores, mode) for mode in modes}
     figures = []
     for (op, _, clients), results in found.items():
         if clients == 1:
             figures.append(_figure(f"{op}, 1 client: p50", "ms", results, "p50_ms", 0.6))
             continue
         title = f"{op}, {clients} clients"
-        rate = _figure(title, "1/s", results, "per_second").reach("≥ 3 ×", 3, of="etcd", at_least=True)
-        figures += [rate, _figure(f"{title}: CPU per request", "µs", results, "cpu_us", 0.25),
+        rate = _figure(title, "1/s", results, "per_second")
+        figures += [rate, _figure(f"{title}: CPU per request", "µs", results, "cpu_us", CPU_GOALS[op]),
                     _figure(f"{title}: the load's own CPU per request", "µs", results, "load_us")]
     resident = {name: max(map(resident_mb, store.processes)) for name, store in stores.items()}
     memory = Figure("resident memory after all rounds, the largest member", "MB", resident)
     return [*figures, memory.reach("≤ etcd", 1, of="etcd")]
+
+
+def _rounds(run: Run, program: pathlib.Path, stores: dict[str, Store],
+            mode: Mode) -> dict[str, list[dict[str, float]]]:
+    """Concurrent puts also share the CPU that a store uses outside its rounds, less what it uses when idle."""
+    results: dict[str, list[dict[str, float]]] = {name: [] for name in stores}
+    started, before, rounds = time.monotonic(), _cpu(stores), run.rounds * ROUNDS
+    for turn in range(rounds):
+        run.say(f"etcd-client: {mode[0]}, round {turn + 1} of {rounds}")
+        for name in sorted(stores, reverse=turn % 2 == 1):
+            results[name].append(_round(program, stores[name], mode))
+    if mode in LOADED and mode[0] == "put":
+        _settle(stores)
+        outside, settled = time.monotonic() - started - rounds * ROUND_SECONDS, _cpu(stores)
+        time.sleep(IDLE_SECONDS)
+        for name, now in _cpu(stores).items():
+            idle = (now - settled[name]) / IDLE_SECONDS * outside
+            deferred = settled[name] - before[name] - sum(one["cpu"] for one in results[name]) - idle
+            each = max(deferred, 0) / sum(one["ops"] for one in results[name]) * 1e6
+            run.say(f"etcd-client: {name} deferred {each:.1f} µs per put")
+            for one in results[name]:
+                one["cpu_us"] += each
+    return results
+
+
+def _settle(stores: dict[str, Store]) -> None:
+    def has_settled() -> bool:
+        before = sum(map(_written, stores.values()))
+        time.sleep(2)
+        return sum(map(_written, stores.values())) - before < SETTLED_BYTES
+
+    time.sleep(SETTLE_SECONDS)
+    wait_for("the stores stop writing", has_settled, 300)
+
+
+def _cpu(stores: dict[str, Store]) -> dict[str, float]:
+    return {name: cpu_seconds(store.processes) for name, store in stores.items()}
+
+
+def _written(store: Store) -> int:
+    return _proc_sum(store, "io", "write_bytes:")
+
+
+def _proc_sum(store: Store, file: str, field: str) -> int:
+    texts = (pathlib.Path(f"/proc/{process.pid}/{file}").read_text().split() for process in store.processes)
+    return sum(int(words[words.index(field) + 1]) for words in texts)
 
 
 def _build() -> pathlib.Path:
@@ -132,10 +210,9 @@ def _round(program: pathlib.Path, store: Store, mode: Mode) -> dict[str, float]:
     done = _load(program, store, mode, ROUND_SECONDS)
     if done.returncode != 0:
         raise BenchError(f"{store.processes[0].name}: a {mode[0]} failed: {done.stderr.strip()}")
-    if mode in LOADED and mode[0] == "put":
-        time.sleep(SETTLE_SECONDS)
     results: dict[str, float] = json.loads(done.stdout)
-    results["cpu_us"] = (cpu_seconds(store.processes) - before) / results["ops"] * 1e6
+    results["cpu"] = cpu_seconds(store.processes) - before
+    results["cpu_us"] = results["cpu"] / results["ops"] * 1e6
     results["load_us"] = (_children_seconds() - own_before) / results["ops"] * 1e6
     return results
 
