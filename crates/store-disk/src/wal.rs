@@ -169,6 +169,7 @@ impl Wal {
             summary,
             batch,
             buffer: Vec::new(),
+            mean_batch_bytes: 0,
             _data_dir: data_dir.clone(),
         };
         writer.remove_purged().map_err(io_error("clean", &dir))?;

@@ -28,6 +28,10 @@ use crate::panics::describe;
 /// updates file metadata, and this pays that cost for many blocks at once.
 const ZEROS_AHEAD: usize = 128 * 1024;
 
+/// Larger batches share that cost among their own blocks, and zeros would write each block twice.
+/// Recovery does not need the zeros, because a preallocated block reads the same.
+const SMALL_BATCH_BYTES: usize = 16 * 1024;
+
 /// The buffer capacity that is retained between batches, in bytes.
 const BUFFER_KEPT: usize = 256 * 1024;
 
@@ -50,6 +54,8 @@ pub(super) struct Writer {
     /// Number of the next batch.
     pub(super) batch: u64,
     pub(super) buffer: Vec<u8>,
+    /// A moving average, because under load small batches alternate with large ones.
+    pub(super) mean_batch_bytes: usize,
     /// Keeps the directory locked until the last write is done.
     pub(super) _data_dir: DataDir,
 }
@@ -190,7 +196,8 @@ impl Writer {
         let start = self.active.position;
         let bytes = self.buffer.len();
         let end = start + bytes as u64;
-        if end > self.active.zeroed_to {
+        self.mean_batch_bytes = (7 * self.mean_batch_bytes + bytes) / 8;
+        if end > self.active.zeroed_to && self.mean_batch_bytes <= SMALL_BATCH_BYTES {
             let to = (end + ZEROS_AHEAD as u64).min(self.active.segment.length);
             self.buffer
                 .resize(usize::try_from(to - start).map_err(io::Error::other)?, 0);

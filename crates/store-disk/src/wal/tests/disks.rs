@@ -10,7 +10,7 @@ use super::*;
 
 const SECTOR: u64 = 512;
 
-/// Counts syncs, and blocks them while the gate is closed.
+/// Counts bytes and syncs, and blocks the syncs while the gate is closed.
 #[derive(Debug, Default)]
 pub(super) struct GatedDisk {
     state: Mutex<Gate>,
@@ -22,6 +22,7 @@ struct Gate {
     closed: bool,
     waiting: u64,
     syncs: u64,
+    bytes: usize,
 }
 
 impl GatedDisk {
@@ -32,6 +33,10 @@ impl GatedDisk {
 
     pub(super) fn syncs(&self) -> u64 {
         self.state.lock().syncs
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.state.lock().bytes
     }
 
     /// Waits until the writer is blocked at the gate.
@@ -46,6 +51,7 @@ impl GatedDisk {
 
 impl Disk for GatedDisk {
     fn write_all_at(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.state.lock().bytes += bytes.len();
         file.write_all_at(bytes, offset)
     }
 

@@ -49,6 +49,27 @@ fn operations_queued_during_a_sync_share_the_next_one() {
 }
 
 #[test]
+fn only_small_batches_are_preceded_by_zeros() {
+    let disk = Arc::new(GatedDisk::default());
+    let log = Log::with(WalOptions {
+        segment_bytes: 4 << 20,
+        ..on(&disk)
+    });
+    let large = "x".repeat(100_000);
+    for index in 0..20 {
+        log.append(index..index + 1, &large);
+        log.vote("small");
+    }
+    let after_large = disk.bytes();
+    assert!(after_large < 2_200_000, "{after_large}");
+    for index in 20..40 {
+        log.append(index..index + 1, "small");
+    }
+    assert!(disk.bytes() > after_large + 100_000);
+    assert_eq!(log.reopen().indices().len(), 40);
+}
+
+#[test]
 fn operations_complete_in_call_order() {
     let log = Log::new();
     let order = Arc::new(Mutex::new(Vec::new()));
