@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
 use imbl::OrdMap;
 use model::ENDPOINT_PREFIX;
 use serde::{Deserialize, Serialize};
@@ -343,20 +344,24 @@ impl Registry {
     /// The usable endpoints of a service, ordered by id. Among registrations with the same address
     /// the newest wins; if that one is draining, the address is omitted.
     pub fn endpoints(&self, service: &ResourceName) -> Arc<[Endpoint]> {
-        let mut newest: HashMap<SocketAddr, i64> = HashMap::new();
+        let count = self.services.get(service).map_or(0, OrdMap::len);
+        // The mod revision and the position of each address's newest registration.
+        let mut newest = HashMap::with_capacity_and_hasher(count, RandomState::default());
+        let mut all: Vec<(&Endpoint, bool)> = Vec::with_capacity(count);
         for (entry, known) in self.readable(service) {
-            let found = newest.entry(known.endpoint.address).or_insert(i64::MIN);
-            *found = entry.mod_revision.max(*found);
-        }
-        let mut endpoints = Vec::with_capacity(newest.len());
-        for (entry, known) in self.readable(service) {
-            // Remove the entry, so that the first of two from the same transaction wins.
-            let is_newest = newest.get(&known.endpoint.address) == Some(&entry.mod_revision);
-            if is_newest && newest.remove(&known.endpoint.address).is_some() && !known.draining {
-                endpoints.push(known.endpoint.clone());
+            let this = (entry.mod_revision, all.len());
+            let winner = newest.entry(known.endpoint.address).or_insert(this);
+            // The first of two from the same transaction wins.
+            if this.0 > winner.0 {
+                all[winner.1].1 = false;
+                *winner = this;
             }
+            all.push((&known.endpoint, *winner == this && !known.draining));
         }
-        endpoints.into()
+        all.retain(|(_, is_used)| *is_used);
+        all.into_iter()
+            .map(|(endpoint, _)| endpoint.clone())
+            .collect()
     }
 
     /// The valid registrations of a service, including draining ones, ordered by id.

@@ -2,6 +2,7 @@
 //! publishes to all workers.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -37,21 +38,38 @@ pub(crate) fn eligible_since(
     before: Option<&EndpointSet>,
     now: Instant,
 ) -> Box<[Option<Instant>]> {
-    // A different host name at the same address is a different endpoint.
-    let name = |endpoint: &Endpoint| (endpoint.address, endpoint.hostname.clone());
-    let previous = before.into_iter().flat_map(|before| {
-        let endpoints = before.cluster.endpoints.iter();
-        endpoints
-            .map(name)
-            .zip(before.eligible_since.iter().copied())
+    let previous = before.map(|it| {
+        carry_over(
+            &it.cluster.endpoints,
+            &it.eligible_since,
+            &cluster.endpoints,
+        )
     });
-    let previous: HashMap<_, _> = previous.collect();
     let mut since = vec![None; cluster.endpoints.len()];
     for index in groups.iter().flat_map(Eligible::indices) {
-        let previous = previous.get(&name(&cluster.endpoints[index])).copied();
-        since[index] = previous.flatten().or(Some(now));
+        since[index] = previous.as_ref().and_then(|it| it[index]).or(Some(now));
     }
     since.into()
+}
+
+/// For each endpoint of `new`, the value that it had in `old`. A change leaves most endpoints in
+/// place, so only those between the common start and the common end are looked up.
+fn carry_over<T: Copy>(old: &[Endpoint], values: &[Option<T>], new: &[Endpoint]) -> Vec<Option<T>> {
+    let is_same = |(a, b): &(&Endpoint, &Endpoint)| identity(a) == identity(b);
+    let start = old.iter().zip(new).take_while(is_same).count();
+    let from_end = old[start..].iter().rev().zip(new[start..].iter().rev());
+    let end = from_end.take_while(is_same).count();
+    let moved: HashMap<_, _> = (start..old.len() - end)
+        .map(|at| (identity(&old[at]), values[at]))
+        .collect();
+    let middle = new[start..new.len() - end].iter();
+    let middle = Vec::from_iter(middle.map(|it| moved.get(&identity(it)).copied().flatten()));
+    [&values[..start], &middle[..], &values[old.len() - end..]].concat()
+}
+
+/// A different host name at the same address is a different endpoint.
+fn identity(endpoint: &Endpoint) -> (SocketAddr, Option<&str>) {
+    (endpoint.address, endpoint.hostname.as_deref())
 }
 
 /// A cluster's latest endpoint set. The lock is taken when it changes, never per request.
@@ -80,5 +98,36 @@ impl PublishedEndpointSet {
     pub(crate) fn newest(&self) -> Option<Arc<EndpointSet>> {
         let newest = self.newest.lock();
         newest.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proxy_config::Registration;
+
+    use super::*;
+
+    #[test]
+    fn endpoints_keep_their_values_wherever_they_move() {
+        let endpoint = |port: char| {
+            let value = format!("10.0.0.1:{port}");
+            Registration::parse(&"id".into(), value.as_bytes())
+                .unwrap()
+                .endpoint
+        };
+        let endpoints = |ports: &str| Vec::from_iter(ports.chars().map(endpoint));
+        let lists = [
+            "", "1", "12", "13", "23", "123", "321", "1234", "1324", "154",
+        ];
+        for old in lists {
+            for new in lists {
+                let values = Vec::from_iter(old.chars().map(Some));
+                let expected = Vec::from_iter(new.chars().map(|it| old.contains(it).then_some(it)));
+                assert_eq!(
+                    carry_over(&endpoints(old), &values, &endpoints(new)),
+                    expected
+                );
+            }
+        }
     }
 }

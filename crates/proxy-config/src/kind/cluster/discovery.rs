@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
+
 use super::Cluster;
 use crate::kind::cluster::endpoint::{DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource};
 use crate::policy::subset::Subsets;
@@ -24,19 +26,18 @@ impl Cluster {
         if all.iter().all(|(_, endpoints)| endpoints.is_empty()) {
             return self.clone();
         }
-        let mut seen: HashSet<_> = self
-            .endpoints
-            .iter()
-            .map(|endpoint| endpoint.address)
-            .collect();
+        let count = self.endpoints.len() + all.iter().map(|it| it.1.len()).sum::<usize>();
+        let mut seen = HashSet::with_capacity_and_hasher(count, RandomState::default());
+        seen.extend(self.endpoints.iter().map(|endpoint| endpoint.address));
         let found = all
             .into_iter()
             .flat_map(|(lookup, found)| lookup.select(found));
         let found = found.filter(|endpoint| {
             self.accepts(endpoint) && self.is_offered_by(endpoint) && seen.insert(endpoint.address)
         });
-        let endpoints = self.endpoints.iter().cloned().chain(found);
-        let mut endpoints: Vec<Endpoint> = endpoints.take(ENDPOINTS_MAX).collect();
+        let merged = self.endpoints.iter().cloned().chain(found);
+        let mut endpoints: Vec<Endpoint> = Vec::with_capacity(count);
+        endpoints.extend(merged.take(ENDPOINTS_MAX));
         divide_shared_weights(&mut endpoints);
         let mut cluster = Self::clone(self);
         if let (Some(_), Some(subsets)) = (&cluster.service, &mut cluster.subsets) {
@@ -72,7 +73,7 @@ impl Cluster {
 /// Makes each label of the endpoints a subset key. Labels with few values come first, so that one
 /// that differs for every instance does not use up the cluster's subsets.
 fn add_label_keys(subsets: &mut Subsets, endpoints: &[Endpoint]) {
-    let mut values = BTreeMap::<_, HashSet<_>>::new();
+    let mut values = BTreeMap::<_, HashSet<_, RandomState>>::new();
     for labels in endpoints.iter().map(|endpoint| &endpoint.labels) {
         for name in labels.names() {
             values.entry(name).or_default().insert(labels.value(name));
@@ -94,6 +95,9 @@ fn divide_shared_weights(endpoints: &mut [Endpoint]) {
         EndpointSource::SrvTarget { addresses, .. } => u64::from(addresses.total().max(1)),
         _ => 1,
     };
+    if endpoints.iter().all(|endpoint| sharers(endpoint) == 1) {
+        return;
+    }
     let heaviest = endpoints.iter().map(|endpoint| endpoint.weight).max();
     let scale_max = u64::from(u32::MAX / heaviest.unwrap_or(1).max(1));
     let scale = endpoints.iter().fold(1, |scale, endpoint| {
