@@ -299,6 +299,7 @@ impl Ports {
             changes: changes.clone(),
             reporters: self.api.reporters.clone(),
             status: self.status(),
+            selections: Default::default(),
         };
         let namespaces = NamespaceService {
             changes: changes.clone(),

@@ -18,6 +18,7 @@ use node_config::{edition, openings};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
+use parking_lot::Mutex;
 use proxy_config::Diagnostic;
 use proxy_config::access::{Opening, opened_in};
 use proxy_config::compiled::Edition;
@@ -26,7 +27,7 @@ use store_mvcc::{Caller, Image};
 use tokio::time::Instant;
 
 use crate::control::not_judged::ChangedFields;
-use crate::control::proposals::Proposer;
+use crate::control::proposals::{Proposer, SelectionCache};
 use crate::control::verdict::{Acceptance, Intent, Opened, Verdict, list_access};
 use crate::control::warnings::Review;
 
@@ -60,6 +61,7 @@ struct Budget {
 pub(super) struct Assessor {
     pub(super) reporters: Reporters,
     pub(super) status: StatusHandle,
+    pub(super) selections: Arc<Mutex<SelectionCache>>,
     pub(super) acceptance: Acceptance,
     /// When the client needs its response, if it has a timeout.
     pub(super) respond_by: Option<Instant>,
@@ -152,6 +154,7 @@ impl Assessor {
             revision_min,
             bytes_max: budget.bytes,
             deadline: start + time / 2,
+            cache: Arc::clone(&self.selections),
         };
         let (image, attached) = (image.clone(), self.reporters.attached_agents());
         let prepare = move || {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use mesh_report::report::Proposal;
 use model::ConfigRevision;
 use node_mesh::reports::{Prepared, ProposalRequest, Proposals};
+use parking_lot::Mutex;
 use proxy_config::compiled::TargetNode;
 use proxy_config::{ConfigSet, NodeClass, PrivateKey, Resource, Selection, SelectorTerms};
 use tokio::time::Instant;
@@ -15,9 +16,18 @@ use tokio::time::Instant;
 const AGENTS_MAX: usize = 256;
 /// What all agents together are sent.
 const AGENT_BYTES_MAX: usize = 64 << 20;
+/// The classes whose selection is cached. Each takes memory in proportion to the config.
+const CACHED_CLASSES_MAX: usize = 32;
 
 const TOO_LARGE: &str = "was not asked, because the change is too large";
 const TOO_MANY: &str = "was not asked, because the mesh is too large";
+
+/// What the agents had before the previous change. Advancing it costs only the difference.
+#[derive(Clone, Default)]
+pub(crate) struct SelectionCache {
+    terms: SelectorTerms,
+    by_class: BTreeMap<NodeClass, Selection>,
+}
 
 /// A valid change, and the limits for sending it.
 pub(crate) struct Proposer {
@@ -26,8 +36,9 @@ pub(crate) struct Proposer {
     pub(crate) revision_min: ConfigRevision,
     /// The size of one node's proposal.
     pub(crate) bytes_max: usize,
-    /// Each class of agents costs a pass over the config. None is started after this time.
+    /// Each uncached class costs a pass over the config. None is started after this time.
     pub(crate) deadline: Instant,
+    pub(crate) cache: Arc<Mutex<SelectionCache>>,
 }
 
 impl Proposer {
@@ -40,21 +51,25 @@ impl Proposer {
         if agents.is_empty() {
             return proposals;
         }
-        let mut old_terms = SelectorTerms::default();
-        old_terms.advance(&self.before);
-        let mut new_terms = old_terms.clone();
+        let mut cache = self.cache.lock().clone();
+        cache.terms.advance(&self.before);
+        let mut new_terms = cache.terms.clone();
         new_terms.advance(&self.after);
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for agent in agents {
-            let classes = (old_terms.class_of(&agent), new_terms.class_of(&agent));
+            let classes = (cache.terms.class_of(&agent), new_terms.class_of(&agent));
             groups.entry(classes).or_default().push(agent.node);
         }
+        cache
+            .by_class
+            .retain(|class, _| groups.keys().any(|(old, _)| old == class));
         let mut ranked = Vec::new();
         for ((old, new), names) in groups {
-            let prepared = self.for_class(old, new);
+            let prepared = self.for_class(old, new, &mut cache);
             let members = names.into_iter().map(|name| (name, prepared.clone()));
             ranked.extend(members.enumerate());
         }
+        *self.cache.lock() = cache;
         ranked.sort_by_key(|(rank, _)| *rank);
         let mut bytes = 0;
         for (_, (name, prepared)) in ranked {
@@ -66,17 +81,21 @@ impl Proposer {
         proposals
     }
 
-    fn for_class(&self, old: NodeClass, new: NodeClass) -> Prepared {
+    fn for_class(&self, old: NodeClass, new: NodeClass, cache: &mut SelectionCache) -> Prepared {
         if Instant::now() > self.deadline {
             return Err(TOO_MANY);
         }
-        let mut before = Selection::new(old.clone());
+        let cached = cache.by_class.remove(&old);
+        let mut before = cached.unwrap_or_else(|| Selection::new(old.clone()));
         before.advance(&self.before);
         let mut after = match old == new {
             true => before.clone(),
             false => Selection::new(new),
         };
         after.advance(&self.after);
+        if cache.by_class.len() < CACHED_CLASSES_MAX {
+            cache.by_class.insert(old, before.clone());
+        }
         self.between(before.resources(), after.resources())
     }
 
@@ -127,6 +146,7 @@ mod tests {
             revision_min: ConfigRevision(0),
             bytes_max: 1 << 20,
             deadline: Instant::now() + Duration::from_secs(3600),
+            cache: Arc::default(),
         }
     }
 
@@ -173,5 +193,25 @@ mod tests {
         assert!(sent(&proposals, "z").contains("10.0.0.1:2"));
         proposer.bytes_max = 10;
         assert_eq!(proposer.proposals(vec![]).servers.err(), Some(TOO_LARGE));
+    }
+
+    #[test]
+    fn earlier_changes_do_not_affect_a_proposal() {
+        let configs = [("a", 1), ("a", 2), ("b", 2), ("a, b", 3)].map(|(nodes, port)| {
+            format!("{{kind: Cluster, name: c, nodes: [{nodes}], endpoints: ['10.0.0.1:{port}']}}")
+        });
+        let (cache, names) = (Arc::<Mutex<SelectionCache>>::default(), ["a", "b", "c"]);
+        for after in &configs {
+            for before in &configs {
+                let mut proposer = proposer(before, after);
+                let fresh = proposer.proposals(names.map(agent).into());
+                proposer.cache = Arc::clone(&cache);
+                let cached = proposer.proposals(names.map(agent).into());
+                for name in names {
+                    assert_eq!(sent(&cached, name), sent(&fresh, name));
+                }
+            }
+        }
+        assert_eq!(cache.lock().by_class.len(), names.len());
     }
 }

@@ -1,6 +1,7 @@
 //! `skein.change.v1.Proposals`: `Changes.Apply` with a precondition, warnings and the impact.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use control_api::change::proposals_server::Proposals;
 use control_api::{ACCEPT_KEY, change as pb};
@@ -8,6 +9,7 @@ use node_base::blocking;
 use node_config::history::{Access, Delivery};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
+use parking_lot::Mutex;
 use proxy_config::Diagnostic;
 use store_mvcc::Image;
 use tokio::time::Instant;
@@ -18,6 +20,7 @@ use super::apply::{self, Apply};
 use super::{ChangeService, check_cluster_version};
 use crate::control::assessor::Assessor;
 use crate::control::precondition;
+use crate::control::proposals::SelectionCache;
 use crate::control::verdict::Acceptance;
 use crate::control::writer::{ConfigWriter, Written};
 
@@ -26,6 +29,7 @@ pub(crate) struct ProposalService {
     pub(crate) changes: ChangeService,
     pub(crate) reporters: Reporters,
     pub(crate) status: StatusHandle,
+    pub(crate) selections: Arc<Mutex<SelectionCache>>,
 }
 
 impl Proposals for ProposalService {
@@ -40,6 +44,7 @@ impl Proposals for ProposalService {
         let assessor = Assessor {
             reporters: self.reporters.clone(),
             status: self.status.clone(),
+            selections: Arc::clone(&self.selections),
             acceptance: Acceptance {
                 all: request.accept_impact,
                 ids: ids.unwrap_or_default(),
