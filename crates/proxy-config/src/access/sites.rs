@@ -2,7 +2,10 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 use std::sync::Arc;
+
+use foldhash::fast::FixedState;
 
 use super::filters::Guard;
 use crate::kind::listener::ListenerSpec;
@@ -22,10 +25,34 @@ use crate::value::path::RequestPath;
 pub(super) struct Sites<'a> {
     pub(super) listeners: Vec<Entrance<'a>>,
     pub(super) all: Vec<Site<'a>>,
-    /// Indexes into `all` by exact domain. The wildcards are under the empty name.
-    by_domain: BTreeMap<&'a str, Vec<usize>>,
-    /// The indexes of the sites and routes that lead to each upstream.
-    by_upstream: OnceCell<BTreeMap<String, Vec<(usize, usize)>>>,
+    /// By exact domain. The wildcards are under the empty name.
+    by_domain: SiteIndex,
+    /// By [`Site::target_names`].
+    by_target: OnceCell<SiteIndex>,
+}
+
+/// Sorted pairs of a name's hash and an index into [`Sites::all`]. Every change builds it, so it
+/// allocates nothing for each site.
+struct SiteIndex(Vec<(u64, usize)>);
+
+impl SiteIndex {
+    fn new(names: &[(&str, usize)]) -> Self {
+        let mut pairs = Vec::from_iter(names.iter().map(|(name, at)| (Self::key(name), *at)));
+        pairs.sort_unstable();
+        pairs.dedup();
+        Self(pairs)
+    }
+
+    fn key(name: &str) -> u64 {
+        FixedState::default().hash_one(name)
+    }
+
+    /// The sites with this name, and any whose name collides with it.
+    fn get(&self, name: &str) -> &[(u64, usize)] {
+        let key = Self::key(name);
+        let rest = &self.0[self.0.partition_point(|it| it.0 < key)..];
+        &rest[..rest.partition_point(|it| it.0 == key)]
+    }
 }
 
 /// A listener with its filters.
@@ -40,7 +67,9 @@ pub(super) struct Site<'a> {
     pub(super) resource: &'a Resource,
     /// It routes service calls, and attaches to no listener.
     pub(super) is_internal: bool,
-    routes: OnceCell<Routes>,
+    routes: OnceCell<Box<Routes>>,
+    /// The indexes of the routes that lead to each upstream.
+    by_upstream: OnceCell<BTreeMap<String, Vec<usize>>>,
 }
 
 pub(super) struct Routes {
@@ -67,14 +96,14 @@ impl<'a> Sites<'a> {
                 all.extend((!spec.is_http()).then(|| Site::new(resource, false)));
             }
         }
-        let mut by_domain = BTreeMap::<_, Vec<usize>>::new();
+        let mut by_domain = Vec::new();
         for resource in set.of_kind(Kind::VirtualHost) {
             for authority in domains(resource) {
                 let name = match &authority.domain {
                     Domain::Exact(name) => &**name,
                     Domain::Suffix(_) | Domain::Prefix(_) | Domain::Any => "",
                 };
-                by_domain.entry(name).or_default().push(all.len());
+                by_domain.push((name, all.len()));
             }
             all.push(Site::new(
                 resource,
@@ -84,8 +113,8 @@ impl<'a> Sites<'a> {
         Self {
             listeners,
             all,
-            by_domain,
-            by_upstream: OnceCell::new(),
+            by_domain: SiteIndex::new(&by_domain),
+            by_target: OnceCell::new(),
         }
     }
 
@@ -94,12 +123,8 @@ impl<'a> Sites<'a> {
         let Ok((name, port)) = split_host(host) else {
             return Vec::new();
         };
-        let lists = [self.by_domain.get::<str>(&name), self.by_domain.get("")];
-        let sites = lists
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|at| &self.all[*at]);
+        let lists = [self.by_domain.get(&name), self.by_domain.get("")];
+        let sites = lists.into_iter().flatten().map(|(_, at)| &self.all[*at]);
         sites
             .filter(|site| {
                 domains(site.resource)
@@ -111,30 +136,21 @@ impl<'a> Sites<'a> {
 
     /// The sites that lead to `upstream`, each with the index of the route.
     pub(super) fn routes_to(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
-        let index = self.by_upstream.get_or_init(|| {
-            let mut index = BTreeMap::<String, Vec<(usize, usize)>>::new();
+        let index = self.by_target.get_or_init(|| {
+            let mut pairs = Vec::new();
             for (at, site) in self.all.iter().enumerate() {
-                for (route, names) in site.upstreams().into_iter().enumerate() {
-                    for name in names {
-                        index.entry(name).or_default().push((at, route));
-                    }
-                }
+                pairs.extend(site.target_names().map(|name| (name, at)));
             }
-            index
+            SiteIndex::new(&pairs)
         });
-        let lists = match upstream.starts_with('/') {
-            true => Vec::from_iter(
-                index
-                    .iter()
-                    .filter(|(it, _)| overlaps(it, upstream))
-                    .map(|(_, it)| it),
-            ),
-            false => Vec::from_iter(index.get(upstream)),
-        };
-        lists
-            .into_iter()
-            .flatten()
-            .map(move |(at, route)| (&self.all[*at], *route))
+        // `Kind/[namespace/]name[:port]`, or a directory, which ends with a slash.
+        let last = upstream.rsplit_once('/').map_or(upstream, |it| it.1);
+        let name = last.split_once(':').map_or(last, |it| it.0);
+        index.get(name).iter().flat_map(move |(_, at)| {
+            let site = &self.all[*at];
+            let routes = site.routes_to(upstream).into_iter().flatten();
+            routes.map(move |route| (site, *route))
+        })
     }
 }
 
@@ -156,6 +172,7 @@ impl<'a> Site<'a> {
             resource,
             is_internal,
             routes: OnceCell::new(),
+            by_upstream: OnceCell::new(),
         }
     }
 
@@ -170,13 +187,13 @@ impl<'a> Site<'a> {
     pub(super) fn routes(&self) -> &Routes {
         self.routes.get_or_init(|| {
             let Spec::VirtualHost(spec) = &self.resource.spec else {
-                return Routes {
+                return Box::new(Routes {
                     table: RouteTable::new(vec![Conditions::default()]),
                     limited: Vec::new(),
                     shared_guards: Vec::new(),
                     guards: vec![Vec::new()],
                     upstreams: self.upstreams(),
-                };
+                });
             };
             let VirtualHostSpec {
                 listeners: _,
@@ -191,7 +208,7 @@ impl<'a> Site<'a> {
                 buffering: _,
                 expect: _,
             } = spec;
-            Routes {
+            Box::new(Routes {
                 table: RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect()),
                 limited: (0..routes.len())
                     .filter(|at| routes[*at].matches.client_ips.is_some())
@@ -199,8 +216,49 @@ impl<'a> Site<'a> {
                 shared_guards: Guard::all(filters),
                 guards: routes.iter().map(|it| Guard::all(&it.filters)).collect(),
                 upstreams: self.upstreams(),
-            }
+            })
         })
+    }
+
+    /// The names of its Clusters and Services without their namespaces, and an empty name for each
+    /// directory.
+    fn target_names(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        let listener: Option<&'a ListenerSpec> = match &self.resource.spec {
+            Spec::Listener(spec) => Some(spec),
+            _ => None,
+        };
+        let of_listener = listener
+            .into_iter()
+            .flat_map(|spec| spec.routes.iter().map(|it| &it.to).chain(&spec.to));
+        let of_routes = self.specs().iter().filter_map(|it| it.to.as_ref());
+        let targets = of_routes.chain(of_listener).flat_map(Targets::iter);
+        let references = targets.flat_map(|it| it.cluster.iter().chain(&it.service));
+        let directories = self.specs().iter().filter(|it| it.files.is_some());
+        references
+            .map(|it| it.name())
+            .chain(directories.map(|_| ""))
+    }
+
+    /// The indexes of the routes to each upstream that overlaps this one.
+    fn routes_to(&self, upstream: &str) -> Vec<&Vec<usize>> {
+        let index = self.by_upstream.get_or_init(|| {
+            let mut index = BTreeMap::<String, Vec<usize>>::new();
+            for (route, names) in self.upstreams().into_iter().enumerate() {
+                for name in names {
+                    index.entry(name).or_default().push(route);
+                }
+            }
+            index
+        });
+        match upstream.starts_with('/') {
+            true => Vec::from_iter(
+                index
+                    .iter()
+                    .filter(|(it, _)| overlaps(it, upstream))
+                    .map(|(_, it)| it),
+            ),
+            false => Vec::from_iter(index.get(upstream)),
+        }
     }
 
     /// For each route, the names of its Clusters and Services, and its directory.

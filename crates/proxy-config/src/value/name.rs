@@ -78,6 +78,11 @@ pub struct Reference {
 }
 
 impl Reference {
+    /// The name without the namespace.
+    pub(crate) fn name(&self) -> &str {
+        self.name.shared()
+    }
+
     /// Resolves a reference made from `namespace`.
     pub fn resolve(&self, namespace: &Arc<str>) -> ResourceName {
         let namespace = self.namespace.as_ref().map_or(namespace, Name::shared);
