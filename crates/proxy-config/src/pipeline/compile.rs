@@ -12,7 +12,7 @@ pub(crate) mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use model::ConfigRevision;
 
 use crate::diagnostic::Diagnostic;
@@ -52,6 +52,8 @@ pub struct CompiledConfig {
     pub listeners: BTreeMap<ResourceName, Arc<Listener>>,
     /// The virtual hosts of this node, including the default ones of Services.
     pub virtual_hosts: OrdMap<ResourceName, Arc<VirtualHost>>,
+    /// The virtual hosts that have a route with `files`.
+    pub file_hosts: OrdSet<ResourceName>,
     /// The clusters of this node, including the two of each Service.
     pub clusters: Clusters,
     /// The Services of the mesh.
@@ -342,7 +344,14 @@ impl<'a> Projection<'a> {
 
     fn virtual_hosts(&self, config: &mut CompiledConfig) {
         for id in self.touched(Kind::VirtualHost) {
-            match self.output::<VirtualHostSpec>(&id.name) {
+            let host = self.output::<VirtualHostSpec>(&id.name);
+            let has_files = (host.iter().flat_map(|it| it.routes()))
+                .any(|(_, route)| route.action.files().is_some());
+            match has_files {
+                true => config.file_hosts.insert(id.name.clone()),
+                false => config.file_hosts.remove(&id.name),
+            };
+            match host {
                 Some(host) => config.virtual_hosts.insert(id.name.clone(), host),
                 None => config.virtual_hosts.remove(&id.name),
             };

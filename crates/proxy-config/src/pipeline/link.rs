@@ -111,6 +111,11 @@ impl Linked {
         all.filter(|error| seen.insert(*error)).cloned().collect()
     }
 
+    /// The resources that refer to `id`.
+    pub(crate) fn referrers(&self, id: &ResourceId) -> impl Iterator<Item = &ResourceId> + use<'_> {
+        self.index.referrers(id)
+    }
+
     pub(crate) fn warnings(&self) -> Vec<Diagnostic> {
         let all = self.warnings.values().flat_map(|warnings| warnings.iter());
         all.cloned().chain(self.service_host_warnings()).collect()

@@ -133,7 +133,11 @@ impl FileRoots {
 
 /// The routes with `files` that a request to this node can reach.
 fn served(config: &CompiledConfig) -> Vec<&Arc<Route>> {
-    let routes = config.virtual_hosts.values().flat_map(|it| it.routes());
+    let routes = config
+        .file_hosts
+        .iter()
+        .filter_map(|name| config.virtual_hosts.get(name))
+        .flat_map(|it| it.routes());
     let mut routes = Vec::from_iter(
         routes
             .map(|it| it.1)

@@ -95,9 +95,10 @@ impl Validated {
         if let Some(dns_names) = environment.dns_names {
             warnings.extend(certificates::uncovered_domains(set, &hosts, dns_names));
         }
-        warnings.extend(mismatches::unused_hashes(set));
+        let dependent = self.dependent_hosts(ids);
+        warnings.extend(mismatches::unused_hashes(set, &dependent));
         warnings.extend(mismatches::unusable_h2(set));
-        warnings.extend(telemetry::missing_outputs(set));
+        warnings.extend(telemetry::missing_outputs(set, &dependent));
         if has_kind(ids, &[Kind::Settings, Kind::Secret]) {
             for resource in set.of_kind(Kind::Settings) {
                 warnings.extend(variables::protected(resource, set, ids));
@@ -107,6 +108,23 @@ impl Validated {
             warnings.extend(authorization::warnings(set));
         }
         warnings
+    }
+
+    /// The virtual hosts that are among `ids`, or that refer to or inherit from one of them.
+    fn dependent_hosts(&self, ids: &BTreeSet<ResourceId>) -> Vec<&Resource> {
+        let set = self.resources();
+        if has_kind(ids, &[Kind::Defaults]) {
+            return set.of_kind(Kind::VirtualHost).map(|it| &**it).collect();
+        }
+        let referrers = ids.iter().flat_map(|id| self.linked.referrers(id));
+        let hosts = referrers
+            .chain(ids)
+            .filter(|id| id.kind == Kind::VirtualHost);
+        let hosts = BTreeSet::from_iter(hosts).into_iter();
+        hosts
+            .filter_map(|id| set.resource(id))
+            .map(|it| &**it)
+            .collect()
     }
 
     /// The virtual hosts that listeners serve: all, or those among `ids`.

@@ -12,10 +12,10 @@ use crate::policy::balance::Balance;
 use crate::policy::upstream_http::UpstreamHttp;
 
 /// Routes with a `hash` that none of their targets uses.
-pub(super) fn unused_hashes(set: &ConfigSet) -> Vec<Diagnostic> {
+pub(super) fn unused_hashes(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diagnostic> {
     let ignores = |id: &ResourceId| set.resource(id).is_some_and(|it| ignores_hash(it));
     let mut warnings = Vec::new();
-    for host in set.of_kind(Kind::VirtualHost) {
+    for host in hosts {
         let Spec::VirtualHost(spec) = &host.spec else {
             continue;
         };

@@ -1,10 +1,11 @@
 //! Finds virtual hosts and routes that rely on a log or a collector which Defaults lacks.
 
 use crate::diagnostic::Diagnostic;
+use crate::kind::resource::Resource;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;
 
-pub(super) fn missing_outputs(set: &ConfigSet) -> Vec<Diagnostic> {
+pub(super) fn missing_outputs(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diagnostic> {
     let defaults = set.of_kind(Kind::Defaults).find_map(|it| match &it.spec {
         Spec::Defaults(spec) => Some(spec),
         _ => None,
@@ -13,7 +14,7 @@ pub(super) fn missing_outputs(set: &ConfigSet) -> Vec<Diagnostic> {
     let known: Vec<_> = logs.iter().flat_map(|it| it.names()).collect();
     let has_collector = defaults.is_some_and(|it| it.tracing.is_some());
     let mut warnings = Vec::new();
-    for host in set.of_kind(Kind::VirtualHost) {
+    for host in hosts {
         let Spec::VirtualHost(spec) = &host.spec else {
             continue;
         };
