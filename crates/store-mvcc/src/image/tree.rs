@@ -36,7 +36,7 @@ impl Tree {
 
     /// The live version of `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&SharedKeyValue> {
-        self.root.get((key, NEVER)).map(|entry| &entry.kv)
+        self.root.get(&[], (key, NEVER)).map(|entry| &entry.kv)
     }
 
     pub(crate) fn last(&self) -> Option<&SharedKeyValue> {
@@ -77,10 +77,7 @@ impl Tree {
 
     /// Sets the live version of a key, and returns the previous one.
     pub(crate) fn insert(&mut self, kv: &SharedKeyValue) -> Option<SharedKeyValue> {
-        let entry = Entry {
-            kv: kv.clone(),
-            lifetime: kv.create_revision..NEVER,
-        };
+        let entry = Entry::new(kv, kv.create_revision..NEVER);
         self.set((&kv.key, NEVER), Some(entry))
     }
 
@@ -91,10 +88,7 @@ impl Tree {
 
     /// Adds the tombstone of a key that had existed since revision `created`.
     pub(crate) fn insert_tombstone(&mut self, kv: &SharedKeyValue, created: i64) {
-        let entry = Entry {
-            kv: kv.clone(),
-            lifetime: created..kv.mod_revision,
-        };
+        let entry = Entry::new(kv, created..kv.mod_revision);
         self.set((&kv.key, kv.mod_revision), Some(entry));
     }
 
@@ -103,7 +97,7 @@ impl Tree {
     }
 
     fn set(&mut self, position: Position<'_>, new: Option<Entry>) -> Option<SharedKeyValue> {
-        let old = self.root.set(position, new);
+        let old = self.root.set(&[], position, new);
         if self.root.width() > WIDTH_MAX {
             self.root = Node::Branch(self.root.split((&[], i64::MIN)).into());
         } else if let Node::Branch(children) = &self.root

@@ -3,12 +3,13 @@
 //! A node is one allocation without spare capacity: a published image shares it, so a write has to
 //! copy it anyway.
 
+use std::hint::black_box;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::counts::Counts;
-use super::key::TreeKey;
+use super::key::{self, TreeKey};
 use crate::key_value::SharedKeyValue;
 
 /// The most entries or children in a node. Wider nodes make each write copy more.
@@ -20,12 +21,14 @@ pub(super) const WIDTH_MIN: usize = 4;
 pub(super) type Position<'a> = (&'a [u8], i64);
 
 /// One generation of a key.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub(super) struct Entry {
     /// The current version, or the tombstone.
     pub(super) kv: SharedKeyValue,
     /// The revisions at which the key exists.
     pub(super) lifetime: Range<i64>,
+    /// The [`key::code`] relative to the start of the leaf, so that a search rarely has to load `kv`.
+    code: u64,
 }
 
 /// All leaves are at the same depth.
@@ -44,14 +47,37 @@ pub(super) struct Child {
     pub(super) node: Node,
 }
 
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.kv == other.kv && self.lifetime == other.lifetime
+    }
+}
+
 impl Entry {
+    pub(super) fn new(kv: &SharedKeyValue, lifetime: Range<i64>) -> Self {
+        Self {
+            kv: kv.clone(),
+            lifetime,
+            code: 0,
+        }
+    }
+
+    /// A copy for the leaf that starts at the key `base`.
+    fn rebased(&self, base: &[u8]) -> Self {
+        Self {
+            code: key::code(base, &self.kv.key),
+            ..self.clone()
+        }
+    }
+
     pub(super) fn position(&self) -> Position<'_> {
         (&self.kv.key, self.lifetime.end)
     }
 }
 
 impl Child {
-    pub(super) fn new((key, deleted): Position<'_>, node: Node) -> Self {
+    fn new(start: Position<'_>, node: Node) -> Self {
+        let (key, deleted) = start;
         Self {
             start: (TreeKey::new(key), deleted),
             counts: node.counts(),
@@ -82,10 +108,16 @@ impl Node {
         }
     }
 
-    pub(super) fn get(&self, position: Position<'_>) -> Option<&Entry> {
+    /// `base` is the key at which this subtree starts.
+    pub(super) fn get(&self, base: &[u8], position: Position<'_>) -> Option<&Entry> {
         match self {
-            Self::Leaf(entries) => entries.get(search(entries, position).ok()?),
-            Self::Branch(children) => children[child_index(children, position)].node.get(position),
+            Self::Leaf(entries) => {
+                entries.get(search(entries, key::code(base, position.0), position).ok()?)
+            }
+            Self::Branch(children) => {
+                let child = &children[child_index(children, position)];
+                child.node.get(child.start.0.bytes(), position)
+            }
         }
     }
 
@@ -98,27 +130,39 @@ impl Node {
 
     /// Sets or removes the entry at `position`, and returns the old one. The caller splits or merges
     /// this node if its width leaves the limits.
-    pub(super) fn set(&mut self, position: Position<'_>, new: Option<Entry>) -> Option<Entry> {
+    pub(super) fn set(
+        &mut self,
+        base: &[u8],
+        position: Position<'_>,
+        new: Option<Entry>,
+    ) -> Option<Entry> {
+        self.prefetch();
         match self {
-            Self::Leaf(entries) => match (search(entries, position), new) {
-                (Ok(index), Some(new)) => {
-                    Some(mem::replace(&mut Arc::make_mut(entries)[index], new))
+            Self::Leaf(entries) => {
+                let code = key::code(base, position.0);
+                match (
+                    search(entries, code, position),
+                    new.map(|new| Entry { code, ..new }),
+                ) {
+                    (Ok(index), Some(new)) => {
+                        Some(mem::replace(&mut Arc::make_mut(entries)[index], new))
+                    }
+                    (Ok(index), None) => {
+                        let old = entries[index].clone();
+                        splice(entries, index..index + 1, []);
+                        Some(old)
+                    }
+                    (Err(index), new) => {
+                        splice(entries, index..index, [new?]);
+                        None
+                    }
                 }
-                (Ok(index), None) => {
-                    let old = entries[index].clone();
-                    splice(entries, index..index + 1, []);
-                    Some(old)
-                }
-                (Err(index), new) => {
-                    splice(entries, index..index, [new?]);
-                    None
-                }
-            },
+            }
             Self::Branch(children) => {
                 let index = child_index(children, position);
                 let child = &mut Arc::make_mut(children)[index];
                 let lifetime = new.as_ref().map(|new| new.lifetime.clone());
-                let old = child.node.set(position, new);
+                let old = child.node.set(child.start.0.bytes(), position, new);
                 match (&old, lifetime) {
                     (None, Some(added)) => child.counts = Counts::of(&added).plus(&child.counts),
                     (Some(old), Some(lifetime)) if old.lifetime == lifetime => {}
@@ -130,6 +174,23 @@ impl Node {
         }
     }
 
+    /// Loads the reference counts that a copy of this node increments. The cache misses of plain
+    /// loads overlap, whereas each atomic increment would wait for its own.
+    fn prefetch(&self) {
+        black_box::<usize>(match self {
+            Self::Leaf(entries) => entries.iter().map(|it| Arc::strong_count(&it.kv)).sum(),
+            Self::Branch(_) if self.references() == 1 => return,
+            Self::Branch(children) => children.iter().map(|it| it.node.references()).sum(),
+        });
+    }
+
+    fn references(&self) -> usize {
+        match self {
+            Self::Leaf(entries) => Arc::strong_count(entries),
+            Self::Branch(children) => Arc::strong_count(children),
+        }
+    }
+
     /// The two halves of this node, whose subtree begins at `start`.
     pub(super) fn split(&self, start: Position<'_>) -> [Child; 2] {
         let (left, middle, right) = match self {
@@ -138,7 +199,12 @@ impl Node {
                 (
                     Self::Leaf(left.into()),
                     right[0].position(),
-                    Self::Leaf(right.into()),
+                    Self::Leaf(
+                        right
+                            .iter()
+                            .map(|it| it.rebased(&right[0].kv.key))
+                            .collect(),
+                    ),
                 )
             }
             Self::Branch(children) => {
@@ -153,10 +219,11 @@ impl Node {
         [Child::new(start, left), Child::new(middle, right)]
     }
 
-    fn merge(&self, next: &Self) -> Self {
+    fn merge(&self, base: &[u8], next: &Self) -> Self {
         match (self, next) {
             (Self::Leaf(left), Self::Leaf(right)) => {
-                Self::Leaf(left.iter().chain(&**right).cloned().collect())
+                let right = right.iter().map(|it| it.rebased(base));
+                Self::Leaf(left.iter().cloned().chain(right).collect())
             }
             (Self::Branch(left), Self::Branch(right)) => {
                 Self::Branch(left.iter().chain(&**right).cloned().collect())
@@ -168,11 +235,18 @@ impl Node {
 
 /// The child that `position` belongs to, or the nearest one.
 pub(super) fn child_index(children: &[Child], position: Position<'_>) -> usize {
-    children[1..].partition_point(|child| child.start() <= position)
+    // Unlike a binary search, a scan lets the CPU load ahead.
+    children[1..]
+        .iter()
+        .take_while(|child| child.start() <= position)
+        .count()
 }
 
-fn search(entries: &[Entry], position: Position<'_>) -> Result<usize, usize> {
-    entries.binary_search_by(|entry| entry.position().cmp(&position))
+fn search(entries: &[Entry], code: u64, position: Position<'_>) -> Result<usize, usize> {
+    let less = entries.iter().filter(|it| it.code < code).count();
+    let ties = entries.iter().filter(|it| it.code == code).count();
+    let found = entries[less..less + ties].binary_search_by(|it| it.position().cmp(&position));
+    found.map(|it| less + it).map_err(|it| less + it)
 }
 
 /// Brings the width of one child back within the limits.
@@ -180,7 +254,7 @@ fn rebalance(children: &mut Arc<[Child]>, mut index: usize) {
     if children[index].node.width() < WIDTH_MIN {
         index = index.saturating_sub(1);
         let (left, right) = (&children[index], &children[index + 1]);
-        let merged = Child::new(left.start(), left.node.merge(&right.node));
+        let merged = Child::new(left.start(), left.node.merge(left.start().0, &right.node));
         splice(children, index..index + 2, [merged]);
     }
     let child = &children[index];

@@ -124,6 +124,7 @@ proptest! {
             prop_assert_eq!(image.len(), model.len());
             prop_assert!(image.live.values().map(|kv| &kv.key).eq(model.keys()));
             prop_assert_eq!(image.live.last().map(|kv| &kv.key), model.keys().next_back());
+            prop_assert!(model.keys().all(|key| image.get(key).is_some_and(|kv| kv.key == key)));
             prop_assert!(height(&image.live.root).max(height(&image.tombstones.root)) <= 5);
             // The oldest revision is read last too, so that its counts are cached during writes.
             for (old, model) in past.iter().chain(&past[..1]) {
@@ -147,7 +148,7 @@ fn visits_of_list(keys: u32) -> usize {
     let mut write = |machine: &mut Machine, writes| {
         for number in later.by_ref().take(writes) {
             put(machine, key(number));
-            if number % 2 == 0 {
+            if number.is_multiple_of(2) {
                 delete(machine, KeyRange::key(key(number)));
             }
         }
