@@ -93,10 +93,12 @@ impl RegistrationService {
         lease: i64,
         values: BTreeMap<Bytes, Bytes>,
     ) -> Result<(), Status> {
+        // The leader treats a follower's `Caller::Internal` as anonymous, except for records.
+        let root = Caller::certified("root");
         for command in commands(image, lease, values) {
             let deadline = LeaderDeadline::internal(&self.authority.limits);
             let writer = self.authority.server.writer();
-            writer.submit(&Caller::Internal, command, deadline).await?;
+            writer.submit(&root, command, deadline).await?;
         }
         Ok(())
     }
