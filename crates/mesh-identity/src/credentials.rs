@@ -32,6 +32,9 @@ pub struct Profile {
     /// Whether the machine then had a default route on another interface.
     #[serde(default)]
     pub is_off_default_route: bool,
+    /// Where a server's own machine reaches its client port, if NAT may hide the advertised address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_client_addr: Option<HostPort>,
     /// A server's latest `--tls-san`.
     #[serde(default)]
     pub tls_names: Vec<String>,
@@ -51,6 +54,7 @@ impl Profile {
             advertise,
             is_advertise_detected: None,
             is_off_default_route: false,
+            local_client_addr: None,
             tls_names: Vec::new(),
             servers: Vec::new(),
         }

@@ -1,5 +1,6 @@
 //! The connections to the servers. Callers ask for them, and one task dials and drives them.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,6 +32,7 @@ struct Shared {
     tls: Arc<MeshCredentials>,
     trust: watch::Receiver<Arc<Trust>>,
     fallbacks: Vec<HostPort>,
+    redirects: Mutex<BTreeMap<HostPort, HostPort>>,
     table: watch::Sender<Table>,
     budget: Mutex<Budget>,
     relayed_calls: Mutex<RelayedCalls>,
@@ -56,12 +58,18 @@ impl ServerLink {
             tls,
             trust,
             fallbacks,
+            redirects: Mutex::default(),
             table: watch::Sender::default(),
             budget: Mutex::new(Budget::new(burst)),
             relayed_calls: Mutex::new(RelayedCalls::new()),
         }));
         link.update_addresses();
         link
+    }
+
+    /// Dials `address` in place of `server`, as a server behind NAT must to reach itself.
+    pub fn redirect(&self, server: HostPort, address: HostPort) {
+        self.0.redirects.lock().insert(server, address);
     }
 
     /// Does all I/O of the link. Never returns; dropping it closes the connections.
@@ -206,7 +214,9 @@ impl Attempt {
 
     async fn dial_and_drive(&self) {
         let (shared, started) = (&self.link.0, Instant::now());
-        let (result, driver) = match Box::pin(dial(&self.server, self.dialer())).await {
+        let redirect = shared.redirects.lock().get(&self.server).cloned();
+        let address = redirect.as_ref().unwrap_or(&self.server);
+        let (result, driver) = match Box::pin(dial(address, self.dialer())).await {
             Ok((session, driver)) => (Ok(session), Some(driver)),
             Err(error) => (Err(error), None),
         };

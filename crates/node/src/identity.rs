@@ -56,7 +56,7 @@ pub(crate) struct NodeIdentity {
 impl NodeIdentity {
     /// Loads the identity in the data directory; `None` in a mesh without the built-in CA.
     pub(crate) fn load(options: &NodeOptions) -> Result<Option<Self>, RunError> {
-        let local = match LocalIdentity::load(&options.data_dir, &options.fleet)? {
+        let local = match LocalIdentity::load(options)? {
             Some(local) => local,
             None if options.has_builtin_ca => return Err(RunError::NoCredentials),
             None => return Ok(None),

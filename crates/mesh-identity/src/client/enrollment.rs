@@ -217,6 +217,7 @@ fn decode_credentials(response: api::JoinResponse, key: KeyPair) -> Result<Crede
             advertise: None,
             is_advertise_detected: None,
             is_off_default_route: false,
+            local_client_addr: None,
             tls_names: Vec::new(),
             servers: Vec::new(),
         },

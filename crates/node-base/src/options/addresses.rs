@@ -1,6 +1,6 @@
 //! The listen and advertised addresses of a node's ports, and their defaults.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use model::{Host, HostPort};
 
@@ -62,6 +62,21 @@ impl PortAddresses {
     /// The first non-loopback listen address.
     pub fn exposed(&self) -> Option<&HostPort> {
         exposed(&self.listen)
+    }
+
+    /// Where this machine reaches the port, if the advertised host may be the outside of a NAT.
+    pub fn behind_nat(&self, is_local: impl Fn(IpAddr) -> bool) -> Option<HostPort> {
+        let (host, listen) = (self.advertise.host(), self.exposed()?);
+        if host.is_loopback() || matches!(host, Host::Ip(ip) if is_local(ip)) {
+            return None;
+        }
+        let local = match listen.host() {
+            Host::Ip(IpAddr::V4(ip)) if ip.is_unspecified() => Host::Ip(Ipv4Addr::LOCALHOST.into()),
+            Host::Ip(IpAddr::V6(ip)) if ip.is_unspecified() => Host::Ip(Ipv6Addr::LOCALHOST.into()),
+            // Other addresses are not in the server's certificate, which etcdctl checks.
+            _ => return None,
+        };
+        Some(local.with_port(listen.port()))
     }
 }
 
@@ -151,6 +166,24 @@ mod tests {
         PortFlags {
             listen: addresses.split(',').map(|it| it.parse().unwrap()).collect(),
             advertise: None,
+        }
+    }
+
+    #[test]
+    fn a_port_behind_nat_is_reached_over_loopback() {
+        for (bound, advertised, expected) in [
+            ("0.0.0.0:1", "192.0.2.1:2", Some("127.0.0.1:1")),
+            ("[::]:1", "m1.example.com:1", Some("[::1]:1")),
+            ("0.0.0.0:1", "10.0.0.1:1", None),
+            ("10.0.0.1:1", "192.0.2.1:1", None),
+            ("127.0.0.1:1", "localhost:1", None),
+        ] {
+            let port = PortAddresses {
+                listen: listen(bound).listen,
+                advertise: advertised.parse().unwrap(),
+            };
+            let local = port.behind_nat(|ip| ip == IpAddr::from([10, 0, 0, 1]));
+            assert_eq!(local.map(|it| it.to_string()).as_deref(), expected);
         }
     }
 

@@ -1,7 +1,6 @@
 //! This node's own identity in a mesh with the built-in CA: its credentials as they change.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -14,7 +13,7 @@ use mesh_identity::{
 use mesh_link::ServerLink;
 use model::{Host, HostPort};
 use node_base::net::routes::{is_local_ip, is_on_default_route};
-use node_base::options::fleet::FleetOptions;
+use node_base::options::NodeOptions;
 use parking_lot::{Mutex, MutexGuard};
 use tls::{LoadError, MeshCredentials, ServerCheck, date};
 use tokio::sync::watch;
@@ -93,10 +92,11 @@ struct Inner {
 }
 
 impl LocalIdentity {
-    /// Loads the credentials in `data_dir`. Returns `None` if there are none, as in a mesh without
-    /// the built-in CA. `options` replace the remembered ones, which the keeper then saves.
-    pub fn load(data_dir: &Path, options: &FleetOptions) -> Result<Option<Self>, IdentityError> {
-        let directory = CredentialsDir::of_node(data_dir);
+    /// Loads the credentials in the data directory. Returns `None` in a mesh without the built-in
+    /// CA. The node's options replace the remembered ones, which the keeper then saves.
+    pub fn load(node: &NodeOptions) -> Result<Option<Self>, IdentityError> {
+        let (options, client) = (&node.fleet, &node.addresses.client);
+        let directory = CredentialsDir::of_node(&node.data_dir);
         let Some(mut credentials) = directory.load()? else {
             return Ok(None);
         };
@@ -116,12 +116,17 @@ impl LocalIdentity {
         }
         profile.tls_names.clone_from(&options.tls_names);
         profile.servers.clone_from(&options.servers);
+        profile.local_client_addr = client.behind_nat(is_local_ip);
         let trust = watch::Sender::new(Arc::new(credentials.trust.clone()));
         let tls = credentials.to_tls()?;
+        let link = ServerLink::new(tls.clone(), trust.subscribe(), options.servers.clone());
+        if let Some(local) = credentials.profile.local_client_addr.clone() {
+            link.redirect(client.advertise.clone(), local);
+        }
         Ok(Some(Self(Arc::new(Inner {
             profile: credentials.profile.clone(),
             directory,
-            link: ServerLink::new(tls.clone(), trust.subscribe(), options.servers.clone()),
+            link,
             trust,
             tls,
             credentials: watch::Sender::new(credentials),

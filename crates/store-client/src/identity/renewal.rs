@@ -92,7 +92,9 @@ impl Identity {
                 .filter(|_| !listed.host().is_loopback());
             Some(host.map_or_else(|| listed.clone(), |host| host.with_port(listed.port())))
         };
-        let first = self.responsive.lock().clone().or_else(own);
+        let responsive = self.responsive.lock().clone();
+        let local = profile.local_client_addr.clone();
+        let first = responsive.or(local).or_else(own);
         let listed = Vec::from_iter(trust.client_addresses().cloned());
         let others = match self.context {
             Some(_) => [profile.servers, listed],
