@@ -122,6 +122,30 @@ fn a_service_on_an_agent_is_called_by_name_under_its_policy() {
 }
 
 #[test]
+fn the_edition_decides_whether_a_partly_healthy_zone_spills_over() {
+    let mut mesh = SecureMesh::for_services_with(1, &["--zone", "a"], &[]);
+    mesh.add_agent(&["--label", "zone=b"]);
+    let [near, failing, far] =
+        ["near", "failing", "far"].map(|name| Upstream::start(name, (Ipv4Addr::LOCALHOST, 0)));
+    mesh.apply(&format!(
+        "kind: Service\nname: web\nports: [8000]\n---\n\
+         kind: Service\nname: api\nports: [8000]\nprobe: {{ http: /healthz, every: 100ms }}\n\
+         instances: [{{ address: '{}', node: n1 }}, {{ address: '{}', node: n1 }}, \
+         {{ address: '{}', node: n2 }}]\n",
+        near.address, failing.address, far.address
+    ));
+    mesh.wait_instances("api", 3);
+    failing.fail_health_checks();
+    mesh.wait_instances("api", 2);
+    let responder = || mesh.nodes[0].call("web", "GET", "http://api.skein/").body;
+    for _ in 0..15 {
+        assert_ne!(responder(), "far / 0\n");
+    }
+    mesh.apply("{kind: Defaults, edition: v0.3}");
+    until("a call spills over", || responder() == "far / 0\n");
+}
+
+#[test]
 fn static_instances_follow_the_config_and_calls_prefer_their_zone() {
     let mut mesh = SecureMesh::for_services_with(1, &["--zone", "a"], &[]);
     mesh.add_agent(&["--label", "zone=b"]);

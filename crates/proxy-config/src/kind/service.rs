@@ -171,7 +171,8 @@ pub struct ServiceSpec {
     /// Default: a subset for each label, without a fallback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subsets: Option<SubsetsSpec>,
-    /// Prefers instances in the caller's zone while enough of them are healthy.
+    /// Prefers instances in the caller's zone while any of them is healthy. Before edition v0.4, or
+    /// with a `panic_threshold`, calls begin to spill over when fewer than 72 % are.
     ///
     /// Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -37,6 +37,7 @@ pub enum Edition {
     /// An outage extends an OIDC session by at most an hour, unless the filter sets `max_stale`.
     /// Static files follow links anywhere within `--files-root`, and their built-in content types
     /// have no charset.
+    /// Calls to a Service stay in the caller's zone while any instance there is healthy.
     #[serde(rename = "v0.4")]
     #[schemars(extend("x-since" = "0.4"))]
     V0_4,

@@ -257,6 +257,11 @@ impl ManagerThread {
                 self.add_cluster(cluster, shared, previous);
             }
         }
+        if config.edition() != before.edition() {
+            for key in shared_clusters.keys() {
+                self.merge_discovered(key);
+            }
+        }
     }
 
     /// Adds a new or recompiled cluster, keeping the outlier and hold state of `previous`.
@@ -272,7 +277,7 @@ impl ManagerThread {
             .unwrap_or_default();
         let mut managed = ManagedCluster {
             configured: cluster.clone(),
-            cluster: self.discovery.merge(cluster),
+            cluster: self.discovery.merge(cluster, self.config.edition()),
             shared: shared.clone(),
             detector,
             hold: passed,
@@ -302,8 +307,11 @@ impl ManagerThread {
         let Some(managed) = self.clusters.get_mut(key) else {
             return;
         };
-        let cluster = self.discovery.merge(&managed.configured);
-        if cluster.endpoints == managed.cluster.endpoints {
+        let edition = self.config.edition();
+        let cluster = self.discovery.merge(&managed.configured, edition);
+        if cluster.endpoints == managed.cluster.endpoints
+            && cluster.overprovisioning_factor == managed.cluster.overprovisioning_factor
+        {
             return;
         }
         managed.cluster = cluster;

@@ -5,6 +5,7 @@ use std::fmt;
 use super::Explanation;
 use crate::inspect::explain::live::HashedEndpoint;
 use crate::inspect::explain::target::{ExplainedEndpoint, ExplainedTarget};
+use crate::kind::cluster::Cluster;
 use crate::policy::balance::Balance;
 use crate::policy::upstream_http::UpstreamHttp;
 
@@ -180,7 +181,12 @@ impl ExplainedTarget {
             writeln!(f, "  {tunnels}; {options}")?;
         }
         let has_levels = self.endpoints.iter().any(|endpoint| endpoint.priority > 0);
-        if has_levels || self.prefer_zone {
+        if self.overprovisioning_factor == Cluster::WITHOUT_PARTIAL_SPILLOVER {
+            writeln!(
+                f,
+                "  calls stay in the zone while it has a healthy instance"
+            )?;
+        } else if has_levels || self.prefer_zone {
             let factor = self.overprovisioning_factor;
             let level = if has_levels {
                 "each priority"

@@ -7,12 +7,25 @@ use foldhash::fast::RandomState;
 
 use super::Cluster;
 use crate::kind::cluster::endpoint::{DiscoveryTarget, Endpoint, EndpointLookup, EndpointSource};
+use crate::policy::edition::Edition;
 use crate::policy::subset::Subsets;
 
 /// The maximum number of endpoints in a cluster; further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 10_000;
 
 impl Cluster {
+    /// The overprovisioning factor with which one healthy endpoint keeps all its level's traffic.
+    pub const WITHOUT_PARTIAL_SPILLOVER: u32 = 100 * ENDPOINTS_MAX as u32;
+
+    /// Whether calls stay in the caller's zone while any instance there is healthy. A panic
+    /// threshold declares that a few instances cannot carry the load.
+    pub fn stays_in_zone(&self, edition: Edition) -> bool {
+        edition >= Edition::V0_4
+            && self.service.is_some()
+            && self.prefer_zone
+            && self.panic_threshold == 0
+    }
+
     /// This cluster with the endpoints that `found` returns for its discovery targets. For
     /// duplicate addresses, a static endpoint wins, then the earlier target.
     pub fn with_discovered<'a>(

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, EndpointLookup, ResourceName};
+use proxy_config::compiled::{
+    Cluster, DiscoveryTarget, Edition, Endpoint, EndpointLookup, ResourceName,
+};
 
 /// The discovered endpoints, and the clusters that use them.
 #[derive(Debug, Default)]
@@ -48,8 +50,13 @@ impl Discovery {
     }
 
     /// The configured cluster with its discovered endpoints added.
-    pub(crate) fn merge(&self, cluster: &Arc<Cluster>) -> Arc<Cluster> {
-        cluster.with_discovered(|origin| self.endpoints.get(origin).map(|found| &**found))
+    pub(crate) fn merge(&self, cluster: &Arc<Cluster>, edition: Edition) -> Arc<Cluster> {
+        let mut merged =
+            cluster.with_discovered(|origin| self.endpoints.get(origin).map(|found| &**found));
+        if !merged.endpoints.is_empty() && cluster.stays_in_zone(edition) {
+            Arc::make_mut(&mut merged).overprovisioning_factor = Cluster::WITHOUT_PARTIAL_SPILLOVER;
+        }
+        merged
     }
 
     /// Records that `cluster` uses its origins.
