@@ -176,10 +176,12 @@ fn a_replacement_that_checks_less_is_a_lost_protection() {
     let weaker = "
 LOGIN | {jwt: {issuer: me, jwks: {url: 'https://id.test/k'}}} | any audience
 LOGIN | {jwt: {audiences: [a], jwks: {url: 'https://id.test/k'}}} | any issuer
+LOGIN | {jwt: {issuer: me, audiences: [a], jwks: {url: 'https://id.test/k'}}} | never expire
 {ext_authz: {url: 'http://authz.test/a?key=hush&rd='}} | LOGIN | instead of ext_authz
 ";
     check(weaker, false);
-    let strict = "{jwt: {issuer: me, audiences: [a], jwks: {url: 'https://id.test/k'}}}";
+    let strict = "{jwt: {issuer: me, audiences: [a], require_expiration: true, \
+                  jwks: {url: 'https://id.test/k'}}}";
     check(&format!("LOGIN | {strict} | instead of oidc"), true);
 }
 
