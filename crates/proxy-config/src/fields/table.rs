@@ -106,7 +106,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
             escaped_slashes lenient_urls head_timeout request_timeout tracing
         TracingSpec: otlp zipkin sample_percent client_sampling propagation
         SamplingSpec: sample_percent client_sampling
-        BufferingSpec: request response
+        BufferingSpec: request require_length response
         Listener: protocol tls proxy_protocol head_timeout request_timeout trusted_proxies
             trusted_hops untrusted_forwarded_headers escaped_slashes lenient_urls http2 headers
             filters

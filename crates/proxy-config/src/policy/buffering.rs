@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::validation::Validator;
+use crate::value::is_default;
 use crate::value::units::Size;
 
 const BUFFER_MAX: Size = Size(256 << 20);
@@ -22,6 +23,14 @@ pub struct BufferingSpec {
     /// Default: `0B`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<Size>,
+    /// Uses the `request` buffer for an upstream that needs `Content-Length`. A larger body without
+    /// that header gets a 411. One with it streams when buffer memory is short, instead of getting
+    /// a 503.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.4"))]
+    pub require_length: Option<bool>,
     /// How far a response is read ahead of a slow client, so that the upstream is free sooner. No
     /// data is delayed.
     ///
@@ -40,6 +49,7 @@ impl BufferingSpec {
     pub(crate) fn validate(spec: Option<&Self>, at: Validator<'_>) {
         let Some(&Self {
             request,
+            require_length: _,
             response,
             retry,
         }) = spec
@@ -61,6 +71,9 @@ impl BufferingSpec {
 pub struct Buffering {
     /// The largest request body that is received in full before it is forwarded.
     pub request: usize,
+    /// Whether a body that overflows that buffer streams if, and only if, its length is known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub require_length: bool,
     /// How far a response is read ahead of the client.
     pub response: usize,
     /// The largest streamed request body that can be sent again; `None` for the built-in limits.
@@ -72,12 +85,14 @@ impl Buffering {
     pub(crate) fn overridden_by(self, spec: Option<&BufferingSpec>) -> Self {
         let BufferingSpec {
             request,
+            require_length,
             response,
             retry,
         } = spec.copied().unwrap_or_default();
         let bytes = |size: Size| size.0 as usize;
         Self {
             request: request.map_or(self.request, bytes),
+            require_length: require_length.unwrap_or(self.require_length),
             response: response.map_or(self.response, bytes),
             retry: retry.map(bytes).or(self.retry),
         }
@@ -96,6 +111,9 @@ impl fmt::Display for Buffering {
             if let Some(bytes) = bytes {
                 writeln!(f, "{name} buffer {}", Size(bytes as u64))?;
             }
+        }
+        if self.require_length && self.request > 0 {
+            writeln!(f, "a request above its buffer needs Content-Length")?;
         }
         Ok(())
     }

@@ -43,6 +43,11 @@ pub(super) fn forwarding_doubt(old: &Trace<'_>, new: &Trace<'_>) -> Option<&'sta
         [old, new].map(|it| it.route.and_then(|it| it.limits.body).unwrap_or(u64::MAX));
     let [old_buffer, new_buffer] =
         [old, new].map(|it| it.route.map_or(0, |it| it.limits.buffering.request));
+    let [old_chunked, new_chunked] = [old, new].map(|it| {
+        let buffering = it.route.map(|it| it.limits.buffering);
+        let limiting = buffering.filter(|it| it.require_length && it.request > 0);
+        limiting.map(|it| it.request)
+    });
     let may_have_body = old.shape.request().is_some_and(|it| !it.method.is_safe());
     let is_shorter = timeouts(new)
         .into_iter()
@@ -64,7 +69,7 @@ pub(super) fn forwarding_doubt(old: &Trace<'_>, new: &Trace<'_>) -> Option<&'sta
             "max_request_body is lower",
         ),
         (
-            may_have_body && (new_buffer == 0) != (old_buffer == 0),
+            may_have_body && ((new_buffer == 0) != (old_buffer == 0) || new_chunked != old_chunked),
             "request buffering changes",
         ),
     ])

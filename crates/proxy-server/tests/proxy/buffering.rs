@@ -230,6 +230,38 @@ async fn only_large_buffered_requests_fail_at_the_memory_limit() {
 }
 
 #[tokio::test]
+async fn with_require_length_a_body_arrives_with_its_length_or_not_at_all() {
+    let backend = sized_backend().await;
+    let to = |route| config(route, LITTLE_MEMORY, &[backend.address]);
+    let mut proxy = TestProxy::start(&to("buffering: {request: 1MiB, require_length: true}")).await;
+    let body = text(600_000);
+    let chunked = start_upload(&proxy, &body).await;
+    proxy.wait_for_metric(BUFFERED, "", 960.0 * 1024.0).await;
+    let mut sized = proxy.connect().await;
+    let head = "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 600000\r\n\r\n";
+    sized.send(&format!("{head}{body}")).await;
+    assert_eq!(sized.response().await.status, 200);
+    assert_eq!(finish_upload(chunked).await, 200);
+    proxy.wait_for_metric(BUFFERED, "", 0.0).await;
+    let mut with_trailer = start_upload(&proxy, &body).await;
+    with_trailer.send("0\r\nx-sum: 1\r\n\r\n").await;
+    assert_eq!(with_trailer.response().await.status, 200);
+
+    proxy
+        .apply(&to("buffering: {request: 1B, require_length: true}"))
+        .await;
+    assert_eq!(
+        start_upload(&proxy, "ab").await.response().await.status,
+        411
+    );
+    assert_eq!(backend.seen().len(), 3);
+    for seen in backend.seen() {
+        assert_eq!(seen.header("content-length"), ["600000"]);
+        assert!(seen.body == body.as_bytes());
+    }
+}
+
+#[tokio::test]
 async fn streams_flow_through_a_buffering_route() {
     let backend = Backend::raw(|mut stream, _| async move {
         let request = read_request(&mut stream, &mut Vec::new(), 0).await.unwrap();

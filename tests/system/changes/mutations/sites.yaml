@@ -459,7 +459,7 @@ routes:
     VirtualHost/site:
       <<: *site
       escaped_slashes: keep
-      buffering: { request: 1MiB, response: 1MiB, retry: 32KiB }
+      buffering: { request: 1MiB, require_length: true, response: 1MiB, retry: 32KiB }
       routes:
         - to: app
           timeout: 1m

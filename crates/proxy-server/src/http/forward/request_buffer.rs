@@ -58,6 +58,11 @@ impl<'a> RequestBuffer<'a> {
         }
     }
 
+    /// Takes memory only while half of it stays free for the bodies that cannot stream.
+    pub(super) fn make_optional(&mut self) {
+        self.memory_max /= 2;
+    }
+
     pub(super) fn data(&self) -> &[u8] {
         self.shared.as_deref().unwrap_or(&self.storage.data)
     }

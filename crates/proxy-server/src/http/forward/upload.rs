@@ -122,19 +122,31 @@ impl<'a, B: RequestBody> Upload<'a, B> {
     }
 
     /// Request buffering: reads the body before the first attempt, and frames it by its length. A body
-    /// that turns out to be too large streams from there on.
+    /// that turns out to be too large streams from there on, unless its length is required.
     pub(crate) async fn buffer_request<W: ResponseWriter>(
         &mut self,
         context: &mut RequestContext<'_>,
         client: &mut Client<'_, W>,
     ) -> Result<(), Outcome> {
-        let (bytes_max, is_untouched) =
-            (context.route.limits.buffering.request, self.is_untouched());
+        let buffering = context.route.limits.buffering;
+        let (bytes_max, is_untouched) = (buffering.request, self.is_untouched());
+        let is_optional = buffering.require_length && matches!(context.framing, Framing::Length(_));
+        if is_optional && let Some(buffer) = &mut self.buffer {
+            buffer.make_optional();
+        }
         let reading = async { Ok(self.read_all(BufferKind::Request, bytes_max).await) };
         match read_ahead(context, client, is_untouched, reading).await? {
             // HTTP/1.1 has trailers only after chunks.
             Ok(None) if self.trailers.as_ref().is_none_or(HeaderList::is_empty) => {
                 context.framing = Framing::Length(self.state.received.get())
+            }
+            Ok(None) if buffering.require_length => {
+                self.trailers = None;
+                context.framing = Framing::Length(self.state.received.get());
+            }
+            Ok(Some(_)) if is_optional => {}
+            Ok(Some(Overflow::TooLarge)) if buffering.require_length => {
+                return Err(ReplyReason::LengthRequired.into());
             }
             Ok(None | Some(Overflow::TooLarge)) => {}
             Ok(Some(Overflow::NoMemory)) => return Err(ReplyReason::BufferOverflow.into()),

@@ -20,6 +20,8 @@ pub(crate) enum ReplyReason {
     InvalidBody(&'static str),
     /// The request body exceeds the route's limit.
     BodyTooLarge,
+    /// The request body has no declared length, and exceeds the buffer that would measure it.
+    LengthRequired,
     /// The route does not allow CONNECT.
     ConnectDisabled,
     /// The route does not allow an upgrade to that protocol.
@@ -134,7 +136,7 @@ impl ReplyReason {
             Self::InvalidHead(HeadError::Version) => RejectReason::Version,
             Self::InvalidHead(HeadError::TransferCoding) => RejectReason::TransferCoding,
             Self::InvalidBody(_) => RejectReason::MalformedBody,
-            Self::BodyTooLarge => RejectReason::BodyTooLarge,
+            Self::BodyTooLarge | Self::LengthRequired => RejectReason::BodyTooLarge,
             Self::ConnectDisabled => RejectReason::Connect,
             Self::RequestTimeout | Self::BodyTimeout => RejectReason::Timeout,
             _ => return None,
@@ -151,6 +153,8 @@ impl ReplyReason {
             Self::NodeHandshake(kind) => return describe_node_tls_error(kind),
             Self::BodyTooLarge => (413, DownstreamProtocolError, "http_request_error",
                 "the request body is too large (see max_request_body)"),
+            Self::LengthRequired => (411, DownstreamProtocolError, "http_request_error",
+                "a request body of this size needs Content-Length (see buffering)"),
             Self::ConnectDisabled => (405, DownstreamProtocolError, "http_request_error",
                 "CONNECT is not enabled on this route (see upgrades)"),
             Self::UpgradeDisabled => (403, DownstreamProtocolError, "http_upgrade_failed",
@@ -159,8 +163,7 @@ impl ReplyReason {
                 "the request did not arrive in time (see head_timeout and request_timeout)"),
             Self::BodyTimeout => (408, StreamIdleTimeout, "http_request_error",
                 "the request's body stalled (see stream_idle_timeout and idle_timeout)"),
-            Self::Overload => (503, Overload, "proxy_internal_response",
-                "too many clients are connected"),
+            Self::Overload => (503, Overload, "proxy_internal_response", "too many clients are connected"),
             Self::BufferOverflow => (503, Overload, "proxy_internal_response",
                 "too many request bodies are being buffered (see max_buffer_memory)"),
             Self::Drained => (503, DrainTimeout, "proxy_internal_response",
@@ -177,8 +180,7 @@ impl ReplyReason {
                 "a filter did not finish in time (see timeout)"),
             Self::SealedHeader => (503, NoCluster, "proxy_configuration_error",
                 "a header for the upstream is not available"),
-            Self::NoCluster => (503, NoCluster, "destination_not_found",
-                "the route's cluster does not exist"),
+            Self::NoCluster => (503, NoCluster, "destination_not_found", "the route's cluster does not exist"),
             Self::NoHealthyUpstream => (503, NoHealthyUpstream, "destination_unavailable", "no healthy upstream"),
             Self::Overflow => (503, UpstreamOverflow, "connection_limit_reached",
                 "the upstream has too many requests in flight (see the cluster's limits)"),
