@@ -68,7 +68,7 @@ pub(crate) fn translate(
         Action::Respond(response) => respond(response, &mut mutations),
         Action::Files(_) => return Err(Refusal::new("files", "Envoy does not serve files")),
     };
-    if let (Some(bytes), Some(_)) = (limits.body, route.action.split()) {
+    if let Some(bytes) = limits.enforced_body() {
         if !upgrades.is_empty() {
             let reason = "Envoy cannot limit the body on a route that allows upgrades";
             return Err(Refusal::new("max_request_body", reason));

@@ -88,6 +88,14 @@ fn newer_values(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
             let what = format!("a Secret with more than {FULL_SIZE_VALUES_MAX} values");
             errors.push(error("values", &what));
         }
+        Spec::VirtualHost(spec) => {
+            for (index, route) in spec.routes.iter().enumerate() {
+                if route.to.is_none() && route.max_request_body.is_some() {
+                    let path = format!("routes[{index}].max_request_body");
+                    errors.push(error(&path, "a body limit on a route without `to`"));
+                }
+            }
+        }
         Spec::Settings(spec) => {
             for entry in spec.entries() {
                 if entry.is_template() {

@@ -120,7 +120,7 @@ fn serve_once<'a>(
         ReplyReason::ConnectDisabled => Failure::status(405, reason.details()),
         _ => Failure::status(403, reason.details()),
     })?;
-    let body_max = route.action.split().and(route.limits.body);
+    let body_max = route.limits.enforced_body();
     if let Some(max) = body_max.filter(|max| sampled.body_bytes.max(sampled.received_bytes) > *max)
     {
         return Err(Failure {

@@ -445,6 +445,29 @@ async fn a_route_may_override_the_default_body_limit() {
 }
 
 #[tokio::test]
+async fn a_route_that_does_not_forward_enforces_only_its_own_body_limit() {
+    let text = "
+{kind: Listener, name: edge, bind: 'EDGE', protocol: http}
+---
+{kind: Defaults, max_request_body: 1B}
+---
+kind: VirtualHost
+name: site
+domains: ['*']
+routes:
+  - {match: {path: /small}, respond: {status: 200}, max_request_body: 1B}
+  - {match: {path: /large}, respond: {status: 200}, max_request_body: 2B}
+  - {respond: {status: 200}}";
+    let proxy = TestProxy::start(text).await;
+    for (path, status) in [("/small", 413), ("/large", 200), ("/", 200)] {
+        let mut client = proxy.connect().await;
+        let request = format!("PUT {path} HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\nab");
+        client.send(&request).await;
+        assert_eq!(client.response().await.status, status, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn an_upload_that_exceeds_the_limit_after_the_response_started_is_aborted() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_head(&mut stream, &mut Vec::new()).await.unwrap();

@@ -36,6 +36,7 @@ pub(super) fn fields(limits: &RouteLimits, policy: &RetryPolicy) -> Result<Value
         max_stream_duration,
         grpc_timeout_max,
         body: _,
+        enforces_body: _,
         buffering: _,
     } = *limits;
     // Only an attempt's timeout ends at the response head in Envoy.

@@ -99,7 +99,8 @@ impl ExplainedRoute {
             idle_timeout,
             max_stream_duration,
             grpc_timeout_max,
-            body,
+            body: _,
+            enforces_body: _,
             buffering,
         } = **limits;
         let to = action.split();
@@ -110,7 +111,7 @@ impl ExplainedRoute {
             idle_timeout: idle_timeout.map(Time),
             max_stream_duration: max_stream_duration.map(Time),
             grpc_timeout_max: to.and(grpc_timeout_max).map(Time),
-            max_request_body: to.and(body),
+            max_request_body: limits.enforced_body(),
             buffering: to.map(|_| buffering).unwrap_or_default(),
             retry: to.map(|_| ExplainedRetry::new(retry)),
             upgrades: upgrades.to_string(),
@@ -168,7 +169,8 @@ impl fmt::Display for ExplainedRoute {
         for line in &self.telemetry {
             writeln!(f, "{line}")?;
         }
-        let has_limits = self.idle_timeout.or(self.max_stream_duration).is_some();
+        let has_limits = self.idle_timeout.or(self.max_stream_duration).is_some()
+            || self.max_request_body.is_some();
         if self.targets.is_empty() && !has_limits {
             return Ok(());
         }

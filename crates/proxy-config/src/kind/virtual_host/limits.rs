@@ -22,6 +22,16 @@ pub struct RouteLimits {
     pub grpc_timeout_max: Option<Duration>,
     /// The maximum size of a request body in bytes; `None` means no limit.
     pub body: Option<u64>,
+    /// `body` applies even if no filter reads the body: the route forwards, or sets its own limit.
+    pub enforces_body: bool,
     /// The sizes of the body buffers.
     pub buffering: Buffering,
+}
+
+impl RouteLimits {
+    /// The body limit that applies to every request of the route.
+    #[inline]
+    pub fn enforced_body(&self) -> Option<u64> {
+        self.body.filter(|_| self.enforces_body)
+    }
 }

@@ -121,7 +121,9 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc_timeout_max: Option<Time>,
     /// A larger request body is rejected with 413 as soon as its size is known. A gRPC stream
-    /// counts as one body; data after an upgrade does not count. `0B` means no limit.
+    /// counts as one body; data after an upgrade does not count. `0B` means no limit. A route
+    /// without `to` checks only `Content-Length`, and only if it sets this itself, which requires
+    /// version 0.4 on all nodes.
     ///
     /// Default: `max_request_body` of Defaults (no limit).
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -287,7 +289,7 @@ impl RouteSpec {
             idle_timeout,
             max_stream_duration,
             grpc_timeout_max,
-            max_request_body,
+            max_request_body: _,
             buffering,
             retry,
             upgrades,
@@ -301,7 +303,6 @@ impl RouteSpec {
         } = self;
         for (field, is_set) in [
             ("timeout", timeout.is_some()),
-            ("max_request_body", max_request_body.is_some()),
             ("idle_timeout", idle_timeout.is_some() && files.is_none()),
             (
                 "max_stream_duration",

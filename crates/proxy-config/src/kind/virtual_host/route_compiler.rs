@@ -165,6 +165,7 @@ impl<'a> RouteCompiler<'a> {
             max_stream_duration: spec.max_stream_duration.map(|time| time.0),
             grpc_timeout_max: spec.grpc_timeout_max.map(|time| time.0),
             body: (spec.max_request_body).map_or(inherited.max_request_body, Size::as_limit),
+            enforces_body: spec.to.is_some() || spec.max_request_body.is_some(),
             buffering: self.host_buffering.overridden_by(spec.buffering.as_deref()),
         };
         if *self.previous_limits != limits {

@@ -18,12 +18,10 @@ pub(super) struct BodyLimit {
 }
 
 impl BodyLimit {
-    /// `None` unless the request has a body, and its route forwards it and has a limit.
+    /// `None` unless the request has a body, and its route enforces a limit.
     pub(super) fn for_request(context: &RequestContext<'_>) -> Option<Self> {
-        let route = context.route;
-        let bytes_max = route.limits.body?;
-        let applies = context.framing != Framing::Empty && route.action.split().is_some();
-        applies.then_some(Self { bytes_max })
+        let bytes_max = context.route.limits.enforced_body()?;
+        (context.framing != Framing::Empty).then_some(Self { bytes_max })
     }
 }
 
