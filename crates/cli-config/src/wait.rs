@@ -27,6 +27,8 @@ const BLOCKED_WAIT: Duration = Duration::from_secs(5);
 
 /// What a node names as the refused resource when it is pinned or has quarantined a version.
 const WHOLE_CONFIG: &str = "config";
+/// How the texts of `StoreState::stop_reason` start.
+const STORE_FAILURES: [&str; 2] = ["the store cannot be opened", "the store stopped"];
 
 /// The `--wait` option.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
@@ -237,17 +239,20 @@ fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
     }
 }
 
-/// Whether the node has no store, is pinned, or has quarantined this revision. The status has the
-/// last two only as text.
+/// Whether the node has a failed store, is pinned, or has quarantined this revision. The status has
+/// these only as text.
 fn is_blocked(node: &v1::NodeStatus, config_revision: u64) -> bool {
     let quarantined = format!("version {config_revision} is quarantined");
     let mut holds = node.refused.iter().filter(|it| it.resource == WHOLE_CONFIG);
-    lacks_store(node)
+    has_failed_store(node)
         || holds.any(|it| it.fault.starts_with("pinned") || it.fault.starts_with(&quarantined))
 }
 
-fn lacks_store(node: &v1::NodeStatus) -> bool {
-    node.role() == v1::Role::None && !node.store_fault.is_empty()
+/// A node that is opening its store or rejoining also has no role, and may report other errors.
+fn has_failed_store(node: &v1::NodeStatus) -> bool {
+    STORE_FAILURES
+        .iter()
+        .any(|it| node.store_fault.starts_with(it))
 }
 
 fn why_behind(node: &v1::NodeStatus) -> String {
@@ -255,7 +260,7 @@ fn why_behind(node: &v1::NodeStatus) -> String {
     let position = format!("{name} is {state} at {}", node.config_revision);
     match node.refused.iter().find(|it| it.resource == WHOLE_CONFIG) {
         Some(refusal) => format!("{position}: {}", refusal.fault),
-        None if lacks_store(node) => format!("{position}: {}", node.store_fault),
+        None if !node.store_fault.is_empty() => format!("{position}: {}", node.store_fault),
         None => position,
     }
 }
@@ -370,10 +375,21 @@ mod tests {
         };
         let without_store = v1::NodeStatus {
             role: v1::Role::None.into(),
-            store_fault: "disk full".into(),
+            store_fault: "the store stopped: disk full".into(),
             ..node("a", v1::ConfigState::Stale, 3)
         };
-        assert_eq!(why_behind(&without_store), "a is STALE at 3: disk full");
+        assert_eq!(
+            why_behind(&without_store),
+            "a is STALE at 3: the store stopped: disk full"
+        );
+        let rejoining = v1::NodeStatus {
+            store_fault: "no leader is reachable".into(),
+            ..without_store.clone()
+        };
+        assert!(matches!(
+            progress_of(vec![rejoining]),
+            Progress::Waiting { .. }
+        ));
         for blocked in [
             held("pinned to version 3"),
             held("version 5 is quarantined"),
