@@ -30,6 +30,7 @@ kind: VirtualHost
 name: site
 listeners: [edge]
 domains: ["*"]
+escaped_slashes: keep
 routes:
   - { match: { path_prefix: /alias }, rewrite: { path_prefix: / }, files: { root: WWW/docs } }
   - { match: { path_prefix: /spa }, files: { root: WWW, fallback: /index.html } }
@@ -69,7 +70,7 @@ server {
   location ^~ /up/ { alias WWW/pages/; types { } default_type application/octet-stream; }
   location = /association { alias WWW/a.css; default_type application/json; }
   location /spa/ { try_files $uri @app; add_header X-A file; }
-  location @app { proxy_pass http://127.0.0.4:8080; add_header X-A app; }
+  location @app { proxy_pass http://127.0.0.4:8080; add_header X-A app; charset off; }
 }
 """
 IMPORTED_PATHS = """/ /docs /docs/ /pages /pages/ /pages/a/ /a.css /none /none/ /none.html /a/.git /a%2Fb /only/a
