@@ -54,6 +54,8 @@ impl Upgrades {
         let name: UpgradeName = requested.parse().ok()?;
         match name.as_str() {
             CONNECT => None,
+            // The drafts of HTTP/2, such as `h2c-14`, which some servers still accept.
+            draft if draft.starts_with("h2c") || draft.starts_with("h2-") => None,
             WEBSOCKET => Some(WEBSOCKET),
             _ => Some(requested),
         }

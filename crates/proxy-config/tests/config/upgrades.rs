@@ -104,7 +104,9 @@ fn a_wildcard_allows_what_could_be_listed() {
     let (any, _) = upgrades(fields);
     assert_eq!(any.protocol("DERP"), Some("DERP"));
     assert_eq!(any.protocol("WebSocket"), Some("websocket"));
-    for name in ["h2c", "H2C", "HTTP/2.0", "TLS/1.0", "connect", "a h2c", ""] {
+    for name in [
+        "h2c", "H2C", "h2c-14", "HTTP/2.0", "TLS/1.0", "connect", "a h2c", "",
+    ] {
         assert_eq!(any.protocol(name), None, "{name}");
     }
     assert!(!any.connect());
