@@ -235,9 +235,10 @@ impl fmt::Display for Conditions {
             f.write_str(", client in ")?;
             ranges.fmt(f)?;
         }
-        self.parts
-            .iter()
-            .try_for_each(|part| write!(f, ", {part}"))?;
+        for part in &self.parts {
+            f.write_str(", ")?;
+            fmt::Display::fmt(part, f)?;
+        }
         self.headers
             .iter()
             .try_for_each(|header| write!(f, ", {header}"))?;

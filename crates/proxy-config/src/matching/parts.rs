@@ -13,7 +13,7 @@ use crate::value::is_default;
 use crate::value::pattern::Pattern;
 
 /// A condition on one part of the request: exactly one of `regexes` and `repeated`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PartSpec {
     /// A header's name in lower case, `:method`, `:target` (path and query) or `:query`, all as they
@@ -107,12 +107,14 @@ fn origin_form(target: &str) -> Cow<'_, str> {
     }
 }
 
+/// The alternate form lists every expression.
 impl fmt::Display for PartSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "part {}", self.name)?;
         match self.regexes.as_slice() {
             [] => f.write_str(" repeated"),
             [only] => write!(f, " regex {only}"),
+            all if f.alternate() => all.iter().try_for_each(|it| write!(f, " regex {it}")),
             [first, rest @ ..] => write!(f, " regex {first} or {} more", rest.len()),
         }
     }

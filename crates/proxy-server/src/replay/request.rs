@@ -110,11 +110,11 @@ impl ReplayedRequest<'_> {
         let parts = conditions.parts.iter().map(|it| {
             let is_known = matches!(&*it.name, ":method" | ":host")
                 || (it.name == ":path" && !self.sampled.is_path_cut);
-            (
-                is_known.then(|| it.matches(&self.view)),
-                "the received",
-                &*it.name,
-            )
+            let result = match is_known {
+                true => Some(it.matches(&self.view)),
+                false => self.sampled.redacted.meets_part(it),
+            };
+            (result, "the received", &*it.name)
         });
         let mut results = headers.chain(query).chain(parts).chain([
             (has_path.then_some(true), "the full", "path"),

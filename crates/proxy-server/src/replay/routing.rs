@@ -274,6 +274,7 @@ fn follow<'a>(first: &Trace<'a>, mut routes: Routes<'a, 'a>, request: &Request) 
             End::Redirect { status, location } => (status, location),
             end => return landing(end, request, trace.upstream_path).filter(|_| connects),
         };
+        request.redacted.is_redirected = true;
         request.redacted.is_query_stripped |= match &trace.route?.action {
             Action::Redirect(redirect) => redirect.strip_query,
             action => matches!(action, Action::Respond(_)),

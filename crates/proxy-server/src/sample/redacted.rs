@@ -5,6 +5,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, Hash};
 
 use http_head::{HeaderList, Token};
 use percent_encoding::percent_decode_str;
+use proxy_config::resource::PartSpec;
 use proxy_config::{Conditions, RequestView, ValueCondition};
 
 use crate::by_address::PointerHasher;
@@ -52,6 +53,10 @@ pub(crate) enum Field<'a> {
 pub(crate) struct Redacted {
     names: Vec<u32>,
     results: Vec<TestResult>,
+    /// The results of `match.parts`, by the digest of each condition.
+    parts: Vec<(u32, bool)>,
+    /// A redirect has replaced the URL.
+    pub(crate) is_redirected: bool,
     /// A redirect has dropped the query.
     pub(crate) is_query_stripped: bool,
 }
@@ -93,6 +98,8 @@ impl Redacted {
                 .take(NAMES_MAX)
                 .collect(),
             results: Vec::new(),
+            parts: Vec::new(),
+            is_redirected: false,
             is_query_stripped: false,
         }
     }
@@ -108,6 +115,23 @@ impl Redacted {
             let is_met = || parameter.matches(request.query);
             self.note(Field::Query(&parameter.name), &parameter.value, is_met);
         }
+        for part in &conditions.parts {
+            if self.parts.len() < RESULTS_MAX && self.meets_part(part).is_none() {
+                self.parts.push((digest(part), part.matches(request)));
+            }
+        }
+    }
+
+    /// Whether the request meets a condition of `match.parts`, if that is known.
+    pub(crate) fn meets_part(&self, part: &PartSpec) -> Option<bool> {
+        if self.is_redirected && (part.name.starts_with([':', '?']) || part.name == "host") {
+            return None;
+        }
+        let condition = digest(part);
+        self.parts
+            .iter()
+            .find(|it| it.0 == condition)
+            .map(|it| it.1)
     }
 
     fn note(&mut self, field: Field<'_>, condition: &ValueCondition, is_met: impl Fn() -> bool) {

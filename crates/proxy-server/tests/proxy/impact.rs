@@ -196,6 +196,30 @@ async fn predictions_equal_the_statuses_after_the_change() {
 }
 
 #[tokio::test]
+async fn routes_with_parts_are_predicted() {
+    const ROUTES: &str = "\
+        {match: {parts: [{name: x-team, repeated: true}]}, respond: {status: 400}}, \
+        {match: {parts: [{name: x-team, regexes: [blue, red]}]}, to: app}";
+    let backend = Backend::with_body("hi").await;
+    let old = site("", &backend).replace("ROUTES", ROUTES);
+    let mut proxy = TestProxy::start(&old).await;
+    let request = ("GET", "/", "x-team: red\r\n\r\n");
+    assert_eq!(outcome(&proxy, request).await, "200");
+    let rows = impact(&proxy, &old, &old.replace("red]", "green]"))
+        .await
+        .rows;
+    assert!(
+        rows.iter().any(|it| it.effect == Effect::Unknown),
+        "{rows:#?}"
+    );
+    let new = old.replace("to: app", "to: empty");
+    assert_eq!(
+        compare(&mut proxy, &backend, [&old, &new], &[request]).await,
+        1
+    );
+}
+
+#[tokio::test]
 async fn predictions_equal_the_handshakes_after_the_change() {
     let (pki, backend) = (Authority::new(), Backend::with_body("hi").await);
     let site = site("tls: {certificates: TLS}", &backend).replace("ROUTES", "{to: app}");
