@@ -13,12 +13,17 @@ use tokio::time::{Instant, timeout_at};
 const PEAK_MIN: usize = 32;
 /// How long a batch counts as recent.
 const PEAK_LIFETIME: Duration = Duration::from_millis(250);
+/// A burst is over after this many consecutive batches of at most [`QUIET_SIZE_MAX`] requests.
+/// Otherwise periodic bursts would limit a sequential client to one request per interval.
+const QUIET_BATCHES: usize = 4;
+const QUIET_SIZE_MAX: usize = 4;
 
 pub(crate) struct Linger {
     interval: Duration,
     deadline: Instant,
     peak: usize,
     peak_at: Instant,
+    quiet_batches: usize,
 }
 
 impl Linger {
@@ -31,6 +36,7 @@ impl Linger {
             deadline: now,
             peak: 0,
             peak_at: now,
+            quiet_batches: 0,
         }
     }
 
@@ -48,7 +54,12 @@ impl Linger {
     /// Records that a batch of `size` requests starts.
     pub(crate) fn record(&mut self, size: usize, now: Instant) {
         self.deadline = now + self.interval;
-        if size >= self.peak || now >= self.peak_at + PEAK_LIFETIME {
+        self.quiet_batches = match size {
+            ..=QUIET_SIZE_MAX => self.quiet_batches.saturating_add(1),
+            _ => 0,
+        };
+        let is_over = self.quiet_batches >= QUIET_BATCHES || now >= self.peak_at + PEAK_LIFETIME;
+        if size >= self.peak || is_over {
             (self.peak, self.peak_at) = (size, now);
         }
     }
@@ -77,6 +88,17 @@ mod tests {
         assert!(waits(&linger, 49));
         assert!(!waits(&linger, 50));
         linger.record(1, now + PEAK_LIFETIME);
+        assert!(!waits(&linger, 1));
+    }
+
+    #[tokio::test]
+    async fn a_sequential_client_stops_waiting_soon_after_a_burst() {
+        let (mut linger, now) = (Linger::new(Duration::from_secs(3600)), Instant::now());
+        for size in [100, 1, 1, 1, 50, 1, 1, 1] {
+            linger.record(size, now);
+            assert!(waits(&linger, 1));
+        }
+        linger.record(1, now);
         assert!(!waits(&linger, 1));
     }
 
