@@ -1,22 +1,23 @@
 //! Routes examples through one site before and after a change, and reports those that gain access.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
 use super::clients::{Client, clients};
-use super::examples::{Example, Head, attribute_sets, methods};
+use super::examples::{Example, Head, heads, regex_count, request_methods};
 use super::filters::{Guard, OPTIONAL};
-use super::findings::{Findings, Gap};
-use super::paths::{head, paths};
+use super::findings::{CONDITIONS_PER_STEP, Findings, Gap};
+use super::paths::{ACME_PATH, head, paths};
 use super::sites::Sites;
 use super::ways::{Place, Way, path_text};
 use crate::kind::filter::authorize::Rule;
 use crate::matching::conditions::Conditions;
 use crate::value::network::NetworkSet;
 
-/// Checking this many conditions counts as one step.
-const CONDITIONS_PER_STEP: usize = 32;
+/// Formatting and hashing this much of an id counts as one step.
+const BYTES_PER_STEP: usize = 128;
 
 /// Where the traffic for one host arrives before and after.
 pub(super) struct Comparison<'a> {
@@ -92,9 +93,23 @@ impl<'a> Criteria<'a> {
             .collect()
     }
 
+    fn key(&self) -> (Vec<*const Conditions>, Vec<*const Rule>) {
+        let routes = self.routes.iter().map(|it| std::ptr::from_ref(*it));
+        let rules = self.rules.iter().map(|it| std::ptr::from_ref(it.0));
+        (routes.collect(), rules.collect())
+    }
+
     fn steps(&self) -> usize {
         (self.routes.len() + self.rules.len()) / CONDITIONS_PER_STEP
     }
+}
+
+/// What to combine with each path to which the same criteria apply.
+struct Variants {
+    methods: Vec<String>,
+    heads: Vec<Head>,
+    /// The cost of routing one example.
+    steps: usize,
 }
 
 #[derive(Default)]
@@ -114,14 +129,20 @@ impl<'a> Comparison<'a> {
         };
         let mut old = Criteria::of(self.old.into_iter().chain(self.former.iter().copied()));
         let mut new = Criteria::of([self.new]);
+        findings.spend(old.steps() + new.steps())?;
         old.routes.retain(|it| may_match(it, scope));
         new.routes.retain(|it| may_match(it, scope));
-        let paths = paths(&[old.conditions(), new.conditions()].concat(), findings)?;
+        let paths = paths(
+            &[old.conditions(), new.conditions()].concat(),
+            scope,
+            findings,
+        )?;
         old.routes.retain(|it| !it.is_path_only());
         new.routes.retain(|it| !it.is_path_only());
         let mut memo = Memo::default();
         let mut known_clients = BTreeMap::<Vec<*const NetworkSet>, Vec<Client>>::new();
-        for path in paths.iter().filter(|it| it.as_bytes().starts_with(scope)) {
+        let mut known_variants = BTreeMap::<_, Variants>::new();
+        for path in &paths {
             findings.spend(old.steps() + new.steps())?;
             let (old, new) = (old.for_path(path), new.for_path(path));
             let (before, after) = (old.ranges(), new.ranges());
@@ -142,37 +163,44 @@ impl<'a> Comparison<'a> {
             let clients: &[Client] = known_clients
                 .entry(key)
                 .or_insert_with(|| clients(&before, &after));
-            let rules = Vec::from_iter(old.rules.iter().chain(&new.rules).map(|it| it.0));
-            let sets = attribute_sets(
-                &[old.routes.as_slice(), new.routes.as_slice()].concat(),
-                &rules,
-            );
-            let mut heads = Vec::from_iter(
-                sets.into_iter()
-                    .map(|it| Head::new(it, self.host, self.scheme())),
-            );
-            heads.sort_by_key(|it| it.attributes.len());
-            let conditions = [old.conditions(), new.conditions()].concat();
-            for method in methods(conditions.iter().flat_map(|it| &it.methods).map(|it| &**it)) {
+            let variants: &Variants = match known_variants.entry((old.key(), new.key())) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(self.variants(&old, &new, findings)?),
+            };
+            for method in &variants.methods {
                 memo.admitted.clear();
-                for head in &heads {
+                for head in &variants.heads {
                     for &client in clients {
-                        findings.spend(1 + rules.len() / CONDITIONS_PER_STEP)?;
-                        self.examine(
-                            &Example {
-                                method,
-                                path,
-                                head,
-                                client,
-                            },
-                            &mut memo,
-                            findings,
-                        );
+                        findings.spend(variants.steps)?;
+                        let example = Example {
+                            method,
+                            path,
+                            head,
+                            client,
+                        };
+                        self.examine(&example, &mut memo, findings);
                     }
                 }
             }
         }
         Some(())
+    }
+
+    fn variants(
+        &self,
+        old: &Criteria<'a>,
+        new: &Criteria<'a>,
+        findings: &mut Findings,
+    ) -> Option<Variants> {
+        let routes = [old.routes.as_slice(), new.routes.as_slice()].concat();
+        let rules = Vec::from_iter(old.rules.iter().chain(&new.rules).map(|it| it.0));
+        let conditions = [old.conditions(), new.conditions()].concat();
+        let regexes: usize = conditions.iter().copied().map(regex_count).sum();
+        Some(Variants {
+            methods: request_methods(&conditions, findings)?,
+            heads: heads(&routes, &rules, self.host, self.scheme(), findings)?,
+            steps: 1 + (rules.len() + regexes) / CONDITIONS_PER_STEP,
+        })
     }
 
     /// The start of every path that the change can open; `None` if it can open none.
@@ -234,8 +262,7 @@ impl<'a> Comparison<'a> {
             }
         }
         if example.is_plaintext() && old.is_some_and(|it| it.redirects_to_https(self.host)) {
-            // An ACME client needs this path without TLS.
-            if example.path.starts_with("/.well-known/acme-challenge") {
+            if example.path.starts_with(ACME_PATH) {
                 return None;
             }
             gaps.push(Gap::lost(
@@ -266,6 +293,7 @@ impl<'a> Comparison<'a> {
                 gap,
                 &extent,
             );
+            findings.spend(extent.len() / BYTES_PER_STEP)?;
         }
         Some(())
     }
@@ -318,6 +346,7 @@ impl<'a> Comparison<'a> {
     ) -> Option<&'static str> {
         let mut own: Vec<Way<'a>> = Vec::new();
         for &place in &self.former {
+            findings.spend(1 + place.routes().limited.len() / CONDITIONS_PER_STEP)?;
             own.extend(place.route(example));
             let limited = place
                 .routes()
@@ -334,7 +363,7 @@ impl<'a> Comparison<'a> {
             return lost;
         }
         for (site, index) in self.before.routes_to(upstream) {
-            findings.spend(1)?;
+            findings.spend(1 + self.before.listeners.len() / CONDITIONS_PER_STEP)?;
             for listener in self.before.listeners.iter().filter(|it| it.serves(site)) {
                 let place = Place {
                     listener: Some(listener),

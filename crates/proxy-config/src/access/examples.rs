@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::clients::Client;
-use super::paths::{OTHER, values, variations};
+use super::findings::{CONDITIONS_PER_STEP, Findings};
+use super::paths::{OTHER, texts, values, variations};
 use crate::kind::filter::authorize::{IdentityPattern, Rule};
 use crate::matching::RequestView;
 use crate::matching::conditions::Conditions;
@@ -13,6 +14,7 @@ use crate::matching::value::{ValueCondition, encoded};
 
 /// Up to this many sets of attributes are also tried in pairs.
 const PAIRED_MAX: usize = 16;
+const COMMON_METHODS: [&str; 5] = ["GET", "POST", "DELETE", "PUT", "PATCH"];
 
 /// Something that a request has besides its method, path and address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +22,8 @@ pub(super) enum Attribute {
     Header(String, String),
     /// A header whose value an `authorize` rule names, such as a user or a token.
     Credential(String, String),
+    /// A header that is sent twice.
+    Repeated(String),
     Query(String),
     Identity(String),
     Claim(String, String),
@@ -32,13 +36,13 @@ impl Attribute {
             Self::Credential(name, _) => Some(format!("a listed value of {name}")),
             Self::Identity(name) => (name != "*").then(|| format!("the certificate {name}")),
             Self::Claim(name, value) => Some(format!("the claim {name}={value}")),
-            Self::Header(..) | Self::Query(_) => None,
+            Self::Header(..) | Self::Repeated(_) | Self::Query(_) => None,
         }
     }
 }
 
 /// The sets of attributes to try for these routes and rules, including the empty one.
-pub(super) fn attribute_sets(routes: &[&Conditions], rules: &[&Rule]) -> BTreeSet<Vec<Attribute>> {
+fn attribute_sets(routes: &[&Conditions], rules: &[&Rule]) -> BTreeSet<Vec<Attribute>> {
     let mut all = BTreeSet::from([Vec::new()]);
     for route in routes {
         all.extend(variations(&choices(route, false)));
@@ -63,17 +67,58 @@ pub(super) fn attribute_sets(routes: &[&Conditions], rules: &[&Rule]) -> BTreeSe
         }
         all.extend(variations(&choices));
     }
+    all
+}
+
+/// The heads to try for these routes and rules, with the fewest attributes first. `None` at the
+/// limit of work.
+pub(super) fn heads(
+    routes: &[&Conditions],
+    rules: &[&Rule],
+    host: &str,
+    scheme: &str,
+    findings: &mut Findings,
+) -> Option<Vec<Head>> {
+    let of_rules = rules.iter().filter_map(|it| it.request.as_ref());
+    let conditions = Vec::from_iter(routes.iter().copied().chain(of_rules));
+    let regexes: usize = conditions.iter().copied().map(regex_count).sum();
+    findings.spend(conditions.len() + regexes)?;
+    let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+    for attributes in attribute_sets(routes, rules) {
+        findings.spend(1)?;
+        let head = Head::new(attributes, host, scheme);
+        // Only expressions yield many examples that every condition treats alike.
+        if regexes > 0 {
+            findings.spend((conditions.len() + regexes) / CONDITIONS_PER_STEP)?;
+            if !seen.insert(head.class(&conditions)) {
+                continue;
+            }
+        }
+        all.push(head);
+    }
     if all.len() <= PAIRED_MAX {
-        let single = Vec::from_iter(all.iter().cloned());
+        // The first head has no attributes.
+        let single = Vec::from_iter(all.iter().skip(1).map(|it| it.attributes.clone()));
         for (index, one) in single.iter().enumerate() {
-            all.extend(
-                single[..index]
-                    .iter()
-                    .map(|it| [it.as_slice(), one.as_slice()].concat()),
-            );
+            let pairs = single[..index]
+                .iter()
+                .map(|it| [it.as_slice(), one.as_slice()].concat());
+            all.extend(pairs.map(|it| Head::new(it, host, scheme)));
         }
     }
-    all
+    all.sort_by_key(|it| it.attributes.len());
+    Some(all)
+}
+
+/// The number of expressions besides that of the path.
+pub(super) fn regex_count(conditions: &Conditions) -> usize {
+    let of_headers = conditions.headers.iter().map(|it| &it.value);
+    let values = of_headers.chain(conditions.query.iter().map(|it| &it.value));
+    let of_parts: usize = conditions.parts.iter().map(|it| it.regexes.len()).sum();
+    of_parts
+        + values
+            .filter(|it| matches!(it, ValueCondition::Regex(_)))
+            .count()
 }
 
 fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
@@ -130,30 +175,61 @@ fn choices(conditions: &Conditions, is_rule: bool) -> Vec<Vec<Attribute>> {
 }
 
 fn part_choice(part: &PartSpec) -> Vec<Attribute> {
-    let attribute = |value: String| {
-        Some(match part.name.as_str() {
-            ":method" | ":path" => return None,
-            ":host" => Attribute::Header("host".to_owned(), value),
-            ":query" => Attribute::Query(value),
-            ":target" => Attribute::Query(value.split_once('?')?.1.to_owned()),
-            name => match name.strip_prefix('?') {
-                Some(name) => Attribute::Query(format!("{name}={value}")),
-                None => Attribute::Header(name.to_owned(), value),
-            },
-        })
+    let name = part.name.as_str();
+    if part.repeated {
+        return vec![Attribute::Repeated(name.to_owned())];
+    }
+    if matches!(name, ":method" | ":path") {
+        return Vec::new();
+    }
+    let attribute = |value: String| match name {
+        ":host" => Attribute::Header("host".to_owned(), value),
+        ":query" => Attribute::Query(value),
+        ":target" => Attribute::Query(value.split_once('?').map_or("", |it| it.1).to_owned()),
+        _ => match name.strip_prefix('?') {
+            Some(name) => Attribute::Query(format!("{name}={value}")),
+            None => Attribute::Header(name.to_owned(), value),
+        },
     };
-    let regexes = part.regexes.iter().cloned();
-    regexes
-        .flat_map(|it| values(&ValueCondition::Regex(it)))
-        .filter_map(attribute)
-        .collect()
+    // A denial of requests without the part would otherwise hide every later route.
+    let present = has_match(part, "").then(|| OTHER.to_owned());
+    let values = part.regexes.iter().flat_map(texts).chain(present);
+    values.map(attribute).collect()
+}
+
+fn has_match(part: &PartSpec, value: &str) -> bool {
+    part.regexes.iter().any(|it| it.matches(value))
+}
+
+/// Like [`methods`], with one more for each way in which `:method` parts divide the others.
+pub(super) fn request_methods(
+    conditions: &[&Conditions],
+    findings: &mut Findings,
+) -> Option<Vec<String>> {
+    let listed = BTreeSet::from_iter(conditions.iter().flat_map(|it| &it.methods).map(|it| &**it));
+    let parts = conditions.iter().flat_map(|it| &it.parts);
+    let parts = Vec::from_iter(parts.filter(|it| it.name == ":method"));
+    let regexes = Vec::from_iter(parts.iter().flat_map(|it| &it.regexes));
+    let common = COMMON_METHODS
+        .into_iter()
+        .chain(["OTHER"])
+        .map(String::from);
+    let mut all = Vec::from_iter(listed.iter().copied().map(String::from));
+    let mut seen = BTreeSet::new();
+    for method in common.chain(regexes.iter().copied().flat_map(texts)) {
+        findings.spend(1 + regexes.len() / CONDITIONS_PER_STEP)?;
+        let class = Vec::from_iter(parts.iter().map(|it| has_match(it, &method)));
+        if !method.is_empty() && !listed.contains(method.as_str()) && seen.insert(class) {
+            all.push(method);
+        }
+    }
+    Some(all)
 }
 
 /// The listed methods, and one that is not listed.
 pub(super) fn methods<'a>(listed: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let mut all = BTreeSet::from_iter(listed);
-    let common = ["GET", "POST", "DELETE", "PUT", "PATCH"];
-    let other = common.into_iter().find(|it| !all.contains(it));
+    let other = COMMON_METHODS.into_iter().find(|it| !all.contains(it));
     all.insert(other.unwrap_or("OTHER"));
     all
 }
@@ -166,25 +242,61 @@ pub(super) struct Head {
 }
 
 impl Head {
-    pub(super) fn new(attributes: Vec<Attribute>, host: &str, scheme: &str) -> Self {
+    fn new(attributes: Vec<Attribute>, host: &str, scheme: &str) -> Self {
         let (mut headers, mut query) = (BTreeMap::new(), Vec::new());
+        let mut repeated = Vec::new();
         for attribute in &attributes {
             match attribute {
                 Attribute::Header(name, value) | Attribute::Credential(name, value) => {
                     headers.insert(name.as_str(), value.as_str());
                 }
+                Attribute::Repeated(name) => {
+                    headers.entry(name.as_str()).or_insert(OTHER);
+                    repeated.push((name.as_str(), OTHER));
+                }
+                Attribute::Query(pair) if pair.is_empty() => {}
                 Attribute::Query(pair) => query.push(pair.as_str()),
                 Attribute::Identity(_) | Attribute::Claim(..) => {}
             }
         }
         let host = headers.get("host").copied().unwrap_or(host);
-        let headers = TextHeaders::from_iter(headers).with_implicit_headers(host, scheme, true);
+        let headers = TextHeaders::from_iter(headers.into_iter().chain(repeated))
+            .with_implicit_headers(host, scheme, true);
         let query = query.join("&");
         Self {
             attributes,
             headers,
             query,
         }
+    }
+
+    /// Equal for heads that the conditions treat alike, with any path and method.
+    fn class(&self, conditions: &[&Conditions]) -> (Vec<bool>, Vec<Attribute>) {
+        let example = Example {
+            method: "GET",
+            path: "/",
+            head: self,
+            client: Client::ANYONE,
+        };
+        let (view, mut results) = (example.view(), vec![example.is_plaintext()]);
+        let (mut reads_target, mut reads_type) = (false, false);
+        for condition in conditions {
+            for header in &condition.headers {
+                results.push(header.matches(self.headers.value(&header.name).as_deref()));
+            }
+            results.extend(condition.query.iter().map(|it| it.matches(&self.query)));
+            results.extend(condition.parts.iter().map(|it| it.matches(&view)));
+            reads_target |= condition.parts.iter().any(|it| it.name == ":target");
+            reads_type |= condition.grpc;
+        }
+        let verbatim = self.attributes.iter().filter(|it| match it {
+            Attribute::Header(name, _) | Attribute::Repeated(name) => {
+                reads_type && name == "content-type"
+            }
+            Attribute::Query(pair) => reads_target && !pair.is_empty(),
+            Attribute::Credential(..) | Attribute::Identity(_) | Attribute::Claim(..) => true,
+        });
+        (results, verbatim.cloned().collect())
     }
 }
 

@@ -11,6 +11,8 @@ use crate::pipeline::set::ConfigSet;
 /// The most examples and rules that one analysis evaluates. At the limit, an opening reports that
 /// the rest was not examined.
 pub const STEPS_MAX: usize = 2_000_000;
+/// Checking this many conditions counts as one step.
+pub(super) const CONDITIONS_PER_STEP: usize = 32;
 const ID_SUBJECT_BYTES_MAX: usize = 40;
 
 /// Access that a change opens.

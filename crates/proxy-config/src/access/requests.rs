@@ -6,7 +6,7 @@ use std::sync::Arc;
 use model::NodeName;
 
 use super::comparison::Comparison;
-use super::findings::Findings;
+use super::findings::{CONDITIONS_PER_STEP, Findings};
 use super::sites::{Entrance, Site, Sites};
 use super::transport::predecessors;
 use super::ways::Place;
@@ -64,6 +64,11 @@ fn routes_alike(old: &Entrance<'_>, new: &Entrance<'_>) -> bool {
         && old.resource.id() == new.resource.id()
         && old.resource.nodes() == new.resource.nodes()
         && old.guards == new.guards
+}
+
+fn key(place: Place<'_>) -> (Option<ResourceId>, ResourceId) {
+    let listener = place.listener.map(|it| it.resource.id());
+    (listener, place.site.resource.id())
 }
 
 fn lists(site: &Site<'_>, authority: &Authority) -> bool {
@@ -157,7 +162,12 @@ impl<'a> Change<'a> {
         };
         let former = self.former_places(&old, authority);
         let is_retired = default_route.is_none() && !new.iter().any(|it| lists(it, authority));
+        let wildcards = self.old.wildcard_count() + self.new.wildcard_count();
+        findings.spend((wildcards + listeners.len() * new.len()) / CONDITIONS_PER_STEP)?;
         for listener in listeners {
+            if listener.is_some_and(|it| !new.iter().any(|site| it.serves(site))) {
+                continue;
+            }
             let replaced = listener.map(|it| self.replaced_by(it)).unwrap_or_default();
             let entrances = replaced
                 .iter()
@@ -171,7 +181,7 @@ impl<'a> Change<'a> {
                     .map(|it| it.resource)
                     .chain(entrances),
             ) {
-                findings.spend(1)?;
+                findings.spend(1 + (old.len() + new.len()) / CONDITIONS_PER_STEP)?;
                 let fallback = default_route.as_ref().map(|site| Place {
                     listener: None,
                     site,
@@ -184,12 +194,6 @@ impl<'a> Change<'a> {
                         .iter()
                         .find_map(|it| node.place(Some(*it), &old, &host)),
                     None => node.place(None, &old, &host),
-                };
-                let key = |place: Place<'_>| {
-                    (
-                        place.listener.map(|it| it.resource.id()),
-                        place.site.resource.id(),
-                    )
                 };
                 if seen.insert((old.map(key), key(new))) {
                     Comparison {

@@ -29,6 +29,8 @@ pub(super) struct Sites<'a> {
     by_domain: SiteIndex,
     /// By [`Site::target_names`].
     by_target: OnceCell<SiteIndex>,
+    /// The indexes of the sites and routes that serve each directory.
+    by_directory: OnceCell<BTreeMap<String, Vec<(usize, usize)>>>,
 }
 
 /// Sorted pairs of a name's hash and an index into [`Sites::all`]. Every change builds it, so it
@@ -115,6 +117,7 @@ impl<'a> Sites<'a> {
             all,
             by_domain: SiteIndex::new(&by_domain),
             by_target: OnceCell::new(),
+            by_directory: OnceCell::new(),
         }
     }
 
@@ -134,8 +137,46 @@ impl<'a> Sites<'a> {
             .collect()
     }
 
+    /// How many sites [`Self::matching`] checks for every host.
+    pub(super) fn wildcard_count(&self) -> usize {
+        self.by_domain.get("").len()
+    }
+
     /// The sites that lead to `upstream`, each with the index of the route.
     pub(super) fn routes_to(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
+        let is_directory = upstream.starts_with('/');
+        let of_files = is_directory.then(|| self.routes_to_directory(upstream));
+        let of_targets = (!is_directory).then(|| self.routes_to_target(upstream));
+        of_files
+            .into_iter()
+            .flatten()
+            .chain(of_targets.into_iter().flatten())
+    }
+
+    fn routes_to_directory(&self, path: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
+        let index = self.by_directory.get_or_init(|| {
+            let mut index = BTreeMap::<String, Vec<(usize, usize)>>::new();
+            for (at, site) in self.all.iter().enumerate() {
+                for (route, spec) in site.specs().iter().enumerate() {
+                    for name in served_paths(spec) {
+                        index.entry(name).or_default().push((at, route));
+                    }
+                }
+            }
+            index
+        });
+        let parents = path.trim_end_matches('/').match_indices('/');
+        let above = parents.filter_map(move |(end, _)| index.get(&path[..=end]));
+        let below = index
+            .range(path.to_owned()..)
+            .take_while(move |it| it.0.starts_with(path));
+        above
+            .chain(below.map(|it| it.1))
+            .flatten()
+            .map(move |(at, route)| (&self.all[*at], *route))
+    }
+
+    fn routes_to_target(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
         let index = self.by_target.get_or_init(|| {
             let mut pairs = Vec::new();
             for (at, site) in self.all.iter().enumerate() {
@@ -143,7 +184,7 @@ impl<'a> Sites<'a> {
             }
             SiteIndex::new(&pairs)
         });
-        // `Kind/[namespace/]name[:port]`, or a directory, which ends with a slash.
+        // `Kind/[namespace/]name[:port]`.
         let last = upstream.rsplit_once('/').map_or(upstream, |it| it.1);
         let name = last.split_once(':').map_or(last, |it| it.0);
         index.get(name).iter().flat_map(move |(_, at)| {
@@ -220,8 +261,7 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// The names of its Clusters and Services without their namespaces, and an empty name for each
-    /// directory.
+    /// The names of its Clusters and Services without their namespaces.
     fn target_names(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let listener: Option<&'a ListenerSpec> = match &self.resource.spec {
             Spec::Listener(spec) => Some(spec),
@@ -233,14 +273,11 @@ impl<'a> Site<'a> {
         let of_routes = self.specs().iter().filter_map(|it| it.to.as_ref());
         let targets = of_routes.chain(of_listener).flat_map(Targets::iter);
         let references = targets.flat_map(|it| it.cluster.iter().chain(&it.service));
-        let directories = self.specs().iter().filter(|it| it.files.is_some());
-        references
-            .map(|it| it.name())
-            .chain(directories.map(|_| ""))
+        references.map(|it| it.name())
     }
 
-    /// The indexes of the routes to each upstream that overlaps this one.
-    fn routes_to(&self, upstream: &str) -> Vec<&Vec<usize>> {
+    /// The indexes of the routes to a Cluster or Service.
+    fn routes_to(&self, upstream: &str) -> Option<&Vec<usize>> {
         let index = self.by_upstream.get_or_init(|| {
             let mut index = BTreeMap::<String, Vec<usize>>::new();
             for (route, names) in self.upstreams().into_iter().enumerate() {
@@ -250,15 +287,7 @@ impl<'a> Site<'a> {
             }
             index
         });
-        match upstream.starts_with('/') {
-            true => Vec::from_iter(
-                index
-                    .iter()
-                    .filter(|(it, _)| overlaps(it, upstream))
-                    .map(|(_, it)| it),
-            ),
-            false => Vec::from_iter(index.get(upstream)),
-        }
+        index.get(upstream)
     }
 
     /// For each route, the names of its Clusters and Services, and its directory.
@@ -271,7 +300,7 @@ impl<'a> Site<'a> {
                         .to
                         .iter()
                         .flat_map(|it| names(it, namespace))
-                        .chain(directory(route))
+                        .chain(served_paths(route))
                         .collect()
                 };
                 spec.routes.iter().map(of_route).collect()
@@ -306,6 +335,24 @@ fn names(targets: &Targets, namespace: &Arc<str>) -> Vec<String> {
                 .map(|it| format!("Service/{}{port}", it.resolve(namespace))),
         );
     }
+    all
+}
+
+/// The route's directory and its fixed files elsewhere, each with a trailing slash.
+fn served_paths(route: &RouteSpec) -> Vec<String> {
+    let (Some(files), Some(directory)) = (&route.files, directory(route)) else {
+        return Vec::new();
+    };
+    let names = files
+        .candidates
+        .iter()
+        .map(|it| &it.file)
+        .chain(&files.fallback);
+    let fixed = names
+        .filter(|it| it.starts_with('/'))
+        .map(|it| format!("{}{it}/", files.root.trim_end_matches('/')));
+    let mut all = Vec::from_iter(fixed.filter(|it| !it.starts_with(&directory)));
+    all.insert(0, directory);
     all
 }
 

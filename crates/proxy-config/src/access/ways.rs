@@ -187,7 +187,22 @@ impl<'a> Way<'a> {
             let listed = Vec::from_iter(new.place.inherited().chain(new.own_guards()));
             gaps.extend(header_gaps(&before, &listed));
         }
+        if self.is_same_route(new)
+            && self.serves_only_fixed_files() == Some(true)
+            && new.serves_only_fixed_files() == Some(false)
+        {
+            gaps.push(Gap::lost(
+                "files",
+                "now serves the requested file instead of a fixed one",
+            ));
+        }
         gaps
+    }
+
+    /// `None` if it serves no files.
+    fn serves_only_fixed_files(self) -> Option<bool> {
+        let candidates = &self.spec()?.files.as_ref()?.candidates;
+        Some(!candidates.is_empty() && candidates.iter().all(|it| it.file.starts_with('/')))
     }
 
     /// Whether `old` had this route, with the same filters, for other addresses.

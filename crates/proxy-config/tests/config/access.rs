@@ -1,5 +1,6 @@
 //! The access that a change opens. Each case replaces one text in a config.
 
+mod imported;
 mod properties;
 
 use proxy_config::access::{Opening, opened, opened_in};
