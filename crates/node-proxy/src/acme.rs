@@ -18,12 +18,14 @@
 //! | `account` | The mesh's account at a CA |
 //! | `external`, `internal` | The two issuers |
 //! | `renewal_info` | Moving renewals into the windows that a CA suggests |
+//! | `copies` | Which nodes receive a host's copy of a wildcard certificate |
 //! | `manager` | The leader's task |
 //! | `events` | The outcomes of orders, for `skein events` |
 //! | `service` | The gRPC service behind `skein cert` |
 
 mod account;
 mod attempt;
+mod copies;
 pub mod dns;
 pub mod events;
 mod external;
@@ -39,4 +41,5 @@ mod renewal_info;
 pub mod service;
 pub mod source;
 
+pub use copies::CopyFilter;
 pub use record::{PREFIX, is_needed_by};

@@ -93,10 +93,10 @@ impl ClusterHistory {
         }
         let version = cache.iter_mut().find(|it| it.revision == revision)?;
         let key = profile.key(&version.selectors);
-        let config = compile(&set, &profile.target(), None, revision).config;
-        let credentials: &dyn Credentials = &self.credentials;
+        let compiled = compile(&set, &profile.target(), None, revision);
+        let credentials: &dyn Credentials = &self.credentials.for_client(&compiled);
         let credentials = key.is_authenticated.then_some(credentials);
-        let translation = Translator::new(key.flavor).translate(&config, credentials);
+        let translation = Translator::new(key.flavor).translate(&compiled.config, credentials);
         let mut clusters = Resources::default();
         for cluster in translation.resources.of_type(ResourceType::Cluster) {
             clusters.insert(Arc::clone(cluster));

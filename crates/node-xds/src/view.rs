@@ -9,6 +9,7 @@ use proxy_config::{Compiled, compile};
 use xds_resources::{Credentials, Flavor, ResourceType, Resources, Translator, Unsupported};
 use xds_server::Snapshot;
 
+use crate::credentials::NodeCredentials;
 use crate::endpoints::{Changes, Endpoints, is_foreign};
 use crate::profile::{Profile, ViewKey};
 
@@ -36,7 +37,7 @@ pub(crate) struct View {
 pub(crate) struct Inputs<'a> {
     /// This node's own config.
     pub(crate) own: &'a CompiledConfig,
-    pub(crate) credentials: &'a dyn Credentials,
+    pub(crate) credentials: &'a NodeCredentials,
     pub(crate) have_credentials_changed: bool,
     pub(crate) endpoints: &'a Endpoints,
     pub(crate) changes: &'a Changes,
@@ -109,8 +110,9 @@ impl View {
         };
         let translates = std::mem::take(&mut self.needs_translation)
             || (key.is_authenticated && inputs.have_credentials_changed);
-        if translates {
-            self.translate(&config, key.is_authenticated.then_some(inputs.credentials));
+        if translates && let Some(compiled) = self.compiled.clone() {
+            let credentials: &dyn Credentials = &inputs.credentials.for_client(&compiled);
+            self.translate(&config, key.is_authenticated.then_some(credentials));
         }
         if !self.update_endpoints(key, inputs) && !translates {
             return;

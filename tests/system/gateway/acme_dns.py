@@ -148,12 +148,30 @@ def check_covered_host(site: Site) -> None:
 
     site.apply([host], key="AAAA", rfc2136=RFC2136)
     site.wait_error("BADSIG")
-    site.mesh.wait_until_synced()
+    until("the agent has the config", lambda: site.mesh.states()[site.agent.name] == "SYNCED")
     site.wait_served(host)
     passed("the host stays served without its wildcard, while its own order fails")
     site.apply([host], rfc2136=RFC2136)
     until("the host has its own certificate", lambda: site.serial(host) != site.serial(wildcard))
     check(any(host in it for it in warnings()), "the leader did not warn about the DNS wildcard")
+
+
+def check_moved_host(site: Site) -> None:
+    """The host's own order fails, because the command refuses its name."""
+    wildcard, host, server = "*.moved.example.com", "denied.moved.example.com", site.mesh.server()
+
+    def place(name: str, domain: str, node: str) -> None:
+        fields = {"name": name, "domains": [domain], "nodes": [node], "routes": [{"respond": {"status": 200}}]}
+        server.apply(json.dumps({"kind": "VirtualHost", **fields}))
+
+    place("wildcard", wildcard, server.name)
+    place("moved", host, server.name)
+    serial = until("the host has a certificate", lambda: site.serial(host))
+    place("moved", host, site.agent.name)
+    place("later", "later.example.com", site.agent.name)
+    saved = site.agent.data_dir / "managed-certificates.json"
+    until("the agent has saved a later certificate", lambda: "later.example.com" in saved.read_text())
+    check(serial not in saved.read_text(), "the agent has the key of a wildcard that it does not serve")
 
 
 def main() -> None:
@@ -193,6 +211,7 @@ def main() -> None:
         check_equal("the command's records", txt(box, "_acme-challenge.run.example.com"), [])
         site.wait_error("the provider refuses")
         site.wait_error("is in a loop")
+        check_moved_host(site)
         print(site.mesh.server().skein("cert", "list"), end="")
 
 

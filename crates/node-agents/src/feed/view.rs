@@ -112,6 +112,7 @@ impl View {
             let previous = previous.as_ref().map(|it| &it.compiled);
             let revision = catalog.config_revision;
             let compiled = catalog.linked.compile(&agent, previous, revision);
+            let copies = acme::CopyFilter::new(&compiled);
             for (key, entry) in &catalog.certificates {
                 let Some(Section::Records(relative)) = Section::of(key) else {
                     continue;
@@ -122,7 +123,9 @@ impl View {
                         .certificates
                         .contains_key(format!("{prefix}{other}").as_str())
                 };
-                if acme::is_needed_by(relative, &compiled.config, exists) {
+                if acme::is_needed_by(relative, &compiled.config, exists)
+                    && !matches!(entry, Entry::Record(it) if copies.withholds(relative, it))
+                {
                     needed.insert(key.clone(), entry.clone());
                 }
             }

@@ -16,6 +16,7 @@ use proxy_config::compiled::CertificateId;
 use proxy_server::{Challenge, ManagedCertificates, ProxyServer};
 use tokio::sync::watch;
 
+use crate::acme::copies::CopyFilter;
 use crate::acme::record::{CHALLENGES, ISSUED, Issued};
 
 /// How soon a failed write of the file is repeated.
@@ -104,9 +105,11 @@ impl LocalCertificates {
     }
 
     /// The chain and the private key of a certificate, in PEM, if it is issued and can be unsealed.
-    pub fn open(&self, id: &CertificateId) -> Option<(String, Arc<str>)> {
+    pub fn open(&self, id: &CertificateId, copies: &CopyFilter<'_>) -> Option<(String, Arc<str>)> {
         let set = self.records();
-        let record = ISSUED.get(&set, id)?;
+        let record = ISSUED
+            .get(&set, id)
+            .filter(|it| !copies.withholds(&ISSUED.key(id), it))?;
         let issued: Issued = record.decode()?;
         let key = self.0.keys.open_record(record, &ISSUED.key(id)).ok()?;
         Some((issued.certificate.chain, key))

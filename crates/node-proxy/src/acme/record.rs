@@ -74,7 +74,7 @@ impl Table {
     }
 
     /// The issuer and the host in `key`.
-    fn split(self, key: &str) -> Option<(&str, &str)> {
+    pub(super) fn split(self, key: &str) -> Option<(&str, &str)> {
         key.strip_prefix(self.0)?.split_once('/')
     }
 }
