@@ -123,6 +123,17 @@ pub fn staged_certificates(
             ready.push(kind);
         }
     }
+    // Their staged nodes fail handshakes that worked, so an order that may fail is the lesser harm.
+    let switched: Vec<_> = managed_listeners(staged)
+        .filter(|it| it.tls.certificates.is_empty())
+        .filter(|new| {
+            listeners(previous).any(|(_, old)| {
+                let tls = old.tls.as_ref().filter(|_| old.bind.port == new.port);
+                tls.is_some_and(|it| it.fields().issuer.is_none())
+            })
+        })
+        .map(|it| it.resource.name())
+        .collect();
     let mut all = managed_certificates(previous);
     for (id, mut certificate) in managed_certificates(staged) {
         if let Some(earlier) = all.get(&id) {
@@ -134,6 +145,7 @@ pub fn staged_certificates(
             let mut types = acme.challenges.to_vec();
             types.retain(|it| ready.contains(it));
             match types.is_empty() {
+                true if certificate.listeners.iter().any(|it| switched.contains(it)) => {}
                 true => certificate.awaits_rollout = true,
                 false => Arc::make_mut(acme).challenges = types.into(),
             }
@@ -440,5 +452,8 @@ mod tests {
         assert_eq!(types(&[http]), [ChallengeType::Http01]);
         assert_eq!(types(&[https]), [ChallengeType::TlsAlpn01]);
         assert!(types(&[&site]).is_empty());
+        let files = "{certificates: [{certificate_chain: /a.pem, private_key: /a.key}]}";
+        let supplied = https.replace("auto", files);
+        assert_eq!(types(&[&supplied, &site]).len(), 2);
     }
 }
