@@ -63,6 +63,10 @@ impl ErrorResponse {
         }
     }
 
+    pub(super) fn is_about_the_grant(&self) -> bool {
+        matches!(&*self.code, "invalid_grant" | "access_denied")
+    }
+
     pub(super) fn into_failure(self) -> Failure {
         let kind: fn(String) -> Failure = match (self.endpoint, self.status, &*self.code) {
             (_, 408 | 429, _) | (_, _, "temporarily_unavailable" | "server_error") => {

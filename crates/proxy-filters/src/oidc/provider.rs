@@ -162,8 +162,21 @@ impl Provider {
         let (metadata, secret) = (self.metadata().await?, self.client_secret.as_deref());
         let (request, body) =
             self.authenticated(&metadata, &self.settings.client_id, secret, grant);
-        self.json("token", request.uri(&metadata.token_endpoint), body)
-            .await
+        let request = request.uri(&metadata.token_endpoint);
+        let response = match self.exchange("token", request, body).await? {
+            Ok(body) => {
+                return serde_json::from_slice(&body).map_err(|_| invalid_response("token"));
+            }
+            Err(response) => response,
+        };
+        let is_login = grant.iter().any(|(name, _)| *name == "code");
+        let is_unexpected = is_login && !response.is_about_the_grant();
+        let failure = response.into_failure();
+        // A missing secret or a firewall may look like this, but so may a client's malformed code.
+        if is_unexpected && matches!(failure, Failure::Refused(_)) {
+            self.problems.report("an OIDC login failed", &failure);
+        }
+        Err(failure)
     }
 
     /// RFC 7009, if the provider offers it.

@@ -222,3 +222,13 @@ async fn overrides_replace_what_discovery_names() {
     assert_eq!(navigate(&site.node).await.status, 503);
     assert_eq!(site.errors(), [true]);
 }
+
+#[tokio::test]
+async fn an_ambiguous_refusal_of_a_login_is_a_warning() {
+    let site = Site::start(OKTA).await;
+    for (code, errors) in [("invalid_grant", vec![]), ("invalid_request", vec![false])] {
+        site.mock.lock().error = Some((400, code));
+        assert_eq!(site.sign_in().await.status, 403);
+        assert_eq!(site.errors(), errors, "{code}");
+    }
+}
