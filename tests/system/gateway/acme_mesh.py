@@ -2,6 +2,7 @@
 
 import json
 import signal
+import socket
 import ssl
 import time
 from typing import Protocol
@@ -58,12 +59,16 @@ class Deployment:
         self.ca, self.mesh = ca, mesh
         self.hosts: list[str] = []
 
-    def add_hosts(self, addresses: dict[str, str], *challenges: str) -> None:
-        """Points each host at its address, and adds it to the config."""
+    def point(self, addresses: dict[str, str]) -> None:
+        """Points each host at its address."""
         for host, ip in addresses.items():
             record = json.dumps({"host": host, "addresses": [ip]})
             until("DNS has the host", lambda it=record: request("http://127.0.0.1:8055/add-a", "POST", it)[0] == 200)
         self.hosts += addresses
+
+    def add_hosts(self, addresses: dict[str, str], *challenges: str) -> None:
+        """Points each host at its address, and adds it to the config."""
+        self.point(addresses)
         acme = json.dumps({**self.ca.settings, "email": "ops@example.com", "challenges": challenges})
         self.mesh.server().apply(CONFIG.format(acme=acme, domains=", ".join(self.hosts)))
 
@@ -73,6 +78,14 @@ class Deployment:
 
     def serves(self, node: Node, host: str) -> bool:
         return request(f"https://{node.ip}/", host=host, tls=self.ca.trust, seconds=10).status == 200
+
+    def certificate(self, node: Node, host: str) -> str:
+        """The certificate that a node serves, in PEM."""
+        with (
+            socket.create_connection((node.ip, 443), 10) as plain,
+            self.ca.trust.wrap_socket(plain, server_hostname=host) as stream,
+        ):
+            return ssl.DER_cert_to_PEM_cert(stream.getpeercert(True) or b"")
 
     def wait_served(self, scenario: str) -> None:
         start = time.monotonic()
