@@ -165,6 +165,37 @@ fn errors_are_reported_and_back_off_and_certificates_renew() {
 }
 
 #[test]
+fn orders_name_the_profile_and_follow_renewal_information() {
+    let mesh = Mesh::start(1);
+    let ca = MockCa::start(mesh.addresses(HTTP));
+    ca.state().wants_renewals = true;
+    let with_profile = |name: &str| {
+        listeners(&ca, "").replace("directory:", &format!("profile: {name}, directory:"))
+    };
+    mesh.apply(&(with_profile("unknown") + &site("a.test")));
+    let error = wait_state(&mesh, "a.test", "failing")["last_error"].to_string();
+    assert!(error.contains("[shortlived]"), "{error}");
+    assert!(ca.state().orders.is_empty());
+
+    mesh.apply(&with_profile("shortlived"));
+    until("the leader asks about the replacement", || {
+        let state = ca.state();
+        state.count("renewal-info") >= 2 && state.orders.len() >= 2
+    });
+    wait_served(&mesh, "a.test", &ca.root());
+    let state = ca.state();
+    assert!(
+        state
+            .orders
+            .iter()
+            .all(|it| it.request["profile"] == "shortlived")
+    );
+    assert!(state.orders[0].request["replaces"].is_null());
+    let replaced = state.orders[1].request["replaces"].as_str().unwrap();
+    assert!(state.count(&format!("renewal-info {replaced}")) > 0);
+}
+
+#[test]
 fn a_live_node_without_the_challenge_delays_validation_by_one_attempt() {
     let mesh = Mesh::start(1);
     let ca = MockCa::start(mesh.addresses(HTTP));

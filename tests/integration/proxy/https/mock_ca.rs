@@ -50,11 +50,15 @@ pub(super) struct State {
     /// As in step-ca, a failed challenge stays pending. TLS-ALPN-01 is offered too, and succeeds.
     pub(super) stays_pending: bool,
     pub(super) lifetime: Duration,
+    /// Offers renewal information (RFC 9773), in which every window has passed.
+    pub(super) wants_renewals: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Order {
     pub(super) host: String,
+    /// The payload that created it.
+    pub(super) request: Value,
     key_authorization: String,
     pub(super) validation: Option<Result<(), String>>,
     pub(super) certificate: Option<String>,
@@ -90,6 +94,7 @@ impl MockCa {
             is_single_use: false,
             stays_pending: false,
             lifetime: Duration::from_secs(90 * 24 * 3600),
+            wants_renewals: false,
         }));
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
@@ -165,6 +170,11 @@ impl State {
     }
 
     fn handle(&mut self, path: &str, protected: &Value, payload: &Value) -> Reply {
+        if let Some(id) = path.strip_prefix("/renewal-info/") {
+            self.requests.push(format!("renewal-info {id}"));
+            let window = json!({"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"});
+            return Reply::ok(json!({"suggestedWindow": window}));
+        }
         let path = &path[1..];
         let (resource, number) = path.split_once('/').unwrap_or((path, "0"));
         let number: usize = number.parse().expect("a number");
@@ -206,6 +216,8 @@ impl State {
                 "newNonce": format!("{url}/nonce"),
                 "newAccount": format!("{url}/new-account"),
                 "newOrder": format!("{url}/new-order"),
+                "renewalInfo": self.wants_renewals.then(|| format!("{url}/renewal-info")),
+                "meta": {"profiles": {"shortlived": ""}},
             })),
             "nonce" => Reply::ok(""),
             "new-account" => self.new_account(&protected["jwk"], payload),
@@ -265,6 +277,7 @@ impl State {
                 .expect("a host")
                 .to_owned(),
             key_authorization: format!("token{number}.{thumbprint}"),
+            request: payload.clone(),
             ..Order::default()
         });
         Reply::ok(self.order(number)).with("location", format!("{}/order/{number}", self.url))
@@ -286,6 +299,7 @@ impl State {
     fn order(&self, number: usize) -> Value {
         json!({
             "status": self.status(number),
+            "replaces": self.orders[number].request["replaces"],
             "authorizations": [format!("{}/authorization/{number}", self.url)],
             "finalize": format!("{}/finalize/{number}", self.url),
             "certificate": format!("{}/certificate/{number}", self.url),
@@ -343,7 +357,9 @@ impl State {
         let key = PublicKey(&request[start.expect("a P-256 key") + 3..][..65]);
         let mut parameters = CertificateParams::new([host.to_owned()]).expect("a host");
         let now = UNIX_EPOCH.elapsed().expect("the time");
+        parameters.not_before = date_time_ymd(1970, 1, 1) + (now - Duration::from_secs(60));
         parameters.not_after = date_time_ymd(1970, 1, 1) + now + self.lifetime;
+        parameters.use_authority_key_identifier_extension = true;
         parameters
             .signed_by(&key, &self.issuer)
             .expect("a certificate")
