@@ -1,5 +1,7 @@
 //! Lists of filters: validation, `explain`, `graph`, and what changes between revisions.
 
+use proxy_config::compiled::Edition;
+use proxy_config::filter::FilterKind;
 use proxy_config::{
     ConfigSet, EndpointHealth, ExplainRequest, compile, explain, graph, parse_documents,
     validate_config,
@@ -171,4 +173,23 @@ fn only_the_filters_of_a_changed_resource_are_reported_as_changed() {
         .collect();
     assert_eq!(counts, [(1, 0)]);
     assert_eq!(after.config.filters.iter().count(), 3);
+}
+
+#[test]
+fn the_default_of_max_stale_follows_the_edition() {
+    for (field, expected) in [("", [720, 1]), (", max_stale: 2h", [2, 2])] {
+        let set = crate::set(&format!(
+            "{{kind: Secret, name: login, values: {{cookie: {}}}}}\n---\n\
+             {{kind: Listener, name: web, bind: ':80', protocol: http, filters: [oidc: {{\
+             issuer: 'https://id.test', client_id: a, \
+             cookie_secret: {{secret: login, key: cookie}}{field}}}]}}",
+            "k".repeat(32)
+        ));
+        let config = compiled(&set).config;
+        let FilterKind::Oidc(oidc) = &config.filters.iter().next().unwrap().kind else {
+            panic!("expected oidc");
+        };
+        let hours = [Edition::V0_3, Edition::V0_4].map(|it| oidc.max_stale(it).as_secs() / 3600);
+        assert_eq!(hours, expected);
+    }
 }
