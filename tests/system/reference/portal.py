@@ -54,7 +54,14 @@ class Portal:
             callback = urllib.parse.urlsplit(request(started.headers["location"]).headers["location"])
             return _cookies(get(second, f"{callback.path}?{callback.query}", _cookies(started)))
 
-        self.laptop.write("session", eventually("a user signs in, under a wildcard certificate", attempt))
+        session = eventually("a user signs in, under a wildcard certificate", attempt)
+        check(len(session) < 2000, "the session has a claim that `keep_claims` does not list")
+        self.laptop.write("session", session)
+
+        def serials() -> set[str]:
+            return {it["serial"] for it in first.json("cert", "list")["certificates"] if "example.com" in it["host"]}
+
+        until(f"{DOMAIN} shares the wildcard's certificate", lambda: len(serials()) == 1)
 
     def check_resumption(self, first: Node, others: Iterable[Node]) -> None:
         def connect(node: Node, session: ssl.SSLSession | None) -> ssl.SSLSession:

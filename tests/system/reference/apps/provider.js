@@ -10,7 +10,8 @@ const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url
 
 function tokens(nonce) {
   const iat = Math.floor(Date.now() / 1000);
-  const claims = { iss: issuer, aud: "portal", sub: "ada", iat, exp: iat + 600, nonce, issued: String(iat) };
+  const user = { sub: "ada", groups: ["staff"], picture: "p".repeat(4000) };
+  const claims = { iss: issuer, aud: "portal", ...user, iat, exp: iat + 600, nonce, issued: String(iat) };
   const signed = `${encode({ alg: "ES256" })}.${encode(claims)}`;
   const signature = sign("sha256", Buffer.from(signed), { key: privateKey, dsaEncoding: "ieee-p1363" });
   const id_token = `${signed}.${signature.toString("base64url")}`;
@@ -18,8 +19,8 @@ function tokens(nonce) {
 }
 
 const documents = {
-  "/.well-known/openid-configuration": () => (
-    { issuer, authorization_endpoint: `${issuer}/auth`, token_endpoint: `${issuer}/token`, jwks_uri: `${issuer}/keys` }
+  "/discovery": () => (
+    { issuer, authorization_endpoint: `${issuer}/old`, token_endpoint: `${issuer}/token`, jwks_uri: `${issuer}/keys` }
   ),
   "/keys": () => ({ keys: [publicKey.export({ format: "jwk" })] }),
   "/token": (form) => tokens(form.get("code") ?? form.get("refresh_token")),

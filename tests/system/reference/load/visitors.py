@@ -30,13 +30,17 @@ class Connection(http.client.HTTPConnection):
 
 
 def page(place: str) -> Send:
-    """Edge, web, api, and then a static file, on new connections. The result is the release."""
+    """Edge, web, api, and then two static files, on new connections. The result is the release."""
 
     def send() -> str:
         with closing(Connection(place, 443)) as connection:
             headers, body = fetch(connection, "/", 200, {"host": DOMAIN, "accept-encoding": "gzip"})
         with closing(Connection(place, 443)) as connection:
             _, file = fetch(connection, "/app/cart", 200, {"host": DOMAIN})
+        with closing(Connection(place, 443)) as connection:
+            types, terms = fetch(connection, "/app/terms", 200, {"host": DOMAIN})
+        require(b"<title>Terms</title>" in terms, "the second candidate was not served")
+        require(types["content-type"] == "text/html", f"the default type is {types['content-type']}")
         require(b"<title>Shop</title>" in file, "the static file has other content")
         require(headers["content-encoding"] == "gzip", "the page is not compressed")
         require(gzip.decompress(body) == b"<p>Items for web</p>" * 100, "the page has other content")

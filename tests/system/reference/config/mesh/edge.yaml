@@ -60,7 +60,11 @@ routes:
     to: { service: api }
   - name: app
     match: { path_prefix: /app }
-    files: { root: $SITE, fallback: /index.html }
+    files:
+      root: $SITE
+      candidates: [file: "{path}", file: "{path}.page"]
+      fallback: /index.html
+      default_type: text/html
   - name: pages
     filters: [{ compress: {} }]
     to: { service: web }

@@ -17,7 +17,7 @@ tls:
 kind: VirtualHost
 name: portal
 listeners: [portal]
-domains: ["*.example.com"]
+domains: ["*.example.com", staff.example.com]
 access_log: { logs: [portal] }
 routes:
   - { name: health, match: { path: /healthz }, access_log: none, respond: { status: 200 } }
@@ -36,6 +36,11 @@ routes:
           client_id: portal
           cookie_secret: { secret: portal, key: key }
           claims_to_headers: { sub: x-user, issued: x-issued }
+          discovery_url: http://$LAPTOP:9400/discovery
+          endpoints: { authorization: "http://$LAPTOP:9400/auth" }
+          keep_claims: [groups]
+          max_stale: 30m
+      - authorize: { allow: [claims: { groups: staff }] }
     to: portal
 ---
 kind: Cluster
