@@ -69,7 +69,7 @@ def virtual_host(issuer: str) -> str:
 
 class Site:
     def __init__(self, box: Sandbox) -> None:
-        *servers, self.agent = loopback_nodes(box, 4)
+        *servers, self.agent = loopback_nodes(box, 4, "--public-metrics")
         self.mesh = Mesh(servers, [self.agent]).init()
         self.first = self.mesh.leader()
         box.replace_file("/etc/hosts", f"127.0.0.1 localhost {HOST}\n")
