@@ -18,6 +18,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the instances of an agent that never reported count as lost. By then, the registrations
 /// of a dead one have expired.
 const ABSENCE_TIME: Duration = Duration::from_secs(180);
+/// If more agents are missing, this server is probably cut off from them, and none counts as lost.
+/// Each that returns would otherwise be sent the names of all others, and avoid their instances.
+const ABSENT_MAX: usize = 256;
 
 /// The agents that did not report after the start, and so are presumably down.
 pub(super) struct Absent {
@@ -48,7 +51,7 @@ pub(super) async fn wait(gossip: &Gossip, store: &Store, mut expected: BTreeSet<
     }
     gossip.set_incomplete(false);
     let (image, mut agents) = (store.image(), Vec::new());
-    if !expected.is_empty() {
+    if (1..=ABSENT_MAX).contains(&expected.len()) {
         let identities = blocking::run(move || stored::identities(&image)).await;
         let named = |it: IdentityRecord| Some((it.node_id?, it.name));
         agents.extend(identities.into_iter().filter_map(named));
