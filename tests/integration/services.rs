@@ -9,6 +9,7 @@ mod identity;
 mod keys;
 mod outages;
 mod ports;
+mod registration;
 mod restart;
 mod run;
 mod samples;
