@@ -97,8 +97,16 @@ class Fleet:
         self.wait_synced()
 
     def wait_synced(self) -> None:
-        wait_for("all agents are SYNCED", lambda: self.mesh.synced() == SERVERS + self.agents,
-                 seconds=SETTLE_SECONDS, rest=2)
+        def is_synced() -> bool:
+            for node in self.mesh.nodes:
+                node.process.check()
+            try:
+                return self.mesh.synced() == SERVERS + self.agents
+            except BenchError as error:
+                # The servers may still be recovering from a stall or a restart.
+                print(error, file=sys.stderr)
+                return False
+        wait_for("all agents are SYNCED", is_synced, seconds=SETTLE_SECONDS, rest=2)
 
     def change(self, number: int) -> float:
         """The seconds from sending a write until the last agent has received it."""
