@@ -70,6 +70,15 @@ impl CertificateKeeper {
         Hold::new(Arc::clone(&self.table), service, user)
     }
 
+    pub(crate) fn tls(&self) -> &ServiceCertificates {
+        &self.table.tls
+    }
+
+    /// Roughly the number of nodes, from the trust document; 0 in a small mesh.
+    pub(crate) fn mesh_size(&self) -> u32 {
+        self.table.mesh_size()
+    }
+
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(report::Metrics(Arc::clone(&self.table))));

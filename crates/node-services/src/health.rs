@@ -26,7 +26,8 @@ use tokio::sync::watch;
 
 pub(crate) use self::dials::Unreachable;
 use self::dials::{Dial, Dials, Target};
-use crate::instances::{Phase, RESUME_TIME, Table, holder};
+use crate::certificates::CertificateKeeper;
+use crate::instances::{LocalInstances, Phase, RESUME_TIME, Table, holder};
 
 /// The condition of each instance, by outbound cluster and endpoint address.
 pub type Conditions = ClusterMap<BTreeMap<SocketAddr, InstanceHealth>>;
@@ -52,6 +53,7 @@ pub struct HealthTracker {
     has_remote_instances: bool,
     outage: Option<Outage>,
     dials: Dials,
+    certificates: CertificateKeeper,
     unreachable: watch::Sender<Unreachable>,
 }
 
@@ -65,16 +67,16 @@ struct Outage {
 
 impl HealthTracker {
     pub fn new(
-        node: NodeName,
+        instances: &LocalInstances,
         zone: Option<String>,
-        table: watch::Receiver<Table>,
+        certificates: CertificateKeeper,
         relayed: watch::Receiver<Hosts>,
         conditions: watch::Sender<Conditions>,
         unreachable: watch::Sender<Unreachable>,
     ) -> Self {
         Self {
-            node,
-            table,
+            node: instances.node().clone(),
+            table: instances.table(),
             config: Arc::default(),
             hosts: Hosts::new(),
             relayed,
@@ -86,6 +88,7 @@ impl HealthTracker {
             has_remote_instances: false,
             outage: None,
             dials: Dials::default(),
+            certificates,
             unreachable,
         }
     }
@@ -189,7 +192,7 @@ impl HealthTracker {
         let is_known = instance.node == self.node || outage.peers.contains(&instance.node);
         (!is_known && outage.used.contains(service)).then(|| Dial {
             node: instance.node.clone(),
-            target: Target::Instance(instance.server_name(service)),
+            target: Target::Instance(service.clone(), instance.server_name(service)),
             address: instance.via,
         })
     }
@@ -207,7 +210,8 @@ impl HealthTracker {
         });
         let ports = ports.collect();
         self.dials.want(None, ports);
-        self.dials.start_due(Instant::now());
+        self.dials
+            .start_due(Instant::now(), self.certificates.tls());
         self.unreachable
             .send_replace(self.dials.unreachable(&self.node));
     }
@@ -264,6 +268,7 @@ impl HostedHealth for HealthTracker {
         let has_table_changed = self.table.borrow_and_update().has_changed();
         let resumed = self.resuming_until.take_if(|end| Instant::now() >= *end);
         let previous = std::mem::replace(&mut self.config, Arc::clone(config));
+        self.dials.mesh_size = self.certificates.mesh_size();
         let mut stale = self.dials.take_changed();
         if config.services.is_empty() && self.health.is_empty() {
             return self.dial(peers);

@@ -108,12 +108,11 @@ impl ServiceHost {
 
     /// The source of instance health for one run of the health task.
     pub fn health(&self, relayed: watch::Receiver<Hosts>) -> HealthTracker {
-        let (node, table) = (self.instances.node().clone(), self.instances.table());
         let (conditions, unreachable) = (self.conditions.clone(), self.catalog.unreachable.clone());
         HealthTracker::new(
-            node,
+            &self.instances,
             self.zone.clone(),
-            table,
+            self.certificates.clone(),
             relayed,
             conditions,
             unreachable,

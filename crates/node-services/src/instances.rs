@@ -39,7 +39,7 @@ const IN_FLIGHT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state of an instance's registration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum InstanceState {
+pub(crate) enum InstanceState {
     /// Its probe has not passed yet, or its first registration is in flight.
     Starting,
     /// Its registration was refused for this reason, and is being retried.
@@ -53,7 +53,7 @@ pub enum InstanceState {
 
 /// Where an instance is in its life cycle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// It is not registered until its probe first passes.
     Starting,
     Healthy,
@@ -62,7 +62,7 @@ pub enum Phase {
 }
 
 /// One row of the table.
-pub struct Entry {
+pub(crate) struct Entry {
     pub spec: InstanceSpec,
     pub phase: Phase,
     pub state: watch::Sender<InstanceState>,

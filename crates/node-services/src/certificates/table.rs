@@ -21,7 +21,7 @@ pub(super) struct Table {
     pub(super) node: Option<Candidate>,
     pub(super) renewals: AtomicU64,
     pub(super) renewal_failures: AtomicU64,
-    tls: ServiceCertificates,
+    pub(super) tls: ServiceCertificates,
     active: watch::Receiver<Arc<ActiveConfig>>,
     state: watch::Sender<State>,
     /// Counts the changes of the credentials, which must be saved.
@@ -73,6 +73,11 @@ impl Table {
 
     pub(super) fn watch(&self) -> watch::Receiver<State> {
         self.state.subscribe()
+    }
+
+    pub(super) fn mesh_size(&self) -> u32 {
+        let state = self.state.borrow();
+        state.trust.as_ref().map_or(0, |it| it.mesh_size)
     }
 
     pub(super) fn watch_config(&self) -> watch::Receiver<Arc<ActiveConfig>> {

@@ -10,16 +10,22 @@ use std::time::{Duration, Instant};
 use mesh_gossip::Warning;
 use mesh_report::sites;
 use model::NodeName;
+use proxy_config::compiled::ResourceName;
 use proxy_server::is_instance_usable;
+use tls::service::ServiceCertificates;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// It allows one lost packet.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two queries of an instance. A port waits this long for each failure.
+/// The least time between two queries of an instance. A port waits this long for each failure.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVALS_MAX: u32 = 10;
+/// A query costs both nodes a TLS handshake. These are the most that a node sends in an interval,
+/// and the most that an instance gets if every node uses it.
+const QUERIES_SENT_MAX: u32 = 64;
+const QUERIES_RECEIVED_MAX: u32 = 256;
 /// Further dials wait, the longest overdue first.
 const IN_FLIGHT_MAX: usize = 64;
 /// A node that is starting may fail once, which the status does not show.
@@ -41,8 +47,8 @@ pub(super) enum Target {
     /// Dialed from a new socket, for which a NAT has no mapping.
     GossipPort,
     ServicePort,
-    /// With its server name.
-    Instance(String),
+    /// With its Service and its server name.
+    Instance(ResourceName, String),
 }
 
 /// The key of the cluster that wants a dial; `None` for the peer list.
@@ -50,6 +56,7 @@ type Owner = Option<Arc<str>>;
 
 #[derive(Default)]
 pub(super) struct Dials {
+    pub(super) mesh_size: u32,
     wanted: BTreeMap<Owner, BTreeSet<Dial>>,
     states: BTreeMap<Dial, State>,
     in_flight: JoinSet<(Dial, bool)>,
@@ -78,10 +85,16 @@ impl Dials {
             }
         }
         for dial in dials.difference(&before) {
+            // All agents lose the servers at the same time.
+            let intervals = match dial.target {
+                Target::Instance(..) => self.mesh_size / QUERIES_RECEIVED_MAX,
+                _ => 0,
+            };
+            let delay = (INTERVAL * intervals).mul_f64(rand::random());
             let state = self.states.entry(dial.clone()).or_insert_with(|| State {
                 owners: BTreeSet::new(),
                 failures: None,
-                due: Some(Instant::now()),
+                due: Some(Instant::now() + delay),
             });
             state.owners.insert(owner.clone());
         }
@@ -95,14 +108,14 @@ impl Dials {
         Some(self.states.get(dial)?.failures? == 0)
     }
 
-    pub(super) fn start_due(&mut self, now: Instant) {
+    pub(super) fn start_due(&mut self, now: Instant, certificates: &ServiceCertificates) {
         let all = self.states.iter_mut();
         let mut due = Vec::from_iter(all.filter(|(_, it)| it.due.is_some_and(|due| due <= now)));
         due.sort_by_key(|(_, it)| it.due);
         due.truncate(IN_FLIGHT_MAX - self.in_flight.len());
         for (dial, state) in due {
             state.due = None;
-            self.in_flight.spawn(dial.clone().run());
+            self.in_flight.spawn(dial.clone().run(certificates.clone()));
         }
     }
 
@@ -152,6 +165,7 @@ impl Dials {
     }
 
     fn record(&mut self, dial: &Dial, has_passed: bool) {
+        let count = self.states.len() as u32;
         let is_changed = self.has_passed(dial) != Some(has_passed);
         let Some(state) = self.states.get_mut(dial) else {
             return;
@@ -164,7 +178,9 @@ impl Dials {
             false => state.failures.unwrap_or(0).saturating_add(1),
         };
         let intervals = match dial.target {
-            Target::Instance(_) => 1,
+            Target::Instance(..) => {
+                1 + (count / QUERIES_SENT_MAX).max(self.mesh_size / QUERIES_RECEIVED_MAX)
+            }
             _ => failures.min(INTERVALS_MAX),
         };
         state.failures = Some(failures);
@@ -173,14 +189,16 @@ impl Dials {
 }
 
 impl Dial {
-    async fn run(self) -> (Self, bool) {
+    async fn run(self, certificates: ServiceCertificates) -> (Self, bool) {
         let attempt = async {
             match &self.target {
                 Target::GossipPort => mesh_gossip::probe(self.address, TIMEOUT).await.is_ok(),
                 Target::ServicePort => TcpStream::connect(self.address).await.is_ok(),
-                Target::Instance(name) => is_instance_usable(self.address, name)
-                    .await
-                    .unwrap_or(false),
+                Target::Instance(service, name) => {
+                    is_instance_usable(&certificates, self.address, service, name)
+                        .await
+                        .unwrap_or(false)
+                }
             }
         };
         let has_passed = timeout(TIMEOUT, attempt).await.unwrap_or(false);
@@ -208,7 +226,7 @@ mod tests {
         dials.want(Some("api".into()), [dial.clone()].into());
         for changes in [1, 0] {
             assert!(dials.unreachable(&local).is_empty());
-            dials.start_due(later());
+            dials.start_due(later(), &ServiceCertificates::default());
             dials.ended().await.unwrap();
             assert_eq!(dials.take_changed().len(), changes);
         }
@@ -219,7 +237,7 @@ mod tests {
 
         let _listener = socket.listen(1).unwrap();
         for ended in [Some(()), None] {
-            dials.start_due(later());
+            dials.start_due(later(), &ServiceCertificates::default());
             assert_eq!(dials.ended().await, ended);
         }
         assert_eq!(dials.has_passed(&dial), Some(true));

@@ -44,6 +44,10 @@ pub(crate) async fn serve(
     let Some(accepted) = Box::pin(handshake::accept(&worker, &active, stream, client)).await else {
         return;
     };
+    if accepted.is_health_query {
+        let _ = health_query::respond(accepted.stream, accepted.instance.is_failing()).await;
+        return;
+    }
     let (stream, identities) = (accepted.stream, accepted.identities);
     let peer = Peer::new(
         &worker,

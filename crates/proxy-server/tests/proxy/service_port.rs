@@ -466,3 +466,27 @@ async fn a_connection_needs_a_trusted_caller_and_a_local_instance_and_ends_befor
     host.ca.issue(&host.remote, "remote", &id("web"), 5);
     wait_for_goaway(&host.connect("web", "api").await).await;
 }
+
+#[tokio::test]
+async fn only_an_authenticated_node_learns_the_health_of_an_instance() {
+    let host = Host::start("").await;
+    let _instance = host.add("api", fresh_address()).await;
+    let api = ResourceName {
+        namespace: "default".into(),
+        name: "api".into(),
+    };
+    let query = async |own: &ServiceCertificates| {
+        let usable =
+            proxy_server::is_instance_usable(own, host.port, &api, "one.api.default.skein");
+        usable.await.ok()
+    };
+    // It accepts the host, so the refusal is the host's.
+    let foreign = TestCa::generate().node("foreign", &[id("web")]);
+    foreign.set_trust(host.ca.trust(Arc::new(|_| Ok(()))));
+    let instances = host.proxy.server.hosted_instances();
+    for is_failing in [false, true] {
+        instances.set_failing(&api, "one", is_failing);
+        assert_eq!(query(&host.remote).await, Some(!is_failing));
+        assert_eq!(query(&foreign).await, None);
+    }
+}

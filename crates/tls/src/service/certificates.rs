@@ -136,6 +136,34 @@ impl ServiceCertificates {
         expected: &ServiceId,
         server_name: &str,
     ) -> Result<ServiceSession, TlsError> {
+        self.client_offering(own, expected, server_name, vec![ALPN.to_vec()])
+    }
+
+    /// Like [`client`](Self::client), for a query of the node itself, which also offers `protocol`.
+    /// It presents the certificate that lasts longest. Returns `None` if none is valid.
+    pub fn query(
+        &self,
+        expected: &ServiceId,
+        server_name: &str,
+        protocol: &str,
+    ) -> Option<Session> {
+        let own = {
+            let state = self.0.state.borrow();
+            let (id, _) = state.own.iter().max_by_key(|(_, it)| it.not_after)?;
+            id.clone()
+        };
+        let protocols = vec![ALPN.to_vec(), protocol.as_bytes().to_vec()];
+        let started = self.client_offering(&own, expected, server_name, protocols);
+        Some(started.ok()?.session)
+    }
+
+    fn client_offering(
+        &self,
+        own: &ServiceId,
+        expected: &ServiceId,
+        server_name: &str,
+        protocols: Vec<Vec<u8>>,
+    ) -> Result<ServiceSession, TlsError> {
         let name = ServerName::try_from(server_name.to_owned()).map_err(TlsError::other)?;
         let (certificate, handshake) = self.begin(own, Some(expected.clone()))?;
         let mut config = ClientConfig::builder_with_provider(provider())
@@ -145,7 +173,7 @@ impl ServiceCertificates {
             .with_custom_certificate_verifier(handshake.verifier.clone())
             .with_client_cert_resolver(certificate);
         config.resumption = Resumption::disabled();
-        let session = Session::client(Arc::new(config), name, vec![ALPN.to_vec()])?;
+        let session = Session::client(Arc::new(config), name, protocols)?;
         Ok(ServiceSession { session, handshake })
     }
 

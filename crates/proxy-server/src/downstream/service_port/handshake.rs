@@ -31,6 +31,7 @@ pub(super) struct Accepted {
     pub(super) identities: Authenticated,
     pub(super) instance: Arc<InstanceState>,
     pub(super) port: Option<u16>,
+    pub(super) is_health_query: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +63,7 @@ pub(super) async fn accept(
             opening.handshake_succeeded();
             return Some(accepted);
         }
-        // A bare connect, such as a port check or a health query, is not a failure.
+        // A bare connect, such as a port check, is not a failure.
         Ok(Err(AcceptError::Handshake(HandshakeError::ClosedBeforeStart))) => return None,
         Ok(Err(error)) => error,
         Err(_) => AcceptError::TimedOut,
@@ -89,12 +90,6 @@ async fn handshake(worker: &Worker, mut stream: TcpStream) -> Result<Accepted, A
     let name = hello.server_name.as_deref().and_then(parse_server_name);
     let port = name.as_ref().and_then(|it| it.port);
     let instance = name.and_then(|it| worker.hosted_instances.find(it.service, it.id));
-    if hello.offers(health_query::ALPN) {
-        if instance.is_none_or(|it| it.is_failing()) {
-            let _ = stream.write_all(UNRECOGNIZED_NAME).await;
-        }
-        return Err(HandshakeError::ClosedBeforeStart.into());
-    }
     let Some(instance) = instance else {
         // The connection is closed either way.
         let _ = stream.write_all(UNRECOGNIZED_NAME).await;
@@ -117,5 +112,6 @@ async fn handshake(worker: &Worker, mut stream: TcpStream) -> Result<Accepted, A
         stream,
         instance,
         port,
+        is_health_query: hello.offers(health_query::ALPN),
     })
 }
