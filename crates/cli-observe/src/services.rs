@@ -114,7 +114,7 @@ fn service_table(services: &[ServiceInstances]) -> Table {
     let mut table = Table::new(&["SERVICE", "HOST", "PROTOCOL", "ADDRESS", "PORTS", "HEALTHY"]);
     for service in services {
         let instances = service.instances.iter();
-        let healthy = instances.filter(|it| it.state == InstanceHealth::Healthy);
+        let healthy = instances.filter(|it| it.state == InstanceHealth::Healthy && !it.unreachable);
         table.row([
             short_name(&service.name).to_owned(),
             service.host.clone(),
@@ -143,6 +143,7 @@ fn instance_table(services: &[ServiceInstances]) -> Table {
     ]);
     for instance in services.iter().flat_map(|service| &service.instances) {
         let state = match instance.state {
+            state if state.is_eligible() && instance.unreachable => "UNREACHABLE",
             InstanceHealth::Healthy => "HEALTHY",
             InstanceHealth::Unhealthy => "UNHEALTHY",
             InstanceHealth::NodeDown => "NODE DOWN",

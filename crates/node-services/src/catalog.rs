@@ -28,6 +28,7 @@ pub struct Catalog {
 pub(crate) struct Listed {
     pub(crate) endpoint: Endpoint,
     pub(crate) condition: InstanceHealth,
+    is_unreachable: bool,
 }
 
 impl Catalog {
@@ -82,11 +83,14 @@ impl Catalog {
     fn instances_at(&self, port: &ServicePort) -> Vec<Listed> {
         let key = &port.outbound.key;
         let (cluster, conditions) = (self.proxy.cluster(key), self.conditions.borrow().clone());
+        let unreachable = self.unreachable.borrow();
         let listed = |endpoint: &Endpoint| {
             let condition = conditions.get(key).and_then(|it| it.get(&endpoint.address));
             Listed {
                 endpoint: endpoint.clone(),
                 condition: condition.copied().unwrap_or_default(),
+                is_unreachable: (endpoint.instance.iter())
+                    .any(|it| unreachable.contains_key(&it.node)),
             }
         };
         let endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
@@ -113,6 +117,7 @@ impl Listed {
             weight: endpoint.weight,
             labels: label_map(&endpoint.labels),
             state: self.condition,
+            unreachable: self.is_unreachable,
         })
     }
 }

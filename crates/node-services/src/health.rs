@@ -136,7 +136,8 @@ impl HealthTracker {
         (self.conditions).send_modify(|all| set(all, &key, conditions));
     }
 
-    /// Treats the instances whose dial fails like those of a node that is down.
+    /// Treats the instances whose dial fails like those of a node that is down. Those whose port
+    /// stays closed are not even a last resort: a call would make the same dial.
     fn apply_dials(
         &mut self,
         key: &Arc<str>,
@@ -158,9 +159,11 @@ impl HealthTracker {
                 .as_ref()
                 .map_or(Some(true), |it| self.dials.has_passed(it));
             let response = query.as_ref().and_then(|it| self.dials.has_passed(it));
+            let is_closed = connect.iter().any(|it| self.dials.keeps_failing(it));
             match response.or(is_reached) {
                 _ if !condition.is_eligible() => {}
                 Some(true) => usable.push(endpoint),
+                Some(false) if is_closed => *condition = InstanceHealth::Unhealthy,
                 Some(false) => *condition = InstanceHealth::NodeDown,
                 None => pending.push(endpoint),
             }

@@ -116,6 +116,9 @@ pub struct InstanceRow {
     pub labels: BTreeMap<String, String>,
     /// Its health.
     pub state: InstanceHealth,
+    /// Whether it is in another zone than the responding node, which cannot dial it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unreachable: bool,
 }
 
 /// What a node knows about the health of a registered instance.

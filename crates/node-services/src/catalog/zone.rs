@@ -178,7 +178,8 @@ impl Zone for ClientZone<'_> {
                 self.sampled.get_or_init(|| (service.clone(), key.clone()));
             }
         }
-        let all = port.map_or_else(Vec::new, |it| self.catalog.instances_at(it));
+        let mut all = port.map_or_else(Vec::new, |it| self.catalog.instances_at(it));
+        all.retain(|it| !it.is_unreachable);
         let has_eligible = all.iter().any(|it| it.condition.is_eligible());
         let is_usable = |it: &&Listed| match has_eligible {
             true => it.condition.is_eligible(),

@@ -19,7 +19,8 @@ use tokio::time::timeout;
 
 /// It allows one lost packet.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The least time between two queries of an instance. A port waits this long for each failure.
+/// The least time between two queries of an instance. A gossip port waits this long for each
+/// failure.
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVALS_MAX: u32 = 10;
 /// A query costs both nodes a TLS handshake. These are the most that a node sends in an interval,
@@ -28,7 +29,7 @@ const QUERIES_SENT_MAX: u32 = 64;
 const QUERIES_RECEIVED_MAX: u32 = 256;
 /// Further dials wait, the longest overdue first.
 const IN_FLIGHT_MAX: usize = 64;
-/// A node that is starting may fail once, which the status does not show.
+/// A node that is starting may fail once, which neither excludes it nor shows in the status.
 const REPORTED_FAILURES_MIN: u32 = 2;
 
 /// The nodes that this one cannot dial although they are not down, with the reason.
@@ -108,6 +109,10 @@ impl Dials {
         Some(self.states.get(dial)?.failures? == 0)
     }
 
+    pub(super) fn keeps_failing(&self, dial: &Dial) -> bool {
+        self.states.get(dial).and_then(|it| it.failures) >= Some(REPORTED_FAILURES_MIN)
+    }
+
     pub(super) fn start_due(&mut self, now: Instant, certificates: &ServiceCertificates) {
         let all = self.states.iter_mut();
         let mut due = Vec::from_iter(all.filter(|(_, it)| it.due.is_some_and(|due| due <= now)));
@@ -170,18 +175,20 @@ impl Dials {
         let Some(state) = self.states.get_mut(dial) else {
             return;
         };
-        if is_changed {
-            self.changed.extend(state.owners.iter().flatten().cloned());
-        }
         let failures = match has_passed {
             true => 0,
             false => state.failures.unwrap_or(0).saturating_add(1),
         };
+        if is_changed || failures == REPORTED_FAILURES_MIN {
+            self.changed.extend(state.owners.iter().flatten().cloned());
+        }
         let intervals = match dial.target {
             Target::Instance(..) => {
                 1 + (count / QUERIES_SENT_MAX).max(self.mesh_size / QUERIES_RECEIVED_MAX)
             }
-            _ => failures.min(INTERVALS_MAX),
+            // Calls may be waiting for it.
+            Target::ServicePort => failures.min(1),
+            Target::GossipPort => failures.min(INTERVALS_MAX),
         };
         state.failures = Some(failures);
         state.due = (intervals > 0).then(|| Instant::now() + INTERVAL * intervals);
@@ -224,11 +231,12 @@ mod tests {
         let (mut dials, local) = (Dials::default(), "n1".parse::<NodeName>().unwrap());
         let later = || Instant::now() + INTERVAL * INTERVALS_MAX;
         dials.want(Some("api".into()), [dial.clone()].into());
-        for changes in [1, 0] {
+        for keeps_failing in [false, true] {
             assert!(dials.unreachable(&local).is_empty());
             dials.start_due(later(), &ServiceCertificates::default());
             dials.ended().await.unwrap();
-            assert_eq!(dials.take_changed().len(), changes);
+            assert_eq!(dials.take_changed().len(), 1);
+            assert_eq!(dials.keeps_failing(&dial), keeps_failing);
         }
         assert_eq!(
             dials.unreachable(&local)[&dial.node].about,
