@@ -181,12 +181,14 @@ impl ExplainedTarget {
             writeln!(f, "  {tunnels}; {options}")?;
         }
         let has_levels = self.endpoints.iter().any(|endpoint| endpoint.priority > 0);
+        // A Service gets its factor together with its instances.
+        let has_factor = self.service.is_none() || !self.endpoints.is_empty();
         if self.overprovisioning_factor == Cluster::WITHOUT_PARTIAL_SPILLOVER {
             writeln!(
                 f,
                 "  calls stay in the zone while it has a healthy instance"
             )?;
-        } else if has_levels || self.prefer_zone {
+        } else if has_levels || (self.prefer_zone && has_factor) {
             let factor = self.overprovisioning_factor;
             let level = if has_levels {
                 "each priority"
