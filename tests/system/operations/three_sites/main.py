@@ -33,6 +33,8 @@ TOKEN = re.compile(r"skein1_[\w-]+")
 FAILOVER_SECONDS = 5
 # Longer than the lease of a node's instances.
 LONG_OUTAGE_SECONDS = 130
+# The calls of eight seconds: one attempt to register, and the longest back-off.
+SPILLED_CALLS_MAX = 32
 WAIT_SECONDS = 40
 
 failures: list[str] = []
@@ -185,6 +187,9 @@ def check_locality(mesh: Deployment) -> None:
         for marker in markers:
             marker.unlink()
     check_survival(mesh, set())
+    with expect("explain reports that calls stay in their site"):
+        explanation = mesh.first.skein("explain", "http://api.skein/")
+        check("calls stay in the zone" in explanation, explanation)
 
 
 def check_office(mesh: Deployment) -> None:
@@ -208,6 +213,17 @@ def check_office(mesh: Deployment) -> None:
     instance.stop()
     with expect("the office calls the other sites again"):
         mesh.await_calls(routes_among(set(NODES)))
+
+
+def check_rollout(mesh: Deployment) -> None:
+    policy = "{kind: RolloutPolicy, stages: [{nodes: [office1]}], bake: 2s, traffic_timeout: 2s, watch: 0s}"
+    change = "{kind: Service, name: api, probe: {http: /health, every: 1s}, instance_wait: 11s}"
+    with expect("a roll-out starts in the office, and completes"):
+        mesh.first.skein("apply", "--wait", "-f", "-", stdin=policy)
+        mesh.first.skein("apply", "--rollout", "-f", "-", stdin=change)
+        stage = json.loads(mesh.first.skein("rollout", "status", "-o", "json"))["rollout"]["stages"][0]
+        check_equal("the first stage", (stage["nodes"], stage["state"]), ([OFFICE], "passed"))
+        until("the mesh is whole", mesh.is_whole, WAIT_SECONDS)
 
 
 def check_doctor(mesh: Deployment) -> None:
@@ -267,9 +283,15 @@ def check_outage(mesh: Deployment, site: str, seconds: int) -> None:
         until("the mesh is whole", mesh.is_whole, WAIT_SECONDS)
         mesh.await_instances()
         mesh.await_calls(routes_among(set(NODES)))
-    with expect(f"no call fails while {site} rejoins"):
-        # Expired instances register again, and their site's calls may spill over until then.
-        mesh.check_calls({it: set(INSTANCES) for it in (*outside, *routes_among(inside))}, since)
+    routes = {it: to for it, to in routes_among(set(NODES)).items() if it in outside or routes_among(inside)}
+    with expect(f"no call fails while {site} rejoins, and calls stay in their sites"):
+        # Expired instances register again, and their site's calls spill over until then.
+        for caller in inside if seconds == LONG_OUTAGE_SECONDS else ():
+            spilled = sum(count for to, count in mesh.calls(caller, since).items() if to not in inside)
+            print(f"{spilled} calls of {caller} spilled over", flush=True)
+            check(spilled <= SPILLED_CALLS_MAX, "too many")
+            routes[caller] = set(INSTANCES)
+        mesh.check_calls(routes, since)
 
 
 def main() -> None:
@@ -279,10 +301,13 @@ def main() -> None:
             until("the mesh is whole", mesh.is_whole, WAIT_SECONDS)
         with expect("every instance registers"):
             mesh.await_instances()
-        leader = mesh.leader()
+        leader, since = mesh.leader(), time.monotonic()
         check_locality(mesh)
         check_doctor(mesh)
         check_office(mesh)
+        check_rollout(mesh)
+        with expect("no call has failed so far"):
+            mesh.check_calls({it: {*INSTANCES, it} for it in NODES}, since)
         with expect("the links cause no election"):
             check_equal("the leader", mesh.leader(), leader)
         for server in sorted(SERVERS, key=lambda it: it != leader):
