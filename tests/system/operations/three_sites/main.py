@@ -215,6 +215,20 @@ def check_office(mesh: Deployment) -> None:
         mesh.await_calls(routes_among(set(NODES)))
 
 
+def check_last_resort(mesh: Deployment) -> None:
+    mesh.start(OFFICE, "api")
+    for name in INSTANCES:
+        mesh.machines[name].write("unhealthy", "")
+
+    def is_excluded() -> bool:
+        verdicts = re.findall(r'"verdict": "(\w+)"', mesh.first.skein("explain", "http://api.skein/", "-o", "json"))
+        check_equal("the verdicts", verdicts, ["unhealthy"] * (len(INSTANCES) + 1))
+        return "UNREACHABLE" in mesh.first.skein("services", "api")
+
+    with expect("nothing is routed to the office even if it has the last instance"):
+        until("it is excluded", is_excluded, WAIT_SECONDS)
+
+
 def check_rollout(mesh: Deployment) -> None:
     policy = "{kind: RolloutPolicy, stages: [{nodes: [office1]}], bake: 2s, traffic_timeout: 2s, watch: 0s}"
     change = "{kind: Service, name: api, probe: {http: /health, every: 1s}, instance_wait: 11s}"
@@ -313,6 +327,7 @@ def main() -> None:
         for server in sorted(SERVERS, key=lambda it: it != leader):
             site = server[:-1]
             check_outage(mesh, site, LONG_OUTAGE_SECONDS if site == "east" else 3 * FAILOVER_SECONDS)
+        check_last_resort(mesh)
         with expect("no datagram exceeds the MTU"):
             check_equal("fragments", mesh.network.fragments, 0)
         check(not failures, "expected that " + "; ".join(failures))
