@@ -233,6 +233,7 @@ impl FilesSpec {
             namespace: namespace.clone(),
             root: root.trim_end_matches('/').into(),
             candidates: all,
+            is_listed: !candidates.is_empty(),
             precompressed: precompressed.clone(),
             content_types: (content_types.iter())
                 .map(|(extension, value)| (extension.to_ascii_lowercase(), value.as_str().into()))
@@ -326,6 +327,8 @@ pub struct Files {
     pub root: Arc<str>,
     /// In order.
     pub candidates: Vec<Candidate>,
+    /// The config lists the candidates, so one that exists keeps any method from the upstream.
+    pub is_listed: bool,
     /// In order of preference.
     pub precompressed: Vec<Encoding>,
     /// By extension, in lower case.
@@ -346,6 +349,7 @@ impl Files {
             namespace: namespace.clone(),
             root: root.trim_end_matches('/').into(),
             candidates: vec![Candidate::new(Via::Fallback, path)],
+            is_listed: false,
             precompressed: Vec::new(),
             content_types: BTreeMap::new(),
             builtin_types: true,

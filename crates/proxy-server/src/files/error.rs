@@ -15,6 +15,9 @@ pub(crate) enum FileError {
     Directory,
     #[error("files allow only GET and HEAD")]
     Method,
+    /// Like `Method`, but the file exists, so the request is not forwarded.
+    #[error("the path names a file, which allows only GET and HEAD")]
+    ReadOnly,
     #[error("the file is not readable")]
     Unreadable,
     #[error("the file is protected under another path")]
@@ -39,7 +42,7 @@ impl FileError {
     pub(crate) fn status(self) -> StatusCode {
         match self {
             Self::NotFound => StatusCode::NOT_FOUND,
-            Self::Method => StatusCode::METHOD_NOT_ALLOWED,
+            Self::Method | Self::ReadOnly => StatusCode::METHOD_NOT_ALLOWED,
             Self::Directory | Self::Unreadable | Self::Protected => StatusCode::FORBIDDEN,
             Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
             Self::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,

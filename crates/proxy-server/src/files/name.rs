@@ -7,7 +7,8 @@ use proxy_config::filter::compress::Encoding;
 
 use super::error::FileError;
 
-/// A decoded path below a root. It starts with a slash, and has no `..`, hidden name or NUL.
+/// A decoded path below a root. It starts with a slash, and has no `..` or NUL. Only that of a
+/// [`Probe`] may be hidden.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct FileName(Option<Vec<u8>>);
 
@@ -40,6 +41,44 @@ impl FileName {
 
     pub(super) fn path(&self) -> Option<&[u8]> {
         self.0.as_deref()
+    }
+}
+
+/// A lookup that can refuse a request instead of letting it fall back. Its file is never sent.
+pub(crate) struct Probe {
+    pub(crate) name: FileName,
+    is_read: bool,
+}
+
+impl Probe {
+    /// `None` if the ordinary lookup decides. `forwards` is whether the route has an upstream.
+    pub(crate) fn new(files: &Files, forwards: bool, method: &Method, path: &str) -> Option<Self> {
+        let is_read = matches!(*method, Method::GET | Method::HEAD);
+        let applies = files.is_listed
+            && match is_read {
+                true => path.contains("%2F") || path.contains("%2f"),
+                false => forwards,
+            };
+        if !applies {
+            return None;
+        }
+        let name = Vec::from_iter(percent_decode_str(path));
+        let is_valid = name.starts_with(b"/")
+            && !name.contains(&0)
+            && !name.split(|it| *it == b'/').any(|it| it == b"..");
+        (is_valid && (!is_read || name.ends_with(b"/"))).then_some(Self {
+            name: FileName(Some(name)),
+            is_read,
+        })
+    }
+
+    /// Fails if the result of the lookup refuses the request.
+    pub(crate) fn check<T>(&self, found: &Result<T, FileError>) -> Result<(), FileError> {
+        match found {
+            Ok(_) | Err(FileError::Directory) if !self.is_read => Err(FileError::ReadOnly),
+            Err(FileError::Directory) => Err(FileError::Directory),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -31,7 +31,7 @@ use super::request::record::RequestRecord;
 use super::request::report::track_filters;
 use super::request::target::Target;
 use crate::files::error::FileError;
-use crate::files::name::FileName;
+use crate::files::name::{FileName, Probe};
 use crate::files::node::{FileRequest, Representation};
 use crate::files::roots::needs_slash;
 use crate::protocol::fields::FieldSink as _;
@@ -104,6 +104,15 @@ async fn find(
     context: &RequestContext<'_>,
     path: &str,
 ) -> Result<Rc<Representation>, FileError> {
+    let forwards = context.route.action.split().is_some();
+    if let Some(probe) = Probe::new(files, forwards, &context.received.method, path) {
+        let request = FileRequest {
+            name: probe.name.clone(),
+            encodings: SmallVec::new(),
+        };
+        let opening = context.worker().files.open(files, request, context.started);
+        probe.check(&opening.await)?;
+    }
     let request = FileRequest {
         name: FileName::of_request(&context.received.method, path)?,
         encodings: accepted(&context.head.headers, &files.precompressed),
@@ -143,7 +152,7 @@ fn error_reply(error: FileError) -> Box<LocalReply> {
     let status = format!("skein; error=proxy_internal_response; details=\"{error}\"");
     reply.headers.add("proxy-status", status.as_bytes());
     match error {
-        FileError::Method => reply.headers.add("allow", b"GET, HEAD"),
+        FileError::Method | FileError::ReadOnly => reply.headers.add("allow", b"GET, HEAD"),
         FileError::Protected => reply.flag = Some(ResponseFlag::FilterDenied),
         FileError::Overload => reply.flag = Some(ResponseFlag::Overload),
         FileError::Timeout => reply.flag = Some(ResponseFlag::UpstreamTimeout),

@@ -221,7 +221,8 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     }
 
     // Step 3: serve a file, or forward.
-    if let Some(files) = context.route.action.files().filter(|_| upgrade.is_none()) {
+    let files = context.route.action.files();
+    if let Some(files) = files.filter(|it| upgrade.is_none() || it.is_listed) {
         // Boxed, to keep the future of every other request small.
         let serving = Box::pin(files::serve(files, context, filters, client, body, record));
         if let Some(outcome) = serving.await {

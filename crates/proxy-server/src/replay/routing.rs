@@ -14,7 +14,7 @@ use super::filters;
 use super::request::{ReplayedRequest, rebuild_head};
 use super::trace::{Certificate, End, Failure, Landing, Scope, Trace, UndecidedRoute};
 use crate::files::error::FileError;
-use crate::files::name::FileName;
+use crate::files::name::{FileName, Probe};
 use crate::files::roots::needs_slash;
 use crate::http::forward::upgrade;
 use crate::http::reply::ReplyReason;
@@ -242,7 +242,12 @@ fn find_file<'a>(
     sampled: &Request,
 ) -> Result<End<'a>, Failure> {
     let files = action.files.clone();
-    let name = FileName::of_request(&sampled.method, &trace.upstream_path);
+    let (method, path) = (&sampled.method, &trace.upstream_path);
+    let name = Probe::new(&files, action.to.is_some(), method, path)
+        .map_or(Ok(()), |it| {
+            it.check(&trace.node.file(&files, it.name.clone()))
+        })
+        .and_then(|()| FileName::of_request(method, path));
     let via = match (
         name.and_then(|name| trace.node.file(&files, name)),
         &action.to,

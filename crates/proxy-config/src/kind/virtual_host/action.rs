@@ -42,6 +42,9 @@ impl FilesAction {
         match (matches!(method, "GET" | "HEAD"), &self.to) {
             (true, Some(to)) => format!("{tried}; otherwise forward to {to}"),
             (true, None) => format!("{tried}; otherwise respond 404"),
+            (false, Some(to)) if self.files.is_listed => {
+                format!("respond 405 if a candidate exists; otherwise forward to {to}")
+            }
             (false, Some(to)) => format!("forward to {to}"),
             (false, None) => "respond 405: files allow only GET and HEAD".to_owned(),
         }

@@ -37,6 +37,27 @@ async fn only_the_candidates_are_tried_and_in_their_order() {
 }
 
 #[tokio::test]
+async fn a_candidate_that_exists_keeps_a_request_from_the_upstream() {
+    let site = Site::start(
+        "{to: app, files: {root: ~/www, candidates: [{file: '{path}'}, {file: '{path}/'}]}}",
+    )
+    .await;
+    site.create("d/e/a .env");
+    for (path, status) in [
+        ("/d/e/a", 405),
+        ("/d%2Fe/a", 405),
+        ("/d/", 405),
+        ("/.env", 405),
+        ("/b", 200),
+    ] {
+        let response = site.ask(&format!("DELETE {path}"), &[]).await;
+        assert_eq!(response.status, status, "{path}");
+    }
+    site.expect("/.env /d%2Fe/a", "upstream").await;
+    site.expect("/d%2Fe/", "403").await;
+}
+
+#[tokio::test]
 async fn a_default_type_can_replace_the_built_in_ones() {
     let site = Site::start(
         "{match: {path_prefix: /up}, files: {root: ~/www, builtin_types: false}},
