@@ -94,7 +94,7 @@ const TABLE: &[(Treatment, &str)] = &[
          grpc_buffer_size grpc_socket_keepalive grpc_ssl_server_name fastcgi_* uwsgi_* scgi_* \
          gzip_* brotli_* ssl_session_* ssl_dhparam ssl_prefer_server_ciphers ssl_buffer_size \
          ssl_stapling_* limit_req_log_level limit_conn_log_level autoindex_* sub_filter_* \
-         absolute_redirect port_in_redirect charset_types msie_padding preread_* ntlm \
+         absolute_redirect port_in_redirect=on charset_types msie_padding preread_* ntlm \
          source_charset=utf-8 etag=on merge_slashes=on \
          proxy_pass_request_headers=on proxy_pass_request_body=on autoindex=off \
          proxy_cache=off proxy_store=off ssi=off ssl_stapling=off ssl_early_data=off mirror=off \
@@ -139,6 +139,24 @@ const TABLE: &[(Treatment, &str)] = &[
         "resolver",
     ),
     (
+        Differs(Behavior, "ranges are left to the upstream"),
+        "proxy_force_ranges",
+    ),
+    (
+        Differs(
+            Behavior,
+            "a redirect to a path keeps the host that the client sent",
+        ),
+        "server_name_in_redirect",
+    ),
+    (
+        Differs(
+            Behavior,
+            "a redirect to a path keeps the port that the client sent",
+        ),
+        "port_in_redirect",
+    ),
+    (
         Differs(Behavior, "bandwidth is not limited"),
         "limit_rate limit_rate_after proxy_limit_rate proxy_upload_rate proxy_download_rate",
     ),
@@ -147,9 +165,9 @@ const TABLE: &[(Treatment, &str)] = &[
             Behavior,
             "Skein has no such setting, and uses its own default",
         ),
-        "etag if_modified_since max_ranges proxy_force_ranges proxy_ignore_client_abort \
+        "etag if_modified_since max_ranges proxy_ignore_client_abort \
          proxy_next_upstream_timeout grpc_next_upstream proxy_responses recursive_error_pages \
-         server_name_in_redirect auth_delay gunzip",
+         auth_delay gunzip",
     ),
     (
         Differs(
@@ -161,7 +179,7 @@ const TABLE: &[(Treatment, &str)] = &[
     (
         Differs(
             Routing,
-            "directories are not listed; one without an index file gets a 404",
+            "directories are not listed; one without an index file gets a 403",
         ),
         "autoindex",
     ),

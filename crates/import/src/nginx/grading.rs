@@ -111,7 +111,8 @@ impl<'a> Grading<'a> {
         self.runs.push((region.others.clone(), essentials(route)));
     }
 
-    fn decides(&self, (_, kind, operand): &Key, uses: &Uses<'_>) -> bool {
+    fn decides(&self, key: &Key, uses: &Uses<'_>) -> bool {
+        let (_, kind, operand) = key;
         let is_own = |test: &Test| matches!(test, Test::Part(_, all) if all[0].text == *operand);
         let [failed, passed] = uses.runs.each_ref().map(|indexes| {
             let runs = indexes.iter().filter_map(|it| self.runs.get(*it));
@@ -166,9 +167,16 @@ impl<'a> Grading<'a> {
         let all = invalid
             .into_iter()
             .chain(unique(refused).into_iter().map(|it| (it, 400)));
+        let shared = host["filters"].as_array().into_iter().flatten();
+        let limits = Vec::from_iter(shared.filter_map(|it| it.get("name").cloned()));
+        let route = |(conditions, status)| {
+            without_defaults(
+                json!({"match": conditions, "respond": {"status": status}, "skip_filters": limits}),
+            )
+        };
         if let Some(routes) = host["routes"].as_array_mut() {
             routes.retain(|it| it["match"]["methods"] != json!(["TRACE"]));
-            routes.splice(..0, all.map(|(conditions, status)| json!({"match": conditions, "respond": {"status": status}})));
+            routes.splice(..0, all.map(route));
         }
     }
 }

@@ -11,7 +11,7 @@ use super::listen::{Socket, sockets};
 use super::pattern::escape;
 use super::request::{Request, Site};
 use super::syntax::Directive;
-use crate::finding::Impact::{Behavior, Routing};
+use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::value::{unique, without_defaults};
 
 /// The most combinations of locations and conditions in one server.
@@ -21,7 +21,16 @@ const CONDITIONS_MAX: usize = 24;
 
 pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(), String> {
     let (mut hosts, mut positions) = (Vec::new(), HashMap::new());
+    let mut limited = HashSet::new();
     for socket in sockets(http, cx) {
+        if socket.rejects_all_handshakes() {
+            cx.report(
+                socket.default,
+                Behavior,
+                "every handshake on this port is rejected, so nothing listens on it",
+            );
+            continue;
+        }
         let listener = listener(&socket, cx);
         let mut taken = HashSet::new();
         for &server in &socket.servers {
@@ -38,10 +47,18 @@ pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(
                 },
                 cx,
             )?;
+            report_aliases(server, &routes, cx);
+            let is_limited = routes
+                .iter()
+                .flat_map(filters)
+                .any(|it| it["rate_limit"].is_object() && it["rate_limit"]["dry_run"] != true);
             let mut host = host(&domains, routes);
             std::mem::take(&mut cx.grading).finish(&mut host, &mut cx.findings);
             let position = *positions.entry(host.to_string()).or_insert(hosts.len());
             if position == hosts.len() {
+                if is_limited && !limited.insert(&server.at) {
+                    cx.report(server, Security, "the ports of this server need different routes, so each counts its limits separately");
+                }
                 hosts.push((server, host, Vec::new()));
             }
             hosts[position].2.push(listener["name"].clone());
@@ -70,6 +87,26 @@ pub(super) fn convert<'a>(http: &'a Directive, cx: &mut Context<'a>) -> Result<(
     Ok(())
 }
 
+fn filters(route: &Value) -> &[Value] {
+    route["filters"].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The proxy refuses a file if an earlier route protects another of its paths.
+fn report_aliases(server: &Directive, routes: &[Value], cx: &mut Context<'_>) {
+    let is_guard = |it: &Value| it["compress"].is_null() && it["rate_limit"].is_null();
+    let protects = |route: &Value| {
+        route["respond"]["status"].as_u64() >= Some(400) || filters(route).iter().any(is_guard)
+    };
+    let mut later = routes.iter().skip_while(|it| !protects(it)).skip(1);
+    if later.any(|it| it["files"].is_object()) {
+        cx.report(
+            server,
+            Behavior,
+            "a file gets a 403 if another of its paths is protected, as /a/ is for /a/index.html",
+        );
+    }
+}
+
 fn listener<'a>(socket: &Socket<'a>, cx: &mut Context<'a>) -> Value {
     let (mut listener, scope) = (socket.listener("http", cx), socket.scope(socket.default));
     let is_quic = (socket.has("quic") || socket.has("http3")) && scope.text("http3") != Some("off");
@@ -91,6 +128,11 @@ fn domains(
 ) -> Vec<String> {
     let mut domains = Vec::new();
     for directive in server.all("server_name") {
+        if !std::ptr::eq(server, socket.default)
+            && directive.args.iter().any(|it| it.starts_with('~'))
+        {
+            cx.report(directive, Behavior, "an expression is served by the default server's host, so both servers refuse the same unusual requests");
+        }
         for name in directive
             .args
             .iter()
@@ -101,6 +143,10 @@ fn domains(
                 Some(bare) => vec![bare.to_owned(), format!("*{name}")],
                 None => vec![name],
             };
+            // nginx ignores all of `.name` if either half is taken.
+            if names.iter().any(|it| taken.contains(it)) {
+                continue;
+            }
             for name in names {
                 if name == "*"
                     || name.parse::<Authority>().is_err()
@@ -189,7 +235,7 @@ fn simplify(change: &mut Value, prefix: &str) {
 
 /// Takes the host's filters out of the routes. Routes with the same limit must share its counters.
 fn shared_filters(routes: &mut [Value]) -> Vec<Value> {
-    let own = |route: &Value| route["filters"].as_array().cloned().unwrap_or_default();
+    let own = |route: &Value| filters(route).to_vec();
     let mut shared = unique(
         routes
             .iter()

@@ -144,6 +144,10 @@ impl<'a> Socket<'a> {
         self.listens.iter().any(|it| it.has(parameter))
     }
 
+    pub(super) fn rejects_all_handshakes(&self) -> bool {
+        self.is_tls && self.scopes().all(|it| it.is_on("ssl_reject_handshake"))
+    }
+
     pub(super) fn scheme(&self) -> &'static str {
         if self.is_tls { "https" } else { "http" }
     }
@@ -306,6 +310,7 @@ impl<'a> Socket<'a> {
             _ if self.parent.name == "stream" => {}
             "proxy_protocol" => {}
             "x-forwarded-for" | "cf-connecting-ip" => {
+                cx.report(at, Behavior, "redirects and checks take their scheme from a trusted proxy's X-Forwarded-Proto");
                 listener["trusted_proxies"] = json!(networks);
                 listener["trusted_hops"] = json!((header != "x-forwarded-for" || !scope.is_on("real_ip_recursive")).then_some(1));
             }

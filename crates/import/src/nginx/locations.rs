@@ -1,7 +1,7 @@
 //! Puts the locations of a block in an order in which the first match is the one that nginx picks.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use super::condition::Paths;
 use super::pattern::Regex;
@@ -49,6 +49,8 @@ pub(super) fn ordered(block: &Directive) -> Vec<Entry<'_>> {
         *modifier == "^~" || (modifier.is_empty() && it.get("location").is_some())
     });
     let early: HashSet<_> = early.map(|it| it.1.1).collect();
+    let exact = all().filter(|it| it.1.0 == "=").map(|it| (it.1.1, it.0));
+    let exact: HashMap<_, _> = exact.collect();
     let mut ranked = Vec::new();
     for (location, (modifier, path)) in all() {
         let mut add = |rank: (u8, usize), paths, role| {
@@ -89,7 +91,13 @@ pub(super) fn ordered(block: &Directive) -> Vec<Entry<'_>> {
             .filter(|it| !it.is_empty() && !literal.contains(it))
             && forwards(location)
         {
-            add((0, 0), Paths::Exact(bare.into()), Role::AddSlash);
+            // An exact location for the same path supplies the redirect's settings.
+            let entry = Entry {
+                location: exact.get(path).copied().unwrap_or(location),
+                paths: Paths::Exact(bare.into()),
+                role: Role::AddSlash,
+            };
+            ranked.push(((0, Reverse(0)), entry));
         }
     }
     ranked.sort_by_key(|it| it.0);

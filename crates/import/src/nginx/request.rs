@@ -3,6 +3,7 @@
 //! The code reads as if the request were known: [`Request::test`] returns the outcome that the
 //! search assumes in this run. An error is the reason why the route cannot be converted.
 
+mod body;
 mod differences;
 mod error_pages;
 mod files;
@@ -62,10 +63,20 @@ struct State<'a> {
     redirects: usize,
     is_internal: bool,
     is_error_page: bool,
+    /// An error page at a path is requested with GET.
+    is_get: bool,
+    /// The status with which an error page's text is sent.
+    page_status: Option<u16>,
+    /// The lowest `client_max_body_size` of the locations that the path has led to.
+    length_max: Option<u64>,
+    /// The scope of the location before an internal redirect.
+    previous: Option<Scope<'a>>,
     /// A value was built as `$uri$is_args$args`, which has the template of `$request_uri`.
     has_rebuilt_target: bool,
     /// `rewrite` has changed the path since the location was chosen.
     is_rewritten: bool,
+    /// The server's own `rewrite` has ended with `break`, so no location's prefix is replaced.
+    keeps_prefix: bool,
     /// An `if` that applies when the request names no file.
     if_missing: Option<&'a Directive>,
     /// The file that `index` has redirected to.
@@ -107,8 +118,13 @@ impl<'s, 'a> Request<'s, 'a> {
             redirects: 0,
             is_internal: false,
             is_error_page: false,
+            is_get: false,
+            page_status: None,
+            length_max: None,
+            previous: None,
             has_rebuilt_target: false,
             is_rewritten: false,
+            keeps_prefix: false,
             if_missing: None,
             index: None,
         };
@@ -158,6 +174,9 @@ impl<'s, 'a> Request<'s, 'a> {
     }
 
     fn test(&mut self, test: &Test) -> Result<bool, String> {
+        if let (Test::Methods(methods), true) = (test, self.state.is_get) {
+            return Ok(methods.iter().any(|it| it == "GET"));
+        }
         let cost = match (test, &self.search.region.paths) {
             _ if self.search.is_repeating() => 1,
             (Test::Path(Paths::Regex(one)), Paths::Regex(two)) => {
@@ -252,7 +271,10 @@ impl<'s, 'a> Request<'s, 'a> {
     }
 
     fn run_server(&mut self) -> Result<Value, String> {
-        match self.script(self.server())? {
+        self.state.is_rewritten = false;
+        let flow = self.script(self.server())?;
+        self.state.keeps_prefix = self.state.is_rewritten && matches!(flow, Flow::Break);
+        match flow {
             Flow::Reply(route) => self.finish(route, Vec::new()),
             _ => self.dispatch(),
         }
@@ -329,7 +351,7 @@ impl<'s, 'a> Request<'s, 'a> {
                 continue;
             }
             let is_match = self.test_path(&uri, &entry.paths)?;
-            if uri.as_text().is_none() {
+            if uri.as_text().is_none() && self.state.index.is_none() {
                 self.grade_path_test(&entry.paths, is_match);
             }
             if !is_match {
@@ -354,10 +376,13 @@ impl<'s, 'a> Request<'s, 'a> {
     }
 
     fn dispatch(&mut self) -> Result<Value, String> {
-        match self.locate()? {
-            _ if self.state.scope.get("internal").is_some() && !self.state.is_internal => {
-                self.finish(respond(404), Vec::new())
-            }
+        let found = self.locate()?;
+        self.report_redirect();
+        if self.state.scope.get("internal").is_some() && !self.state.is_internal {
+            return self.finish(respond(404), Vec::new());
+        }
+        self.limit_length();
+        match found {
             Found::AddSlash(path) => {
                 let route = self.redirect(301, &Template::from(&*path).then(&self.state.query))?;
                 self.finish(route, Vec::new())
@@ -380,6 +405,7 @@ impl<'s, 'a> Request<'s, 'a> {
             .scope
             .0
             .push(location.ok_or_else(|| format!("there is no location {name}"))?);
+        self.report_redirect();
         self.enter_location()
     }
 
@@ -423,7 +449,7 @@ impl<'s, 'a> Request<'s, 'a> {
         }
         let guards = self.guards()?;
         if guards.contains(&deny_all()) {
-            return self.finish(respond(403), Vec::new());
+            return self.finish(respond(403), filters::limits(&guards));
         }
         if let Some(pass) = self.own("proxy_pass").or_else(|| self.own("grpc_pass")) {
             let route = self.forward(pass)?;
@@ -438,16 +464,13 @@ impl<'s, 'a> Request<'s, 'a> {
 
     /// Adds what applies to every response of the scope.
     fn finish(&mut self, mut route: Value, mut filters: Vec<Value>) -> Result<Value, String> {
-        if let Some(test) = self.state.if_missing
-            && route["files"].is_null()
-            && route["respond"]["status"] != 403
-        {
-            self.at = test;
-            return Err("only a location that serves files can test whether one exists".to_owned());
-        }
-        if let Some(mut replacement) = self.error_pages(&mut route, &filters)? {
+        self.check_file_test(&route)?;
+        if let Some(mut replacement) = self.error_pages(&mut route, &mut filters)? {
             prepend_filters(&mut replacement, filters);
             return Ok(replacement);
+        }
+        if route.get("to").is_none() {
+            route["max_request_body"] = json!(self.state.length_max.map(crate::value::size));
         }
         self.declare_charset(&mut route);
         self.response_headers(&mut route);

@@ -40,7 +40,11 @@ fn uploads_are_buffered_up_to_their_limit_or_reported() {
     );
     for limit in ["0", "4g"] {
         let text = proxy(&format!("client_max_body_size {limit};"));
-        assert_import(&text, true, &["request:128MiB", "without Content-Length"]);
+        assert_import(
+            &text,
+            true,
+            &["request:128MiB", "require_length:true", "411"],
+        );
     }
 }
 

@@ -35,6 +35,13 @@ fn ordinary_sites_are_converted_exactly() {
             "text/html; charset=koi8-r",
             "gif; charset",
         ),
+        (
+            r"location ~ ^/private/.*\.html$ { deny all; }",
+            "index: []",
+            "503",
+        ),
+        ("client_max_body_size 1k;", "max_request_body: 1KiB", "1MiB"),
+        ("return 204;", "204", "max_request_body"),
         ("include mime.types;", "{path}/", "builtin_types"),
         (
             "location / { try_files $uri.html =404; }",
@@ -86,12 +93,24 @@ fn ordinary_sites_are_converted_exactly() {
 }
 
 #[test]
+fn a_protected_page_is_not_sent_when_its_check_fails() {
+    let (yaml, _) = convert(
+        "auth_request /c; location = /c { proxy_pass http://a:1; } error_page 502 504 /a.html;",
+    );
+    assert!(
+        yaml.contains("statuses: [502]") && !yaml.contains("503"),
+        "{yaml}"
+    );
+}
+
+#[test]
 fn a_denial_or_a_type_that_can_differ_blocks_the_import() {
     for server in [
-        r"location ~ ^/private/.*\.html$ { deny all; }",
+        r"index a.html b.txt; location ~ \.html$ { deny all; }",
         r"location ~ \.html$ { allow 10.0.0.1; deny all; }",
         r"location / { try_files $uri.txt =404; } location ~ \.txt$ { internal; }",
-        "location / { try_files $uri =403; }",
+        "location / { try_files $uri =401; }",
+        "location /a { deny 10.0.0.1; if (!-e $request_filename) { rewrite ^ /b.html last; } }",
         "error_page 404 /a.html; location = /a.html { allow 10.0.0.1; deny all; }",
         "error_page 404 /a.html; location = /a.html { types { } }",
     ] {

@@ -4,21 +4,90 @@ use serde_json::Value;
 
 use super::Request;
 use crate::finding::Impact::{Behavior, Security};
-use crate::nginx::syntax::Directive;
+use crate::nginx::syntax::{Directive, Scope};
+use crate::value::items;
 
-const SERVER: [&str; 4] = [
-    "errors have Skein's own bodies",
-    "a path with %2F or %5C gets a 400 if decoding it could change the route or a filter's decision",
-    "a path with a backslash, or with a dot segment before `;`, gets a 400",
-    "dot segments and repeated leading slashes are removed from the path in upstream requests, redirects and headers",
+pub(super) const OTHER_LOCATION: &str = "across an internal redirect, an error or a directory's 301 may have the other location's headers and page";
+pub(super) const REFUSED_UPGRADE: &str =
+    "a WebSocket request gets a 403, because Upgrade is not forwarded";
+const SERVER: [&str; 3] = [
+    "errors have Skein's own bodies, and files its own ETags",
+    "a path with %2F or %5C gets a 400 if decoding it could change a decision, as does one with a backslash or `..;`",
+    "upstream requests, redirects and headers lose the path's dot segments, and repeated slashes beside them or at its start",
 ];
-const UPSTREAM: [&str; 3] = [
+const UPSTREAM: [&str; 2] = [
     "an unreachable upstream causes a 503 instead of a 502",
-    "the upstream receives X-Request-Id, and X-Forwarded-For and X-Forwarded-Proto even if they are not set",
-    "the upstream's Server header is forwarded",
+    "the upstream receives X-Request-Id, X-Forwarded-For and X-Forwarded-Proto even if they are not set, and its Server header is forwarded",
 ];
+
+/// The arguments of the directives that shape an error response.
+fn error_settings<'a>(scope: &Scope<'a>) -> Vec<&'a [String]> {
+    let headers = scope
+        .all("add_header")
+        .into_iter()
+        .filter(|it| it.has("always"));
+    headers
+        .chain(scope.all("error_page"))
+        .map(|it| &*it.args)
+        .collect()
+}
 
 impl Request<'_, '_> {
+    /// One route stands for all the locations that a request enters.
+    pub(super) fn report_redirect(&mut self) {
+        if let Some(previous) = self.state.previous.replace(self.state.scope.clone())
+            && !self.state.is_error_page
+            && error_settings(&previous) != error_settings(&self.state.scope)
+            && let Some(block) = previous.0.last()
+        {
+            self.cx.report(block, Behavior, OTHER_LOCATION);
+        }
+    }
+
+    fn report_headers(&mut self, route: &Value) {
+        let scope = &self.state.scope;
+        let has_other_status = route["to"].is_string()
+            || matches!(
+                route["respond"]["status"].as_u64(),
+                Some(202 | 203 | 205 | 207..=300)
+            );
+        let expires = scope.unless_off("expires");
+        let mut all =
+            Vec::from_iter(expires.map(|it| (it, "only Cache-Control is set, and not Expires")));
+        for header in scope.all("add_header").into_iter().chain(expires) {
+            if has_other_status && !header.has("always") {
+                all.push((header, "the header is added for every status below 400"));
+            }
+        }
+        let headers = scope.0.iter().flat_map(|it| it.all("add_header"));
+        all.extend(headers.filter(|it| it.has("always")).map(|it| {
+            (
+                it,
+                "the refusal of a malformed request has this header only if all locations add it",
+            )
+        }));
+        if route["files"].is_object() {
+            let encoders = ["gzip", "gzip_static"]
+                .into_iter()
+                .filter_map(|it| scope.unless_off(it));
+            all.extend(encoders.map(|it| {
+                (
+                    it,
+                    "a request for a range gets it, instead of the whole compressed file",
+                )
+            }));
+        }
+        if items(&route["filters"])
+            .iter()
+            .any(|it| it["ext_authz"].is_object())
+        {
+            all.extend(scope.get("auth_request").map(|it| (it, "Cache-Control is `private` for files, and `no-store` for a redirect to sign in")));
+        }
+        for (at, text) in all {
+            self.cx.report(at, Behavior, text);
+        }
+    }
+
     pub(super) fn report_differences(&mut self, route: &Value) {
         let (scope, server) = (self.state.scope.clone(), self.server());
         let block = self.location().unwrap_or(server);
@@ -35,13 +104,8 @@ impl Request<'_, '_> {
             all.push((listen, "the port also accepts HTTP/2"));
         }
         let pass = self.own("proxy_pass").or_else(|| self.own("grpc_pass"));
-        match pass.filter(|_| route["to"].is_string()) {
-            Some(pass) => self.report_forwarding(pass, route),
-            None if scope.text("client_max_body_size") == Some("0") => {}
-            None => all.push((
-                block,
-                "a body that is not forwarded is discarded without a 413, whatever its size",
-            )),
+        if let Some(pass) = pass.filter(|_| route["to"].is_string()) {
+            self.report_forwarding(pass, route);
         }
         if route["redirect"].is_object() && route["redirect"]["scheme"].is_null() {
             all.push((
@@ -49,29 +113,8 @@ impl Request<'_, '_> {
                 "a redirect to a path keeps the host and port that the client sent",
             ));
         }
-        if route["redirect"]["path_regex"].is_object() {
-            all.push((block, "a redirect keeps the escapes of the client's path"));
-        }
-        if route["files"].is_object() {
-            all.push((block, "files have Skein's own ETags"));
-        }
-        all.extend(
-            scope
-                .unless_off("expires")
-                .map(|it| (it, "only Cache-Control is set, and not Expires")),
-        );
-        if route["to"].is_string()
-            || matches!(
-                route["respond"]["status"].as_u64(),
-                Some(202 | 203 | 205 | 207..=300)
-            )
-        {
-            let headers = scope
-                .all("add_header")
-                .into_iter()
-                .filter(|it| !it.has("always"));
-            all.extend(headers.map(|it| (it, "the header is added for every status below 400")));
-        }
+
+        self.report_headers(route);
         for (at, text) in all {
             self.cx.report(at, Behavior, text);
         }
@@ -93,10 +136,7 @@ impl Request<'_, '_> {
                 !scope.is_on("underscores_in_headers"),
                 "headers with an underscore in their name are forwarded",
             ),
-            (
-                is_http && route["upgrades"].is_null(),
-                "a WebSocket request gets a 403, because Upgrade is not forwarded",
-            ),
+            (is_http && route["upgrades"].is_null(), REFUSED_UPGRADE),
             (
                 scope.is_on("proxy_intercept_errors"),
                 "an error page keeps the upstream's other headers",

@@ -8,19 +8,22 @@ use serde_json::{Value, json};
 
 use super::{Request, prepend_filters, respond};
 use crate::finding::Impact::{Behavior, Routing, Security};
-use crate::nginx::condition::Paths;
+use crate::nginx::condition::{Paths, Test};
 use crate::nginx::locations::{forwards, split};
 use crate::nginx::pattern::escape;
 use crate::nginx::syntax::Directive;
 use crate::nginx::template::{Part, Template};
-use crate::value::unique;
+use crate::value::{items, unique};
 use types::{FIELDS, extension, type_of};
 
 /// Where nginx's packages resolve a relative `root`.
 const PREFIX: &str = "/usr/share/nginx";
 /// The candidates for the request's own file and directory.
 const PATH: &str = "{path}";
-const DIRECTORY: &str = "{path}/";
+pub(super) const DIRECTORY: &str = "{path}/";
+
+const EARLY_GUARDS: &str =
+    "the limits and access rules of the location also apply to requests that name no file";
 
 /// A path on the disk.
 struct File {
@@ -89,13 +92,34 @@ impl<'a> Request<'_, 'a> {
         {
             self.report(Behavior, "a directory's final slash is added to the client's path, instead of the rewritten one");
         }
-        Ok(match self.next_route(last)? {
-            Some(next) => self.fall_back(route, next),
-            None => route,
-        })
+        let test = self.state.if_missing;
+        let Some(next) = self.next_route(last)? else {
+            return Ok(route);
+        };
+        // Unlike `try_files`, an `if` leaves the location before its access rules apply.
+        if let Some(test) = test
+            && !merge::further_guards(&route, items(&next["filters"])).is_empty()
+        {
+            self.cx.report(test, Routing, EARLY_GUARDS);
+        }
+        Ok(self.fall_back(route, next))
     }
 
-    fn try_files(&self) -> Option<&'a Directive> {
+    /// A route without files cannot decide an `if` about a file, unless it denies either way.
+    pub(super) fn check_file_test(&mut self, route: &Value) -> Result<(), String> {
+        let Some(test) = self.state.if_missing.filter(|_| route["files"].is_null()) else {
+            return Ok(());
+        };
+        if route["respond"]["status"] != 403 {
+            self.at = test;
+            return Err("only a location that serves files can test whether one exists".to_owned());
+        } else if !test.children().iter().all(|it| it.has("break")) {
+            self.cx.report(test, Routing, EARLY_GUARDS);
+        }
+        Ok(())
+    }
+
+    pub(super) fn try_files(&self) -> Option<&'a Directive> {
         self.state.scope.0.last().copied()?.get("try_files")
     }
 
@@ -110,7 +134,9 @@ impl<'a> Request<'_, 'a> {
             let is_protected = self.detour(|it| {
                 it.state.uri = path.as_str().into();
                 it.locate()?;
-                let other = json!({"filters": it.guards()?});
+                let mut guards = it.guards()?;
+                guards.retain(|it| it.get("rate_limit").is_none());
+                let other = json!({"filters": guards});
                 let scope = &it.state.scope;
                 let refuses = it.location().is_some_and(|it| {
                     it.children()
@@ -120,8 +146,7 @@ impl<'a> Request<'_, 'a> {
                 Ok::<_, String>(
                     refuses
                         || scope.get("internal").is_some()
-                        || !merge::further_guards(&other, merge::items(&route["filters"]))
-                            .is_empty(),
+                        || !merge::further_guards(&other, items(&route["filters"])).is_empty(),
                 )
             });
             if is_protected == Ok(true) {
@@ -287,6 +312,10 @@ impl<'a> Request<'_, 'a> {
         };
         let (mut root, path) = if directive.name == "root" {
             (self.text(directive.arg(0))?, uri.clone())
+        } else if self.state.is_rewritten || self.state.keeps_prefix {
+            return Err(
+                "nginx fails with a 500 if `alias` follows a `rewrite` with `break`".to_owned(),
+            );
         } else if !matches!(modifier, "" | "^~")
             || (has_extension(prefix) && has_extension(directive.arg(0)))
         {
@@ -321,11 +350,7 @@ impl<'a> Request<'_, 'a> {
                 "nodes need --files-root {root} or a directory above it, and serve no hidden files"
             ),
         );
-        self.report(Behavior, "a POST gets a 405 even if it names no file");
-        self.report(
-            Behavior,
-            "a path with an escaped slash or a backslash names no file",
-        );
+        self.report(Behavior, "methods other than GET and HEAD get a 405 even if the file is missing, and a path with an escaped slash or a backslash names no file");
         Ok(Some(File { root, path }))
     }
 
@@ -365,7 +390,17 @@ impl<'a> Request<'_, 'a> {
                 .map(Some);
         }
         match last.map_or("=404", String::as_str) {
-            "=404" => self.replacement(404),
+            "=404" => {
+                let next = self.replacement(404)?;
+                // Without `try_files`, other methods get a 405 before the file is looked up.
+                let methods = Test::Methods(["GET", "HEAD", "POST"].map(str::to_owned).into());
+                let forwards = next.as_ref().is_some_and(|it| it["to"].is_string());
+                let is_refused = last.is_none() && forwards && !self.test(&methods)?;
+                Ok(next.filter(|_| !is_refused))
+            }
+            "=403" => self
+                .detour(|it| it.finish(respond(403), Vec::new()))
+                .map(Some),
             // With `$uri/`, nginx adds slashes until it gives up with a 500.
             status if status.starts_with('=') || status == "$uri/" => {
                 self.report(Routing, "a request that names no file gets a 404");

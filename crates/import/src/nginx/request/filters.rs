@@ -13,6 +13,12 @@ use crate::value::{size, without_defaults};
 /// Carries `$remote_user`.
 const USER_HEADER: &str = "x-remote-user";
 
+/// The rate and connection limits, which count a request before any access rule refuses it.
+pub(super) fn limits(filters: &[Value]) -> Vec<Value> {
+    let limits = filters.iter().filter(|it| it.get("rate_limit").is_some());
+    limits.cloned().collect()
+}
+
 impl<'a> Request<'_, 'a> {
     /// The filters that may reject the request, in nginx's order.
     pub(super) fn guards(&mut self) -> Result<Vec<Value>, String> {
@@ -20,10 +26,15 @@ impl<'a> Request<'_, 'a> {
         for limit in [scope.all("limit_req"), scope.all("limit_conn")].concat() {
             filters.extend(self.limit(limit)?);
         }
-        let (basic, external) = (
+        let (mut basic, external) = (
             scope.unless_off("auth_basic"),
             scope.unless_off("auth_request"),
         );
+        // A variable can turn the login off, which leaves `satisfy any` only the addresses.
+        if let Some(auth) = basic {
+            self.at = auth;
+            basic = (self.text(auth.arg(0))? != "off").then_some(auth);
+        }
         self.at = scope.get(ACCESS).unwrap_or(self.at);
         if scope.text("satisfy") != Some("any") || basic.or(external).is_none() {
             filters.extend(access::filter(&scope)?);
@@ -33,7 +44,7 @@ impl<'a> Request<'_, 'a> {
             self.at = both;
             return Err("`satisfy any` cannot choose between this and `auth_basic`".to_owned());
         }
-        filters.extend(basic.map(|it| self.basic_auth(it)).transpose()?.flatten());
+        filters.extend(basic.map(|it| self.basic_auth(it)).transpose()?);
         filters.extend(external.map(|it| self.auth_request(it)).transpose()?);
         Ok(filters)
     }
@@ -100,7 +111,11 @@ impl<'a> Request<'_, 'a> {
         let user = (&self.server().at, amount);
         if *self.cx.zones.entry(name).or_insert(user) != user {
             self.report(
-                Behavior,
+                if spec["dry_run"] == true {
+                    Behavior
+                } else {
+                    Security
+                },
                 "the zone is counted separately for each server and each burst",
             );
         }
@@ -117,18 +132,17 @@ impl<'a> Request<'_, 'a> {
                 other => json!({"header": other.strip_prefix("$http_").ok_or_else(|| format!("Skein cannot limit by {other}"))?.replace('_', "-")}),
             });
         }
-        if by.iter().any(Value::is_object) {
+        // The test for an empty key already refuses a request that repeats the only header.
+        if key.as_variable().is_none() && by.iter().any(Value::is_object) {
             self.report(Security, "a client that repeats the key's header is counted separately, whereas nginx can count the first value alone");
         }
         Ok(by)
     }
 
-    fn basic_auth(&mut self, auth: &'a Directive) -> Result<Option<Value>, String> {
+    fn basic_auth(&mut self, auth: &'a Directive) -> Result<Value, String> {
         self.at = auth;
         let realm = self.text(auth.arg(0))?;
-        if realm == "off" {
-            return Ok(None);
-        }
+
         self.at = self
             .state
             .scope
@@ -165,14 +179,19 @@ impl<'a> Request<'_, 'a> {
             .iter()
             .any(|it| it.arg(1).contains("$remote_user"));
         if names_user {
+            self.cx.report(
+                auth,
+                Behavior,
+                "the upstream also gets $remote_user in x-remote-user",
+            );
             self.state.variables.insert(
                 "remote_user".to_owned(),
                 Template::variable(&format!("{AUTH_HEADER}{USER_HEADER}")),
             );
         }
-        Ok(Some(
+        Ok(
             json!({"basic_auth": {"realm": realm, "users": users, "forward": true, "user_header": names_user.then_some(USER_HEADER)}}),
-        ))
+        )
     }
 
     pub(super) fn compression(&self) -> Option<Value> {

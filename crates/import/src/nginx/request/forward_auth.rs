@@ -54,6 +54,10 @@ impl<'a> Request<'_, 'a> {
             Behavior,
             "the client receives the service's own denial, and all cookies that it sets",
         );
+        self.report(
+            Behavior,
+            "the service and the sign-in page get the normalized path, and the host with its port",
+        );
         if !headers.is_empty() {
             self.report(Behavior, "the upstream also gets each header of `auth_request_set` under the service's name for it");
         }
@@ -65,6 +69,7 @@ impl<'a> Request<'_, 'a> {
     fn check_request(&mut self, auth: &Directive) -> Result<Value, String> {
         (self.state.uri, self.state.query, self.state.is_internal) =
             (auth.arg(0).into(), Template::default(), true);
+        self.state.keeps_prefix = false;
         self.locate()?;
         let location = self.location().filter(|it| {
             !self.state.scope.is_closed() && it.all(SCRIPT).all(|it| it.name == "set")
@@ -137,7 +142,7 @@ impl<'a> Request<'_, 'a> {
         let own = location("").and_then(|it| sign_in_page(&it, self.site.socket.scheme()));
         let mut spec = own.or_else(|| follows.then(|| json!({})))?;
         spec["follow_location"] = json!(follows);
-        self.cx.report(page, Behavior, "a GET, a HEAD or a browser's form gets a 302 to the sign-in page, and other requests get the 401; on the same host, the page to return to is a path");
+        self.cx.report(page, Behavior, "a GET, a HEAD or a browser's form gets a 302 to the sign-in page with the protected location's headers, and other requests get the 401; on the same host, the page to return to is a path");
         Some(without_defaults(spec))
     }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{Request, UNTRUSTED_PROTO};
 use crate::finding::Impact::{Behavior, Routing, Telemetry};
 use crate::nginx::syntax::{Directive, parse_time, pieces};
-use crate::nginx::template::Template;
+use crate::nginx::template::{Part, Template};
 use crate::nginx::upstream::Upstream;
 
 /// Skein sets these itself, for each hop.
@@ -148,6 +148,13 @@ impl<'a> Request<'_, 'a> {
         let value = self.value_with_port(text);
         if value == Ok(Template::variable("host")) && !matches!(self.site.socket.port, 80 | 443) {
             self.report(Behavior, "$host includes any port that the client sent");
+        }
+        let copies = |part: &Part| matches!(part, Part::Variable(it) if it.starts_with("http_") && it != "http_host");
+        if value.as_ref().is_ok_and(|it| it.parts().iter().any(copies)) {
+            self.report(
+                Behavior,
+                "all values of a repeated header are copied, as in nginx from 1.23",
+            );
         }
         value
             .and_then(|it| it.to_header())

@@ -7,16 +7,10 @@ use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::nginx::condition::Paths;
 use crate::nginx::locations::split;
 use crate::nginx::pattern::escape;
-use crate::nginx::syntax::{Directive, parse_size};
+use crate::nginx::syntax::Directive;
 use crate::nginx::template::{Part, Template};
 use crate::nginx::upstream::Upstream;
 use crate::value::{size, without_defaults};
-
-/// nginx's default `client_max_body_size`.
-const BODY_BYTES: u64 = 1 << 20;
-/// Half of the default `max_buffer_memory`, so that one upload cannot take all of it.
-const REQUEST_BUFFER_BYTES_MAX: u64 = 128 << 20;
-const RESPONSE_BUFFER_BYTES: u64 = 1 << 20;
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn forward(&mut self, pass: &'a Directive) -> Result<Value, String> {
@@ -47,6 +41,10 @@ impl<'a> Request<'_, 'a> {
         let body = self.body_limit()?;
         let buffering = (!upstream.is_grpc()).then(|| self.buffering(body));
         let rewrite = path.to_path_change()?;
+        let is_rebuilt = path.parts() != [Part::Path] || self.state.is_internal;
+        if is_rebuilt && !self.state.is_error_page {
+            self.report(Behavior, "the rewritten path keeps the client's escapes and repeated slashes, and gains no second slash");
+        }
         let mut route = json!({
             "to": upstream.cluster(&scope, self.cx)?,
             "rewrite": rewrite,
@@ -71,63 +69,6 @@ impl<'a> Request<'_, 'a> {
             );
         }
         Ok(route)
-    }
-
-    /// In bytes; 0 for no limit.
-    fn body_limit(&mut self) -> Result<u64, String> {
-        let scope = &self.state.scope;
-        let Some(off) = scope
-            .get("proxy_pass_request_body")
-            .filter(|it| it.arg(0) != "on")
-        else {
-            let limit = scope.text("client_max_body_size");
-            return Ok(limit.and_then(parse_size).unwrap_or(BODY_BYTES));
-        };
-        // Recipes drop the body for the sake of the check, in a location that browsers reach too.
-        let prefix = self.location().map_or("", |it| split(it).1);
-        if !scope.0.iter().any(|it| checks_below(it, prefix)) {
-            self.at = off;
-            return Err("Skein cannot forward a request without its body".to_owned());
-        }
-        self.cx.report(
-            off,
-            Behavior,
-            "a client's own request with a body gets a 413 here, instead of losing the body",
-        );
-        Ok(1)
-    }
-
-    /// `body_max` is 0 for no limit.
-    fn buffering(&mut self, body_max: u64) -> Value {
-        let scope = &self.state.scope;
-        // HTTP/1.0 has no chunks, so nginx buffers a chunked body whatever the setting.
-        let streams = scope.text("proxy_request_buffering") == Some("off")
-            && scope
-                .text("proxy_http_version")
-                .is_some_and(|it| it != "1.0");
-        let fits = (1..=REQUEST_BUFFER_BYTES_MAX).contains(&body_max);
-        let bytes = if fits {
-            body_max
-        } else {
-            REQUEST_BUFFER_BYTES_MAX
-        };
-        if let Some(limit) = scope
-            .get("client_max_body_size")
-            .filter(|_| !streams && bytes > BODY_BYTES)
-        {
-            self.cx.report(limit, Behavior, "uploads are buffered in memory, and get a 503 while they exceed `max_buffer_memory` of the Defaults together");
-            if !fits {
-                let consequence = format!(
-                    "a body above {} is not buffered; a chunked one then arrives without Content-Length, which Django reads as empty",
-                    size(bytes)
-                );
-                self.cx.report(limit, Behavior, &consequence);
-            }
-        }
-        without_defaults(json!({
-            "request": (!streams).then(|| size(bytes)),
-            "response": (scope.text("proxy_buffering") != Some("off")).then(|| size(RESPONSE_BUFFER_BYTES)),
-        }))
     }
 
     /// With `try_files`, only the requests that name a file take `route`.
@@ -212,7 +153,7 @@ impl<'a> Request<'_, 'a> {
             .insert("proxy_host".to_owned(), upstream.host().into());
         let path = match uri.parts() {
             [_, ..] if pass.arg(0).contains('$') => return Ok((upstream, uri)),
-            [_, ..] if !self.state.is_rewritten => {
+            [_, ..] if !self.state.is_rewritten && !self.state.keeps_prefix => {
                 uri.then(&self.after_prefix(self.location(), &self.state.uri.clone())?)
             }
             _ => self.state.uri.clone(),
@@ -384,12 +325,4 @@ impl<'a> Request<'_, 'a> {
             }
         })
     }
-}
-
-/// Whether the block or one of its locations has an `auth_request` for a path with this prefix.
-fn checks_below(block: &Directive, prefix: &str) -> bool {
-    block
-        .get("auth_request")
-        .is_some_and(|it| it.arg(0).starts_with(prefix))
-        || block.all("location").any(|it| checks_below(it, prefix))
 }

@@ -10,7 +10,7 @@ use crate::finding::Impact::Behavior;
 use crate::nginx::condition::Paths;
 use crate::nginx::pattern::escape;
 use crate::nginx::syntax::{Directive, SCRIPT};
-use crate::nginx::template::Template;
+use crate::nginx::template::{Part, Template};
 use crate::value::without_defaults;
 
 /// nginx's `types` if the config has none, and then the usual types of texts in `mime.types`.
@@ -165,6 +165,11 @@ impl<'a> Request<'_, 'a> {
         } else if status == 444 {
             self.report(Behavior, "the client gets an empty response with the status 444, instead of a closed connection");
         }
+        let page_status = self
+            .state
+            .page_status
+            .filter(|_| status < 400 || !text.is_empty());
+        let status = page_status.unwrap_or(status);
         let (mut route, body) = (respond(status), self.text(text)?);
         if !body.is_empty() && !matches!(status, 204 | 205 | 304) {
             let content_type = self.reply_type()?;
@@ -228,7 +233,13 @@ impl<'a> Request<'_, 'a> {
         Ok(default)
     }
 
-    pub(super) fn redirect(&self, status: u16, url: &Template) -> Result<Value, String> {
+    pub(super) fn redirect(&mut self, status: u16, url: &Template) -> Result<Value, String> {
+        if url.parts().iter().any(|it| matches!(it, Part::Group(..))) {
+            self.report(
+                Behavior,
+                "a redirect keeps the escapes and repeated slashes of the client's path",
+            );
+        }
         let mut route = respond(status);
         if let Some(mut redirect) = self.derived_url(url) {
             redirect["code"] = json!((status != 301).then_some(status));

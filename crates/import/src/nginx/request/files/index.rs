@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::merge::{further_guards, items};
+use super::merge::further_guards;
 use super::{DIRECTORY, PATH};
 use crate::finding::Impact::Routing;
 use crate::nginx::condition::Paths;
@@ -10,7 +10,7 @@ use crate::nginx::locations::split;
 use crate::nginx::pattern::directories::Directories;
 use crate::nginx::request::Request;
 use crate::nginx::template::{Part, Template};
-use crate::value::unique;
+use crate::value::{items, unique};
 
 /// An index file that exists.
 #[derive(Clone)]
@@ -104,13 +104,20 @@ impl Request<'_, '_> {
         let mut listed = unique(directives.iter().flat_map(|it| &it.args).cloned());
         listed.extend(directives.is_empty().then(|| "index.html".to_owned()));
         let (mut names, mut own) = (Vec::new(), Vec::new());
+        let last = listed.last().cloned();
         for name in listed {
             let index = Index {
                 directory: uri.clone(),
                 name,
             };
             match self.follow_index(&index, route) {
-                Ok(candidate) => {
+                // A directory without an index file gets a 403 too.
+                Ok(None) if last.as_ref() == Some(&index.name) => {}
+                Ok(None) => self.report(
+                    Routing,
+                    &format!("{} is denied, so the next index file is tried", index.name),
+                ),
+                Ok(Some(candidate)) => {
                     own.push(candidate);
                     names.push(index.name);
                 }
@@ -128,13 +135,13 @@ impl Request<'_, '_> {
         route["files"]["index"] = json!((names != ["index.html"]).then_some(names));
     }
 
-    /// Returns the file's candidate, and adds the guards of its location to `route`.
-    fn follow_index(&mut self, index: &Index, route: &mut Value) -> Result<Value, String> {
+    /// Returns the file's candidate unless it is denied, and adds the guards of its location to `route`.
+    fn follow_index(&mut self, index: &Index, route: &mut Value) -> Result<Option<Value>, String> {
         let plain = json!({"file": format!("{DIRECTORY}{}", index.name)});
         if index.name.is_empty() || index.name.contains(['$', '/']) {
             return Err("it is not a fixed name".to_owned());
         } else if !self.may_be_directory(&index.directory) {
-            return Ok(plain);
+            return Ok(Some(plain));
         }
         let (target, is_internal) = self.detour(|it| {
             it.state.index = Some(index.clone());
@@ -142,7 +149,9 @@ impl Request<'_, '_> {
             (target, it.state.scope.get("internal").is_some())
         });
         let target = target?;
-        if target["files"].is_null() || target["files"]["root"] != self.mapping() {
+        if target["respond"] == json!({"status": 403}) {
+            return Ok(None);
+        } else if target["files"].is_null() || target["files"]["root"] != self.mapping() {
             return Err("its location does not serve it from this directory".to_owned());
         } else if is_internal && !self.state.is_internal {
             return Err("Skein serves no file whose own path is refused".to_owned());
@@ -153,7 +162,7 @@ impl Request<'_, '_> {
         if (guards.is_empty() && candidate["headers"].is_null())
             || !self.test_path(&index.directory, &directories)?
         {
-            return Ok(plain);
+            return Ok(Some(plain));
         }
         if !guards.is_empty() {
             self.report(
@@ -167,6 +176,6 @@ impl Request<'_, '_> {
                 .concat()
                 .into();
         }
-        Ok(candidate)
+        Ok(Some(candidate))
     }
 }

@@ -7,11 +7,9 @@ use serde_json::{Value, json};
 use super::types::{FIELDS, extension, type_of};
 use super::{DIRECTORY, PATH};
 use crate::finding::Impact::{Behavior, Routing, Security};
+use crate::nginx::request::differences::{OTHER_LOCATION, REFUSED_UPGRADE};
 use crate::nginx::request::{Request, prepend_filters};
-
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
+use crate::value::items;
 
 /// The filters of `route` that may reject a request which has `passed` others.
 pub(in crate::nginx::request) fn further_guards(route: &Value, passed: &[Value]) -> Vec<Value> {
@@ -118,6 +116,32 @@ impl Request<'_, '_> {
         json!({"file": file, "headers": edits})
     }
 
+    /// Gives the upstream's route the pages for the errors that precede the fallback.
+    fn keep_errors(&mut self, files: &Value, upstream: &mut Value) {
+        if upstream["upgrades"].is_null() {
+            self.report(Behavior, REFUSED_UPGRADE);
+        }
+        if files["headers"] != upstream["headers"] {
+            self.report(Behavior, OTHER_LOCATION);
+        }
+        if files["error_pages"] == upstream["error_pages"] {
+            return;
+        }
+        let mut pages = Vec::new();
+        for (route, is_early) in [(files, true), (&*upstream, false)] {
+            for mut page in items(&route["error_pages"]).iter().cloned() {
+                let mut statuses = items(&page["statuses"]).to_vec();
+                statuses
+                    .retain(|it| matches!(it.as_u64(), Some(401 | 403 | 405 | 413)) == is_early);
+                if !statuses.is_empty() {
+                    page["statuses"] = statuses.into();
+                    pages.push(page);
+                }
+            }
+        }
+        upstream["error_pages"] = pages.into();
+    }
+
     /// Merges the route for missing files into that for the files.
     pub(super) fn fall_back(&mut self, mut route: Value, mut next: Value) -> Value {
         let guards = further_guards(&next, items(&route["filters"]));
@@ -136,6 +160,16 @@ impl Request<'_, '_> {
         let forwards = next["to"].is_string();
         let further = match next["files"]["root"].as_str() {
             _ if next["respond"]["status"] == 404 => Some(Vec::new()),
+            _ if matches!(next["respond"]["status"].as_u64(), Some(403 | 410 | 444)) => {
+                self.report(
+                    Behavior,
+                    &format!(
+                        "a request that names no file gets a 404 instead of a {}",
+                        next["respond"]["status"]
+                    ),
+                );
+                Some(Vec::new())
+            }
             None => (same_path && forwards).then(Vec::new),
             Some(root) if same_path && route["files"]["root"] == root => {
                 Some(items(&next["files"]["candidates"]).to_vec())
@@ -156,10 +190,7 @@ impl Request<'_, '_> {
             }
         }
         if forwards {
-            self.report(
-                Behavior,
-                "methods other than GET and HEAD are forwarded even if the file exists",
-            );
+            self.keep_errors(&route, &mut next);
             next["files"] = route["files"].clone();
             next["files"]["candidates"] = candidates
                 .iter()
@@ -172,10 +203,7 @@ impl Request<'_, '_> {
             || next["error_pages"] != route["error_pages"]
             || next["headers"]["response"] != route["headers"]["response"]
         {
-            self.report(
-                Behavior,
-                "a 404 has the page and the headers of this location, instead of the fallback's",
-            );
+            self.report(Behavior, OTHER_LOCATION);
         }
         route["files"]["candidates"] = candidates.into();
         route
