@@ -7,12 +7,15 @@ the finding's text to that aspect and to such requests. A finding without an ent
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from urllib.parse import unquote
 
-from causes import CAUSES, statuses
+from causes import CAUSES, statuses, without_dot_segments
 from compare import OPENED, Difference, differences, normalize
+from configs import DIRECTORIES
 from model import Config
 from testbed import Run
 from wire import CLOSED
+from workload import FILES
 
 
 @dataclass
@@ -27,11 +30,24 @@ class Finding:
 
     def is_reached(self, trace: set[int]) -> bool:
         blocks = self.config.parents[self.line]
-        if "could evade this test" in self.text:
-            # The whole server refuses such requests.
+        if "refusal of a malformed request" in self.text or "failed handshake" in self.text:
+            # nginx refuses it before it has chosen a location, and perhaps a server.
+            return True
+        if re.search("could evade this test|another of its paths", self.text) and re.search(
+            "server_name .*~", self.config.text
+        ):
+            # Such a server shares a host with the default server.
+            return True
+        if "could evade this test" in self.text or "empty in the check" in self.text:
+            # The whole server refuses such requests, and nginx logs no check.
             blocks = blocks[:2]
         elif self.words[0] != "if":
             blocks += (self.line,)
+        if self.words[0] == "error_page":
+            # Under `limit_except`, nginx leaves for the page without running the location's `set`.
+            trace = trace | {
+                self.config.parents[it][-1] for it in self.config.lines if self.config.name(it) == "limit_except"
+            }
         return all(it in trace for it in blocks if self.config.is_traced(it))
 
     def sets(self, header: str) -> bool:
@@ -82,6 +98,13 @@ def repeated_header(it: Difference, finding: Finding) -> bool:
     return it.skein.status == 400 and any(names.count(name) > 1 for name in finding.text.split())
 
 
+def copied_values(it: Difference, finding: Finding) -> bool:
+    name = it.request.headers[-1].partition(":")[0]
+    values = [line.partition(": ")[2] for line in it.request.headers if line.startswith(f"{name}:")]
+    is_copy = it.found in (sorted(set(values)), ", ".join(values), ",".join(values))
+    return it.header == finding.words[1].lower() and len(values) > 1 and is_copy
+
+
 def default_forwarded_header(it: Difference, finding: Finding) -> bool:
     is_default = it.header == "x-forwarded-proto" or CAUSES["appended-peer"](it)
     return it.aspect == "upstream header" and is_default and not finding.sets(it.header)
@@ -89,6 +112,63 @@ def default_forwarded_header(it: Difference, finding: Finding) -> bool:
 
 def intercepted_header(it: Difference, _: Finding) -> object:
     return it.header in ("x-frame-options", "set-cookie") and it.skein.forwarded and it.skein.status == 404 and it.found
+
+
+def respelled(it: Difference, _: Finding) -> bool:
+    """Whether the URLs are equal once they are decoded and their slashes are merged."""
+    role, part = it.aspect.partition(" ")[::2]
+    if part in ("path", "query"):
+        urls = [(side.check if role == "check" else side.forwarded).target for side in (it.nginx, it.skein)]
+    else:
+        urls = [it.expected, it.found] if it.aspect == "location" else []
+    return len({without_dot_segments(re.sub("/+", "/", unquote(url))) for url in urls}) == 1
+
+
+def plain_error(it: Difference, finding: Finding) -> bool:
+    """Skein sends a listed error without a page, and nginx refuses the request too."""
+    is_refused = it.nginx.status >= 400 or it.nginx.status == CLOSED
+    return is_refused and str(it.skein.status) in finding.words and it.skein.source not in ("file", "text")
+
+
+def missing_page(it: Difference, finding: Finding) -> bool:
+    path = finding.text.split()[1].rpartition("/www")[2]
+    exists = any(path == f"{directory}/{name}" for directory in ["", *DIRECTORIES] for name in FILES)
+    return not exists and plain_error(it, finding)
+
+
+def other_location(it: Difference, _: Finding) -> bool:
+    return it.aspect in ("body", "header") and (it.skein.status >= 400 or it.skein.status == 301)
+
+
+def checked_url(url: object) -> str:
+    return re.sub("/+", "/", without_dot_segments(re.sub(r"(?<=/start\?rd=)https?://[^/]+", "", str(url))))
+
+
+def redirect_authority(pattern: str) -> Covers:
+    # A redirect to sign in also loses the origin of the page to return to.
+    def without(url: object, it: Difference) -> str:
+        return re.sub(pattern, "", checked_url(url) if it.skein.check else str(url), count=1)
+
+    return lambda it, _: it.aspect == "location" and without(it.expected, it) == without(it.found, it)
+
+
+def over_limit(it: Difference, finding: Finding) -> object:
+    # The location of a page for 503 can refuse the request in turn.
+    has_page = re.search(r"error_page[\d ]* 503", finding.config.text)
+    is_refused = it.nginx.status >= 400 or it.nginx.status == CLOSED
+    return statuses(it) == (503, 429) or (has_page and is_refused and it.aspect == "status" and it.skein.status == 429)
+
+
+def sign_in(it: Difference, finding: Finding) -> bool:
+    if not it.skein.check or it.skein.forwarded or it.skein.status not in (302, 401):
+        return False
+    # nginx responds with oauth2-proxy's page itself.
+    is_in_place = finding.words[-1] == "/oauth2/sign_in" and it.nginx.source in ("auth", "local")
+    return is_in_place or (it.aspect == "header" and it.skein.status == 302)
+
+
+def private_response(it: Difference, _: Finding) -> object:
+    return it.header == "cache-control" and it.skein.check and {*it.found} ^ {*it.expected} <= {"private", "no-store"}
 
 
 def is_read(it: Difference) -> bool:
@@ -99,22 +179,38 @@ def is_read(it: Difference) -> bool:
 ENTRIES: dict[str, Covers] = {
     # Requests and rules
     "status 444": status(CLOSED, 444),
-    "over the limit gets a 429": status(503, 429),
+    "over the limit gets a 429": over_limit,
     "%2F or %5C gets a 400": cause("escaped-slash"),
     "a path with a dot segment gets a 400": refused(r"/\.\.?($|[/?])"),
     "a path with %0A gets a 400": refused("%0A"),
     "a request that repeats the header": repeated_header,
-    "dot segments and repeated leading slashes are removed": cause("dot-segments", "repeated-slashes"),
-    "discarded without a 413": cause("body-limit-order"),
+    "lose the path's dot segments": cause("dot-segments", "repeated-slashes"),
+    "refusal of a malformed request": lambda it, at: (
+        it.header == at.words[1].lower() and (CAUSES["malformed-request"](it) or it.nginx.status == 400)
+    ),
+    "added for every status below 400": lambda it, at: (
+        it.skein.status == 101 and it.header == ("cache-control" if at.words[0] == "expires" else at.words[1].lower())
+    ),
+    "a redirect to a path keeps the port": redirect_authority(r":\d+"),
     "failed handshake instead of a 400": cause("client-certificate"),
-    "a redirect keeps the escapes": lambda it, _: it.aspect == "location" and CAUSES["escapes"](it),
-    "a redirect to a path keeps the host": lambda it, _: it.aspect == "location" and differs_in(r"(?<=://)[^/]+", it),
+    "a redirect keeps the escapes": lambda it, at: it.aspect == "location" and respelled(it, at),
+    "a redirect to a path keeps the host": redirect_authority(r"(?<=:)/+[^/]+"),
     "the text has the default type": lambda it, _: (
         it.aspect in ("content type", "charset")
         and it.nginx.source in ("text", "local")
         and "." in normalize(it.request.target)
     ),
     # Forwarding
+    "in x-remote-user": lambda it, _: (it.header, it.found) == ("x-remote-user", "ann"),
+    "take their scheme from a trusted proxy": lambda it, _: (
+        it.aspect in ("location", "check header")
+        and it.request.header("x-forwarded-proto")
+        and differs_in("https?", it)
+    ),
+    "stays chunked": lambda it, _: it.aspect == "upstream framing" and it.request.header("transfer-encoding"),
+    "all values of a repeated header": copied_values,
+    "the rewritten path keeps": lambda it, at: it.aspect != "location" and respelled(it, at),
+    "ranges are left to the upstream": lambda it, _: it.skein.forwarded and statuses(it) == (206, 200),
     "503 instead of a 502": cause("failed-upstream"),
     "WebSocket request gets a 403": cause("refused-upgrade"),
     "port that the client sent": header_port,
@@ -126,6 +222,15 @@ ENTRIES: dict[str, Covers] = {
     "the query is forwarded": lambda it, _: it.aspect == "upstream query" and not it.expected,
     "the cookie loses its Domain": lambda it, _: it.header == "set-cookie" and differs_in(r"; Domain=[\w.]+", it),
     # Forward auth
+    "and the host with its port": lambda it, _: it.aspect == "check header" and differs_in(r":\d+", it),
+    "gets a 302 to the sign-in page": sign_in,
+    "get the normalized path": lambda it, _: (
+        it.aspect in ("check header", "location")
+        and it.skein.check
+        and checked_url(it.expected) == checked_url(it.found)
+    ),
+    "empty in the check": lambda it, _: (it.aspect, it.header, it.found) == ("check header", "x-forwarded-server", ""),
+    "`private` for files": private_response,
     "service's own denial": lambda it, _: (
         it.aspect in ("body", "location")
         and it.skein.check
@@ -141,22 +246,29 @@ ENTRIES: dict[str, Covers] = {
     # Files
     "serve no hidden files": cause("hidden-file"),
     "an escaped slash or a backslash names no file": cause("escaped-slash-in-file"),
-    "a POST gets a 405": cause("method-on-files"),
-    "forwarded even if the file exists": lambda it, _: (
-        it.aspect == "status" and not is_read(it) and it.skein.forwarded and not it.nginx.forwarded
+    "a 405 even if the file is missing": cause("method-on-files"),
+    "instead of the whole compressed file": lambda it, _: (
+        statuses(it) == (200, 206) and "content-encoding" in it.nginx.headers
+    ),
+    "another of its paths is protected": lambda it, _: (
+        it.aspect == "status" and "protect" in it.skein.headers.get("proxy-status", "")
+    ),
+    "names no file gets a 404 instead": lambda it, at: (
+        it.aspect == "status" and it.skein.status == 404 and at.text.endswith(str(it.nginx.status or 444))
     ),
     "no further fallback is tried": status(500, 404),
     "final slash is added to the client's path": lambda it, _: it.aspect == "location" and it.nginx.status == 301,
-    "a 404 has the page and the headers": lambda it, _: it.aspect in ("body", "header") and it.skein.status == 404,
+    "the other location's headers and page": other_location,
     "no charset is added to the upstream's": lambda it, _: it.aspect == "charset" and it.nginx.forwarded,
     # Error pages
-    "the error keeps its own body": error_page("body", "upstream"),
+    "turn the error into a 413": lambda it, at: it.nginx.status == 413 and error_page("status")(it, at),
+    "names the request's own method": lambda it, _: it.header == "x-original-method" and it.expected == "GET",
+    "the error keeps its own body": plain_error,
+    "the error is sent unchanged": missing_page,
     "the page is protected, so it is not sent": lambda it, at: error_page("body")(it, at) and not it.found,
     "status of the original error": error_page("status"),
-    "the page has the headers of the location": error_page("header"),
     "`charset` does not apply to the page": error_page("charset"),
     "error page keeps the upstream's other headers": intercepted_header,
-    "intercepted error keeps the upstream's headers": intercepted_header,
 }
 
 

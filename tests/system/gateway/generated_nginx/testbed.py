@@ -1,18 +1,21 @@
 """Runs cases on nginx, and their imports side by side on one long-lived node."""
 
+import base64
 import gzip
 import ipaddress
 import itertools
 import json
 import os
 import re
+import socket
 import ssl
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from configs import DIRECTORIES
 from harness.certificates import make_certificate, openssl
-from harness.checks import Failure, until
+from harness.checks import Failure, check, until
+from harness.client import request
 from harness.nodes import LoopbackNode
 from harness.sandbox import Sandbox
 from harness.upstreams import Upstream
@@ -53,7 +56,7 @@ class Testbed:
     def __init__(self, box: Sandbox) -> None:
         self.box = box
         self.addresses = map(str, ipaddress.ip_network("127.16.0.0/12").hosts())
-        self.node = LoopbackNode(box, "n1", "127.0.0.2", "--workers=1", f"--files-root={box.home}/www").start("init")
+        self.node = LoopbackNode(box, "n1", "127.0.0.2", "--workers=1", f"--files-root={box.home}/www").start("node")
         for directory, name in itertools.product(["", *DIRECTORIES], FILES):
             path = box.home / f"www{directory}/{name}"
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -72,6 +75,13 @@ class Testbed:
         self.node.wait_until_ready()
 
     def run(self, cases: list[Case]) -> list[Run]:
+        runs = self._run_once(cases)
+        reordered = {index: case for index, run in enumerate(runs) if (case := with_refusals_last(run)) != run.case}
+        for index, run in zip(reordered, self._run_once(list(reordered.values())), strict=True):
+            runs[index] = run
+        return runs
+
+    def _run_once(self, cases: list[Case]) -> list[Run]:
         runs = [Run(case, next(self.addresses)) for case in cases]
         for run in runs:
             self._import(run)
@@ -114,12 +124,21 @@ class Testbed:
             for block in map(int, blocks.split()):
                 run.traces[int(index)].update((block, *config.parents[block]))
 
+    def _write(self, operations: list[dict[str, Any]]) -> None:
+        """Changes the config as an etcd client. The impact report of `apply` would take most of the check's time."""
+        body = json.dumps({"success": operations}).encode()
+        response = request(f"http://{self.node.address('client')}/v3/kv/txn", "POST", body)
+        check(response.status == 200, response.text)
+
     def _run_skein(self, runs: list[Run]) -> None:
-        flags = ["--all-now", "--owner=generator", "--prune", "--yes"]
-        # If one change replaced the hosts, its impact check would compare each old one with each new one.
-        self.node.apply('{kind: Cluster, name: idle, endpoints: ["127.0.0.1:9000"]}', *flags)
+        self._write(
+            [{"request_delete_range": {"key": encode("/skein/config/"), "range_end": encode("/skein/config0")}}]
+        )
+        config = "---\n".join(it.imported for it in runs)
         try:
-            self.node.apply("---\n".join(it.imported for it in runs), *flags, "--wait=60s")
+            self._write([put(it) for it in config.split("---\n")])
+            for address in re.findall(r'(?m)^bind: "(.*):(\d+)"', config):
+                until("Skein listens", lambda it=address: socket.create_connection(it).close() or True)
         except Failure as error:
             if not self.node.is_running():
                 raise
@@ -131,6 +150,24 @@ class Testbed:
             return
         for run in runs:
             run.skein = self.client.send_all(run.ip, run.case.requests)
+
+
+def with_refusals_last(run: Run) -> Case:
+    """Skein refuses some requests before a rate limit counts them, which would shift all later results."""
+    if "limit_req " not in run.case.config.text or not run.skein:
+        return run.case
+    pairs = zip(run.case.requests, run.skein, strict=True)
+    ordered = sorted(pairs, key=lambda it: it[1].status in (400, 413) or bool(it[0].header("upgrade")))
+    return replace(run.case, requests=[it[0] for it in ordered])
+
+
+def encode(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
+def put(resource: str) -> dict[str, Any]:
+    kind, name = re.findall(r'(?m)^(?:kind|name): "?([^"\n]+)', resource)
+    return {"request_put": {"key": encode(f"/skein/config/default/{kind}/{name}"), "value": encode(resource)}}
 
 
 def with_trace(config: Config) -> str:

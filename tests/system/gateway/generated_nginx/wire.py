@@ -28,7 +28,7 @@ class Received:
 
     @property
     def is_check(self) -> bool:
-        return self.port == AUTH_PORT and "/auth" in self.target
+        return self.port == AUTH_PORT and "/auth" in unquote(self.target)
 
 
 @dataclass
