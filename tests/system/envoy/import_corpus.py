@@ -10,9 +10,11 @@ wild/nginx with files from ordinary repositories; any may be missing. Fails if a
 or 3, if an output is not valid, or if too few files import with exit code 0: 65 % of wild/envoy and of wild/nginx, and
 the minimum of the examples that a real Envoy accepts. An nginx file may be invalid, and then counts as not imported.
 Of the nginx configs that applications ship, in apps/nginx, 85 % must import with exit code 0.
+$SKEIN_CORPUS_APPS names another directory in place of apps.
 """
 
 import argparse
+import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -79,7 +81,8 @@ def main() -> None:
         import_all(box, options.directory.resolve(), options.minimum)
         import_wild(box, options.directory.resolve() / "wild/envoy", "*.yaml")
         import_wild(box, options.directory.resolve() / "wild/nginx", "*.conf")
-        import_wild(box, options.directory.resolve() / "apps/nginx", "*.conf", APPS_PERCENT_MIN)
+        apps = Path(os.environ.get("SKEIN_CORPUS_APPS", options.directory / "apps"))
+        import_wild(box, apps.resolve() / "nginx", "*.conf", APPS_PERCENT_MIN)
 
 
 if __name__ == "__main__":
