@@ -148,3 +148,26 @@ fn what_a_check_cannot_carry_blocks_the_import() {
     let check = CHECK.replace("X-Forwarded-Server", "X-Tenant");
     assert_import(&format!("{check} {guarded}"), false, &["x-tenant"]);
 }
+
+#[test]
+fn a_check_passes_the_rewrites_and_the_body_limit_of_the_server() {
+    let guarded =
+        "location / { auth_request /check; client_max_body_size 1m; proxy_pass http://app:1; }";
+    for (setting, is_complete, part) in [
+        ("rewrite ^/old$ /new;", true, "path:/check"),
+        ("rewrite ^ /new break;", false, "applies to the check"),
+        (
+            "if ($arg_a != b) { return 403; }",
+            false,
+            "applies to the check",
+        ),
+        ("client_max_body_size 0;", true, "path:/check"),
+        ("client_max_body_size 1k;", false, "the same limit"),
+    ] {
+        assert_import(
+            &format!("{setting} {CHECK} {guarded}"),
+            is_complete,
+            &[part],
+        );
+    }
+}

@@ -16,7 +16,7 @@ const REQUEST_BUFFER_BYTES_MAX: u64 = 128 << 20;
 const RESPONSE_BUFFER_BYTES: u64 = 1 << 20;
 
 impl Request<'_, '_> {
-    fn own_body_limit(&self) -> Option<u64> {
+    pub(super) fn own_body_limit(&self) -> Option<u64> {
         let limit = self.state.scope.text("client_max_body_size");
         Some(limit.and_then(parse_size).unwrap_or(BODY_BYTES)).filter(|it| *it > 0)
     }

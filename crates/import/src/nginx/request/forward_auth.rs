@@ -3,8 +3,8 @@
 use proxy_config::filter::ext_authz::is_connection_header;
 use serde_json::{Map, Value, json};
 
-use super::Request;
-use crate::finding::Impact::Behavior;
+use super::{Flow, Request};
+use crate::finding::Impact::{Behavior, Routing};
 use crate::nginx::syntax::{Directive, SCRIPT, pieces};
 use crate::nginx::template::{AUTH_HEADER, Template};
 use crate::nginx::upstream::Upstream;
@@ -66,11 +66,31 @@ impl<'a> Request<'_, 'a> {
         Ok(json!({"ext_authz": without_defaults(spec)}))
     }
 
-    fn check_request(&mut self, auth: &Directive) -> Result<Value, String> {
+    /// Makes the check's location the scope. Like any request, a check first passes the server's
+    /// own rewrites, and then the body limit of its location.
+    fn locate_check(&mut self, auth: &'a Directive) -> Result<(), String> {
         (self.state.uri, self.state.query, self.state.is_internal) =
             (auth.arg(0).into(), Template::default(), true);
-        self.state.keeps_prefix = false;
+        (self.state.keeps_prefix, self.state.is_rewritten) = (false, false);
+        self.state.scope.0.truncate(2);
+        let flow = self.script(self.server())?;
+        if matches!(flow, Flow::Reply(_)) || self.state.is_rewritten {
+            return Err(format!(
+                "the server's `{}` on line {} also applies to the check; move it into a location",
+                self.at.name, self.at.at.line
+            ));
+        }
+        self.at = auth;
         self.locate()?;
+        let own = self.state.length_max.unwrap_or(u64::MAX);
+        if self.own_body_limit().is_some_and(|it| it < own) {
+            self.report(Routing, "a body above the `client_max_body_size` of the check's location is accepted, where nginx responds with 500; give both locations the same limit");
+        }
+        Ok(())
+    }
+
+    fn check_request(&mut self, auth: &'a Directive) -> Result<Value, String> {
+        self.locate_check(auth)?;
         let location = self.location().filter(|it| {
             !self.state.scope.is_closed() && it.all(SCRIPT).all(|it| it.name == "set")
         });
