@@ -113,8 +113,15 @@ impl<'a> Request<'_, 'a> {
         if route["respond"]["status"] != 403 {
             self.at = test;
             return Err("only a location that serves files can test whether one exists".to_owned());
-        } else if !test.children().iter().all(|it| it.has("break")) {
+        } else if self.at.name == "return" || !test.children().iter().all(|it| it.has("break")) {
+            // `break` skips a later `return`, but not `deny`.
             self.cx.report(test, Routing, EARLY_GUARDS);
+        } else if self
+            .page_for(403)
+            .and_then(|it| it.args.last())
+            .is_some_and(|it| it.starts_with('@') || it.contains("$uri"))
+        {
+            self.cx.report(test, Routing, "the error page and its content type follow from the client's path, even if that names no file");
         }
         Ok(())
     }
