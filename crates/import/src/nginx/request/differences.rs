@@ -137,10 +137,6 @@ impl Request<'_, '_> {
                 "headers with an underscore in their name are forwarded",
             ),
             (is_http && route["upgrades"].is_null(), REFUSED_UPGRADE),
-            (
-                scope.is_on("proxy_intercept_errors"),
-                "an error page keeps the upstream's other headers",
-            ),
         ];
         for text in cases
             .into_iter()
@@ -149,6 +145,15 @@ impl Request<'_, '_> {
             .chain(UPSTREAM)
         {
             self.cx.report(pass, Behavior, text);
+        }
+        if scope.is_on("proxy_intercept_errors") {
+            for page in scope.all("error_page") {
+                self.cx.report(
+                    page,
+                    Behavior,
+                    "an error page keeps the upstream's other headers",
+                );
+            }
         }
         for header in scope.all(&pass.name.replace("pass", "set_header")) {
             let name = header.arg(0).to_ascii_lowercase();
