@@ -121,7 +121,8 @@ def respelled(it: Difference, _: Finding) -> bool:
         urls = [(side.check if role == "check" else side.forwarded).target for side in (it.nginx, it.skein)]
     else:
         urls = [it.expected, it.found] if it.aspect == "location" else []
-    return len({without_dot_segments(re.sub("/+", "/", unquote(url))) for url in urls}) == 1
+    # wire.py reads unescaped bytes as Latin-1.
+    return len({without_dot_segments(re.sub("/+", "/", unquote(url, "latin-1"))) for url in urls}) == 1
 
 
 def plain_error(it: Difference, finding: Finding) -> bool:
