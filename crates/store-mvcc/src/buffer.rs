@@ -5,13 +5,17 @@
 
 use bytes::Bytes;
 
+/// The reference count, and a word that stays unused. mimalloc 3 pads a request for its alignment, so
+/// one that fills its size class exactly would get a block of the next class.
+const OVERHEAD_BYTES: usize = 2 * size_of::<usize>();
+
 /// Copies a key and its value. A clone of the key may pin up to 2 KiB of the value, so copy a key
 /// that outlives its version.
 pub fn copy_key_and_value(key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
     // Only an array can be allocated together with its count, so each size has its own type.
     macro_rules! pack_into_smallest {
         ($($size:literal)*) => {$({
-            const CAPACITY: usize = $size - size_of::<usize>();
+            const CAPACITY: usize = $size - OVERHEAD_BYTES;
             if key.len() + value.len() <= CAPACITY {
                 return pack::<CAPACITY>(key, value);
             }
@@ -46,7 +50,7 @@ mod tests {
                 let original = source[..length].split_at(key_length);
                 let (key, value) = copy_key_and_value(original.0, original.1);
                 assert_eq!((&key[..], &value[..]), original);
-                if length <= 2_040 && !key.is_empty() && !value.is_empty() {
+                if length <= 2_032 && !key.is_empty() && !value.is_empty() {
                     assert_eq!(key.as_ptr_range().end, value.as_ptr());
                 }
             }
