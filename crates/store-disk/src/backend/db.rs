@@ -161,7 +161,7 @@ impl Db {
         self.call(|sled| sled.range(from..).keys().next().transpose())
     }
 
-    pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> Result<(), TreeError> {
+    pub(super) fn insert(&self, key: &[u8], value: impl Into<IVec>) -> Result<(), TreeError> {
         self.access(key, |sled| sled.insert(key, value)).map(drop)
     }
 

@@ -154,8 +154,7 @@ impl<'a> RunWriter<'a> {
                 self.tree.insert_empty(&chunk_key(id, self.created))?;
                 self.created += 1;
             }
-            self.tree
-                .insert(&chunk_key(id, self.run.chunks), piece.to_vec())?;
+            self.tree.insert(&chunk_key(id, self.run.chunks), piece)?;
             self.run.chunks += 1;
             self.created = self.created.max(self.run.chunks);
         }

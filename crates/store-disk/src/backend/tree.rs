@@ -121,7 +121,7 @@ impl LsmTree {
     ) -> Result<(), TreeError> {
         let mut manifest = self.manifest.clone();
         manifest.applied = Some(applied.to_vec());
-        let mut last = Bytes::new();
+        let mut last = Vec::<u8>::new();
         let mut run: Option<RunWriter<'_>> = None;
         for (key, value) in changes {
             // A run must be sorted, so start a new one wherever the input is not.
@@ -130,7 +130,8 @@ impl LsmTree {
             {
                 manifest.runs.extend(full.finish()?);
             }
-            last = key.clone();
+            last.clear();
+            last.extend_from_slice(&key);
             let run = run.get_or_insert_with(|| {
                 manifest.next += 1;
                 RunWriter::new(&self.db, manifest.next - 1, 0)
@@ -315,9 +316,7 @@ mod tests {
         tree.apply([(key(1), Some(value(1)))], b"1").unwrap();
         let chunk = tree.db.get(&chunk_key(0, 0)).unwrap().unwrap();
         for (run, ordinal) in [(1, 0), (1, 1), (7, 0)] {
-            tree.db
-                .insert(&chunk_key(run, ordinal), chunk.to_vec())
-                .unwrap();
+            tree.db.insert(&chunk_key(run, ordinal), &chunk).unwrap();
         }
         drop(tree);
         let tree = LsmTree::open(temp.path(), Watchdog::default()).unwrap();

@@ -102,9 +102,9 @@ impl<'a> Edit<'a> {
         };
         let kv = self.successor(current, key);
         self.replace(Arc::new(KeyValue { value, lease, ..kv }));
-        let prev = self.events.last().and_then(|change| change.prev.clone());
+        let event = self.events.last().filter(|_| op.prev_kv);
         PutResult {
-            prev: prev.filter(|_| op.prev_kv),
+            prev: event.and_then(|event| event.prev.clone()),
         }
     }
 
