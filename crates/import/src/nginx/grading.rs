@@ -26,6 +26,12 @@ const HARMLESS: [&str; 5] = [
 /// A token (RFC 9110, 11.2) and a further value. Unlike `parts`, this can be sent to Envoy.
 const TWO_CREDENTIALS: &str = "(?:[^ ,]+ )?[^ ,=]*=*, .*";
 
+/// The values of `X-Forwarded-Proto` that routes pass on.
+pub(super) const SCHEMES: [&str; 4] = ["http", "https", "ws", "wss"];
+/// Every other value that is not empty. A condition in `parts` cannot be inverted.
+const UNKNOWN_SCHEME: &str =
+    "h|ht|htt|w|(?:[^hw]|h[^t]|ht[^t]|htt[^p]|http[^s]|https.|w[^s]|ws[^s]|wss.).*";
+
 /// Why a test may have another outcome than in nginx.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Approximation {
@@ -38,6 +44,8 @@ pub(super) enum Approximation {
     Underscores,
     FileName,
     MergedSlashes,
+    /// `X-Forwarded-Proto` is passed on only if it is one of `SCHEMES`.
+    UnknownScheme,
 }
 
 impl Approximation {
@@ -49,6 +57,7 @@ impl Approximation {
             Self::Underscores => "a header is not tested if its name is sent with underscores",
             Self::FileName => "$request_filename is tested without its root or alias",
             Self::MergedSlashes => "the path is tested with its slashes merged",
+            Self::UnknownScheme => "an unknown scheme in X-Forwarded-Proto is replaced",
         }
     }
 
@@ -66,6 +75,10 @@ impl Approximation {
             Self::LineFeed => (
                 "a path with %0A".to_owned(),
                 json!({"path_regex": ".*%0A.*"}),
+            ),
+            Self::UnknownScheme => (
+                "an X-Forwarded-Proto other than http, https, ws or wss".to_owned(),
+                json!({"parts": [{"name": "x-forwarded-proto", "regexes": [UNKNOWN_SCHEME]}]}),
             ),
             Self::Underscores | Self::FileName | Self::MergedSlashes => return None,
         })

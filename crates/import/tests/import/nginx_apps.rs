@@ -1,7 +1,7 @@
 //! What applications rely on in their nginx configs: uploads, forwarded headers, renewal and logins.
 
 use import::{Environment, Options, convert_nginx};
-use proxy_config::parse_documents;
+use proxy_config::{ConfigSet, parse_documents, validate_config};
 
 use crate::support::findings;
 
@@ -169,5 +169,56 @@ fn a_check_passes_the_rewrites_and_the_body_limit_of_the_server() {
             is_complete,
             &[part],
         );
+    }
+}
+
+#[test]
+fn a_forwarded_scheme_is_passed_on_if_it_has_a_default() {
+    let text = proxy(
+        "map $http_x_forwarded_proto $outer { '' $scheme; default $http_x_forwarded_proto; }
+        proxy_set_header X-Forwarded-Proto $outer;",
+    );
+    let parts = [
+        "set:{x-forwarded-proto:https}",
+        "set:{x-forwarded-proto:wss}",
+        "ws or wss gets a 400",
+    ];
+    assert_import(&text, true, &parts);
+    assert_import(
+        &text.replace("'' $scheme;", ""),
+        false,
+        &["set_real_ip_from"],
+    );
+}
+
+#[test]
+fn only_unknown_forwarded_schemes_are_refused() {
+    let text = proxy(
+        "set $outer $http_x_forwarded_proto; if ($outer = '') { set $outer $scheme; }
+        proxy_set_header X-Forwarded-Proto $outer;",
+    );
+    let (environment, options) = (Environment::default(), Options::default());
+    let conversion = convert_nginx(&[("a.conf", text.as_str())], environment, &options, &|_| {
+        Ok(())
+    })
+    .unwrap();
+    let mut tests = String::from("\nexpect:\n");
+    for (values, outcome) in [
+        ("http https ws wss", "to: app-1"),
+        (
+            "h htt httpx httpss HTTPS https,http w wsx wsss on",
+            "status: 400",
+        ),
+    ] {
+        tests.extend(values.split(' ').map(|it| {
+            format!("  - {{ get: /, headers: {{ x-forwarded-proto: '{it}' }}, {outcome} }}\n")
+        }));
+    }
+    tests.push_str("  - { get: /, to: app-1 }\nroutes:");
+    let yaml = conversion.yaml.replace("\nroutes:", &tests);
+    assert_ne!(yaml, conversion.yaml);
+    let set = ConfigSet::from_iter(parse_documents("output", &yaml).unwrap());
+    if let Err(errors) = validate_config(&set) {
+        panic!("{errors:?}\n{yaml}");
     }
 }

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Request, UNTRUSTED_PROTO};
 use crate::finding::Impact::{Behavior, Routing, Telemetry};
+use crate::nginx::grading::{Approximation, SCHEMES};
 use crate::nginx::syntax::{Directive, parse_time, pieces};
 use crate::nginx::template::{Part, Template};
 use crate::nginx::upstream::Upstream;
@@ -116,12 +117,27 @@ impl<'a> Request<'_, 'a> {
                     Behavior,
                     "unless a trusted proxy sent this header, it is the scheme of the connection",
                 );
-            } else {
+            } else if text == "$http_x_forwarded_proto" || self.is_equal(&value, "")? {
+                // Without a default, nginx can omit the header, and Skein cannot.
                 self.report(Routing, UNTRUSTED_PROTO);
+            } else {
+                self.copy_proto(&value, route)?;
             }
         } else if trusts || value.as_text() != Some(self.site.socket.scheme()) {
             route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(value.to_header()?);
         }
+        Ok(())
+    }
+
+    /// Skein replaces the header with the connection's scheme, so each other scheme gets a route.
+    fn copy_proto(&mut self, received: &Template, route: &mut Value) -> Result<(), String> {
+        for scheme in SCHEMES {
+            if scheme != self.site.socket.scheme() && self.is_equal(received, scheme)? {
+                route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(scheme);
+                return Ok(());
+            }
+        }
+        self.approximate(Approximation::UnknownScheme, "", false);
         Ok(())
     }
 
