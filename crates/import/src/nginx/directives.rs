@@ -185,7 +185,7 @@ const TABLE: &[(Treatment, &str)] = &[
     ),
     (
         Differs(Routing, "bodies are sent unchanged"),
-        "sub_filter subs_filter ssi add_before_body add_after_body source_charset",
+        "sub_filter subs_filter ssi ssi_* add_before_body add_after_body source_charset",
     ),
     (
         Differs(Routing, "not converted"),

@@ -222,3 +222,9 @@ fn only_unknown_forwarded_schemes_are_refused() {
         panic!("{errors:?}\n{yaml}");
     }
 }
+
+#[test]
+fn the_settings_of_ssi_block_the_import_but_close_no_server() {
+    let text = proxy("ssi on; ssi_types text/css;");
+    assert_import(&text, false, &["bodies are sent unchanged", "to:app-1"]);
+}
