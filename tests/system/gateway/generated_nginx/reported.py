@@ -218,6 +218,8 @@ ENTRIES: dict[str, Covers] = {
     "X-Forwarded-Proto even if they are not set": default_forwarded_header,
     "$http_x_forwarded_for also lists the peer": cause("appended-peer"),
     "unless a trusted proxy sent this header": added("x-forwarded-proto"),
+    "$http_x_forwarded_proto is the scheme": lambda it, at: added(at.words[1].lower())(it, at),
+    "an X-Forwarded-Proto other than": lambda it, _: it.skein.status == 400 and it.request.header("x-forwarded-proto"),
     "in x-envoy-original-path": added("x-envoy-original-path"),
     "an underscore in their name are forwarded": added("x_user"),
     "the query is forwarded": lambda it, _: it.aspect == "upstream query" and not it.expected,

@@ -166,6 +166,10 @@ impl Request<'_, '_> {
             {
                 self.cx.report(header, Security, "$http_x_forwarded_for also lists the peer here; use `set_real_ip_from` and $remote_addr");
             }
+            if header.arg(1).contains("$http_x_forwarded_proto") && name != "x-forwarded-proto" {
+                let text = "$http_x_forwarded_proto is the scheme of the connection here, unless a trusted proxy sent it";
+                self.cx.report(header, Behavior, text);
+            }
             if value.contains("%REQ(:authority)%") && header.arg(1).contains("$host") {
                 self.cx.report(
                     header,
