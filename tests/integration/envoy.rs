@@ -1,7 +1,7 @@
 //! Sends the same bytes through Envoy and Skein with equivalent configs, and compares what the
 //! upstream and the client receive.
 //!
-//! `docs/internals/envoy-cases.md` lists every intended difference with its reason. An unlisted difference
+//! `envoy/README.md` lists every intended difference with its reason. An unlisted difference
 //! fails the test, and so does a listed one that no longer exists. `tests/system/run beside-envoy`
 //! runs the comparison.
 //!
@@ -212,10 +212,11 @@ fn play_all(
     transcripts.chain(cases2.iter().map(play2)).collect()
 }
 
-/// Returns the cases that `docs/internals/envoy-cases.md` lists: the names in backticks in the first column
+/// Returns the cases that `envoy/README.md` lists: the names in backticks in the first column
 /// of each table that is headed `| Cases |`.
 fn listed() -> BTreeSet<String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/envoy-cases.md");
+    let page =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/integration/envoy/README.md");
     let page = std::fs::read_to_string(page).expect("the page exists");
     let blocks = page.split("\n\n");
     let tables = blocks.filter(|block| block.starts_with("| Cases |"));

@@ -34,7 +34,7 @@ from harness.upstreams import Handler, Upstream
 FIXTURES = Path(__file__).resolve().parent / "fixtures/import"
 # How long a mirrored request may arrive after its original.
 MIRROR_SECONDS = 5
-# What each proxy says about itself, its connections and its traces. docs/internals/envoy-cases.md covers these.
+# What each proxy says about itself, its connections and its traces. tests/integration/envoy/README.md covers these.
 IGNORED_HEADERS = re.compile(
     "server|date|via|proxy-status|connection|keep-alive|content-length|transfer-encoding|vary|x-case|x-request-id|"
     "x-forwarded-for|x-envoy-.*|traceparent|tracestate|b3|x-b3-.*|x-datadog-.*|sw8.*|"
