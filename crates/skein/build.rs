@@ -9,7 +9,7 @@ const OPTIONS: [&str; 2] = ["--icf=all", "-z,pack-relative-relocs"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    // The `dist` profile has another level: a package must also run with an older glibc.
+    // The `dist` profile has another level: it is not optimised for size.
     let is_for_size = env::var("OPT_LEVEL").is_ok_and(|level| level == "z");
     if !is_for_size || env::var("HOST") != env::var("TARGET") {
         return;
