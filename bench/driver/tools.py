@@ -75,6 +75,14 @@ class Tools:
         return json.loads(output)
 
 
+def build() -> pathlib.Path:
+    """Builds both programs and returns their folder. Built on its own, `skein` has the features of `cargo install`."""
+    for package in ("skein", "bench"):
+        subprocess.run(["cargo", "build", "--locked", "--release", "-p", package, "--target-dir", "target"],
+                       cwd=ROOT, check=True)
+    return ROOT / "target" / "release"
+
+
 def programs(folder):
     """Our own two programs in this folder."""
     found = [pathlib.Path(folder).resolve() / name for name in ("skein", "bench")]
