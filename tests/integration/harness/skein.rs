@@ -1,7 +1,7 @@
 //! Runs the `skein` binary.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 /// The exit code and output of a command.
@@ -46,9 +46,15 @@ impl From<Output> for CommandOutput {
     }
 }
 
+/// The binary under test: Cargo's, unless `.ci/long` names a release build.
+pub(crate) fn binary() -> PathBuf {
+    std::env::var_os("SKEIN_RELEASE_BINARY")
+        .map_or_else(|| env!("CARGO_BIN_EXE_skein").into(), PathBuf::from)
+}
+
 /// A command for the binary, with the caller's `SKEIN_*` variables removed.
 pub(crate) fn command() -> Command {
-    command_of(Path::new(env!("CARGO_BIN_EXE_skein")))
+    command_of(&binary())
 }
 
 /// Like [`command`], for another build.

@@ -163,7 +163,7 @@ fn a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic() {
     let releases = std::env::var_os("SKEIN_RELEASES");
     let releases = releases.expect("SKEIN_RELEASES lists a binary of each release, oldest first");
     let mut builds: Vec<PathBuf> = std::env::split_paths(&releases).collect();
-    builds.push(env!("CARGO_BIN_EXE_skein").into());
+    builds.push(crate::harness::skein::binary());
     let mut mesh = Mesh::prepare(3);
     mesh.nodes.iter_mut().for_each(starts_as(&builds[0]));
     mesh.wait_formed();

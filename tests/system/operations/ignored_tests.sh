@@ -6,7 +6,7 @@
 # takes: 6m
 # timeout: 60m
 #
-# A check runs a test if it has the test's full name outside a comment. Cargo builds the binary that they test.
+# A check runs a test if it has the test's full name outside a comment.
 set -euo pipefail
 ignored() { cargo test --workspace --locked --tests -- --ignored "$@"; }
 names=$(ignored --list | sed -n 's/: test$//p')
