@@ -5,7 +5,7 @@
 # needs: root ip unshare nsenter openssl cargo git
 # takes: 4m
 # timeout: 40m
-"""Follows Upgrade and Downgrade in docs/operate/operations.md, under traffic and writes.
+"""Follows Upgrade and Downgrade in docs/operate/upgrade.md, under traffic and writes.
 
 The laptop's commands and every `skein run` stay on the release throughout. `tests/compat/release` provides its binary.
 """
