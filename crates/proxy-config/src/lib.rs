@@ -75,7 +75,7 @@ pub use pipeline::schema::{JSON_SCHEMA, json_schema};
 pub use pipeline::scope::{NodeSet, Reach, Scope, TrafficPart};
 pub use pipeline::selection::{NodeClass, Selection, SelectorTerms};
 pub use pipeline::set::{Change, ConfigSet};
-pub use pipeline::since::newer_than;
+pub use pipeline::since::{newer_addresses, newer_than};
 pub use policy::headers::template::{HeaderTemplate, Variable};
 pub use policy::headers::{ExplainedHeaders, HeaderChange, HeaderChanges};
 pub use policy::retry::ExplainedRetry;
@@ -90,6 +90,7 @@ pub use syntax::tree::INPUT_BYTES_MAX;
 pub use value::ValueError;
 pub use value::address::Address;
 pub use value::bind::Bind;
+pub use value::cluster_ref::{ClusterRef, implicit_endpoint};
 pub use value::dns_name::DnsName;
 pub use value::host::{Authority, Domain, HostError, normalize_host, split_host};
 pub use value::http::{

@@ -5,6 +5,7 @@
 
 pub(crate) mod address;
 pub(crate) mod bind;
+pub(crate) mod cluster_ref;
 pub(crate) mod decimal;
 pub(crate) mod dns_name;
 pub(crate) mod encoding;

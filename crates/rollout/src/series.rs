@@ -49,6 +49,10 @@ impl Series {
         // The name of a port may follow.
         let mut parts = name.split(':');
         let (prefix, service) = (parts.next()?, parts.next()?);
+        // `address:HOST:PORT` is the implicit cluster of an address in `to`.
+        if prefix.rsplit('/').next() == Some("address") {
+            return None;
+        }
         Some(Self::Service(match prefix.split_once('/') {
             None | Some(("default", _)) => service.to_owned(),
             Some((namespace, _)) => format!("{namespace}/{service}"),
@@ -164,5 +168,18 @@ impl Flow {
 
     pub(crate) fn name_bytes(&self) -> usize {
         self.series().map(Series::name_bytes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cluster_of_an_address_is_not_a_service() {
+        let key = "shop/address:api:80";
+        assert_eq!(Series::of_cluster(key), Series::Cluster(key.to_owned()));
+        let service = Series::Service("address/api".to_owned());
+        assert_eq!(Series::of_cluster("address/service:api:80"), service);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use mesh_report::view::Layer;
 use proxy_config::compiled::CompiledConfig;
-use proxy_config::{GraphEdge, GraphNode, GraphNodeKind, Kind};
+use proxy_config::{GraphEdge, GraphNode, GraphNodeKind, Kind, implicit_endpoint};
 
 /// The union of the configs that the nodes run. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -173,6 +173,10 @@ impl Vertex {
         if let Some((namespace, service)) = name.split_once("/service:") {
             let service = service.split(':').next()?;
             return Some(format!("{}/{namespace}/{service}", Kind::Service));
+        }
+        // An implicit cluster is not stored.
+        if implicit_endpoint(name.split_once('/')?.1).is_some() {
+            return None;
         }
         let kind = match self.id.split_once(':')?.0 {
             "listener" | "tls_route" => Kind::Listener,

@@ -3,11 +3,12 @@
 //! The cluster version counts only servers. An older agent would keep the previous version of such
 //! a resource, and so send a new port's calls to the default port, or miss a deny rule. New
 //! Settings are held back too, because its instances would start without them, and so is a new
-//! edition, with which it would miss every later change of the Defaults.
+//! edition, with which it would miss every later change of the Defaults. An address in `to` waits
+//! as well, because the agent would keep forwarding to the previous target.
 
 use mesh_gossip::{Liveness, Peers};
 use model::Version;
-use proxy_config::{Diagnostic, Kind, ResourceId, newer_than};
+use proxy_config::{Diagnostic, Kind, ResourceId, newer_addresses, newer_than};
 use store_mvcc::{Image, Op};
 
 /// The first version with agents. Gossip that claims an older one must not block every Service.
@@ -48,6 +49,8 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
         } else if kind == Some(Kind::Defaults) && is_known() {
             let newer = newer_than(version, &key, &put.value).into_iter();
             errors.extend(newer.filter(|it| it.path == "edition"));
+        } else if matches!(kind, Some(Kind::VirtualHost | Kind::Listener)) && is_known() {
+            errors.extend(newer_addresses(version, &key, &put.value));
         }
     }
     for error in &mut errors {

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use proxy_config::ConfigSet;
 use proxy_config::filter::FilterSpec;
 use proxy_config::resource::{EndpointSpec, Spec};
+use proxy_config::{ConfigSet, implicit_endpoint};
 use rollout::{Series, Suspects};
 
 /// The record is written every second. Further clusters are not suspected.
@@ -17,7 +17,10 @@ const REPLACED_MAX: usize = 64;
 pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
     let mut found = Suspects::default();
     let mut edits_settings = false;
-    let (mut removed, mut added) = (Vec::new(), Vec::new());
+    let (mut removed, mut added) = (
+        dropped_addresses(before, after),
+        dropped_addresses(after, before),
+    );
     for id in after.changed_since(before) {
         let (old, new) = (before.resource(&id), after.resource(&id));
         if old
@@ -53,6 +56,18 @@ pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
     found.edits_targets &= !overlap(&removed, &added);
     found.replaced.truncate(REPLACED_MAX);
     found
+}
+
+/// The addresses that the changed resources forward to in `own`, but not in `other`.
+fn dropped_addresses(own: &ConfigSet, other: &ConfigSet) -> Vec<EndpointSpec> {
+    let [used, kept] = [own, other].map(|set| {
+        let changed = own.changed_since(other).filter_map(|id| set.resource(&id));
+        BTreeSet::from_iter(changed.flat_map(|it| it.implicit_clusters()))
+    });
+    used.difference(&kept)
+        .filter_map(|id| implicit_endpoint(&id.name.name))
+        .map(EndpointSpec::Address)
+        .collect()
 }
 
 fn protected() -> Suspects {
@@ -145,6 +160,16 @@ mod tests {
         assert_eq!(after(&[("app", "renamed")]), Suspects::default());
         assert_eq!(
             after(&[(":80'", ":80', '10.0.0.2:80'")]),
+            Suspects::default()
+        );
+    }
+
+    #[test]
+    fn an_address_is_a_suspect_unless_it_replaces_its_own_cluster() {
+        let cluster = CONFIG.lines().next().unwrap();
+        assert!(after(&[(cluster, ""), ("to: app", "to: '10.0.0.1:81'")]).edits_targets);
+        assert_eq!(
+            after(&[(cluster, ""), ("to: app", "to: '10.0.0.1:80'")]),
             Suspects::default()
         );
     }

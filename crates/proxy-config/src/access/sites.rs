@@ -184,9 +184,12 @@ impl<'a> Sites<'a> {
             }
             SiteIndex::new(&pairs)
         });
-        // `Kind/[namespace/]name[:port]`.
+        // `Kind/[namespace/]name[:port]`. The colons of an implicit cluster are part of its name.
         let last = upstream.rsplit_once('/').map_or(upstream, |it| it.1);
-        let name = last.split_once(':').map_or(last, |it| it.0);
+        let name = match last.split_once(':') {
+            Some((service, _)) if upstream.starts_with("Service/") => service,
+            _ => last,
+        };
         index.get(name).iter().flat_map(move |(_, at)| {
             let site = &self.all[*at];
             let routes = site.routes_to(upstream).into_iter().flatten();
@@ -272,7 +275,8 @@ impl<'a> Site<'a> {
             .flat_map(|spec| spec.routes.iter().map(|it| &it.to).chain(&spec.to));
         let of_routes = self.specs().iter().filter_map(|it| it.to.as_ref());
         let targets = of_routes.chain(of_listener).flat_map(Targets::iter);
-        let references = targets.flat_map(|it| it.cluster.iter().chain(&it.service));
+        let references =
+            targets.flat_map(|it| it.cluster_reference().into_iter().chain(&it.service));
         references.map(|it| it.name())
     }
 
@@ -324,8 +328,7 @@ fn names(targets: &Targets, namespace: &Arc<str>) -> Vec<String> {
             .unwrap_or_default();
         all.extend(
             target
-                .cluster
-                .iter()
+                .cluster_reference()
                 .map(|it| format!("Cluster/{}", it.resolve(namespace))),
         );
         all.extend(

@@ -3,6 +3,7 @@
 pub(crate) mod discovery;
 pub(crate) mod dns_family;
 pub(crate) mod endpoint;
+pub(crate) mod implicit;
 pub(crate) mod instance;
 pub(crate) mod offer;
 mod validate;

@@ -86,9 +86,9 @@ pub struct ListenerSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<TlsRouteSpec>,
-    /// The target clusters, or `{ service: NAME }` for a `tcp` Service. Required for `tcp` and
-    /// `udp`. For `tls_passthrough`, the target of connections that match no route, which are
-    /// otherwise closed.
+    /// The target clusters or addresses, or `{ service: NAME }` for a `tcp` Service. Required for
+    /// `tcp` and `udp`. For `tls_passthrough`, the target of connections that match no route, which
+    /// are otherwise closed.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

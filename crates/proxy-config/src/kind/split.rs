@@ -1,7 +1,7 @@
 //! Weighted target clusters: the `to` field of routes and listeners.
 //!
 //! It has four forms: `to: web`, `to: { v1: 90, v2: 10 }`, `to: { service: api }`, and a list for
-//! targets with subsets and for several Services.
+//! targets with subsets and for several Services. An address may replace a cluster's name.
 
 mod destination;
 
@@ -23,6 +23,7 @@ use crate::kind::resource::Resource;
 use crate::kind::service::port::PortRef;
 use crate::syntax::decode::json::TextOrNumber;
 use crate::validation::Validator;
+use crate::value::cluster_ref::{ClusterRef, implicit_endpoint};
 use crate::value::labels::Labels;
 use crate::value::name::Reference;
 use crate::value::{default_one, is_default};
@@ -76,7 +77,7 @@ impl<'de> Visitor<'de> for AnyForm {
     type Value = Vec<Target>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a cluster, a map of clusters to weights, or a list of targets")
+        f.write_str("a cluster, an address, a map of clusters to weights, or a list of targets")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
@@ -85,7 +86,7 @@ impl<'de> Visitor<'de> for AnyForm {
 
     fn visit_map<A: MapAccess<'de>>(self, mut input: A) -> Result<Self::Value, A::Error> {
         let (mut targets, mut port) = (Vec::new(), None);
-        while let Some(key) = input.next_key::<Reference>()? {
+        while let Some(key) = input.next_key::<ClusterRef>()? {
             if key.to_string() == PORT_KEY {
                 port = Some((key, input.next_value::<TextOrNumber>()?.0));
                 continue;
@@ -184,10 +185,12 @@ impl JsonSchema for Targets {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let cluster = generator.subschema_for::<Reference>();
+        let cluster = generator.subschema_for::<ClusterRef>();
         let target = generator.subschema_for::<Target>();
         json_schema!({
-            "description": "A cluster, clusters with their weights, `{ service: NAME }`, or a list of targets.",
+            "description": "A cluster, clusters with their weights, `{ service: NAME }`, or a list of targets. \
+                An address such as `localhost:3000` or `\"[::1]:3000\"` stands for a Cluster with that \
+                endpoint and default settings, which metrics and reports name `address:HOST:PORT`.",
             "oneOf": [
                 cluster,
                 {
@@ -211,11 +214,11 @@ impl JsonSchema for Targets {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Target {
-    /// The cluster. Required unless `service` is set.
+    /// The cluster, or a `host:port`. Required unless `service` is set.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<Reference>,
+    pub cluster: Option<ClusterRef>,
     /// The Service, in place of `cluster`. A listener calls it with the identity `edge`.
     ///
     /// Default: none.
@@ -243,7 +246,7 @@ pub struct Target {
 }
 
 impl Target {
-    fn cluster(cluster: Reference, weight: u32) -> Self {
+    fn cluster(cluster: ClusterRef, weight: u32) -> Self {
         Self {
             cluster: Some(cluster),
             service: None,
@@ -253,8 +256,13 @@ impl Target {
         }
     }
 
+    /// The Cluster that it names, or the implicit cluster of its address.
+    pub(crate) fn cluster_reference(&self) -> Option<&Reference> {
+        self.cluster.as_ref().map(ClusterRef::reference)
+    }
+
     fn destination(&self) -> Option<Destination<'_>> {
-        Destination::either(self.cluster.as_ref(), self.service.as_ref())?
+        Destination::either(self.cluster_reference(), self.service.as_ref())?
             .with_port(self.port.as_ref())
     }
 
@@ -362,6 +370,9 @@ pub(crate) fn check_subset(
     cluster: &Resource,
     labels: &BTreeMap<String, String>,
 ) -> Option<String> {
+    if implicit_endpoint(cluster.metadata.name.as_str()).is_some() {
+        return Some("an address has no subsets; remove `subset`, or use a Cluster".to_owned());
+    }
     let subsets = match &cluster.spec {
         Spec::Cluster(spec) => spec.subsets.as_ref(),
         Spec::Service(spec) if labels.len() > 1 => spec.subsets.as_ref(),

@@ -40,7 +40,8 @@ use crate::value::name::ResourceName;
 use crate::value::selector::TargetNode;
 use crate::value::service_host::is_service_domain;
 
-/// The maximum number of resources in a mesh. A change that would exceed it is rejected.
+/// The maximum number of resources in a mesh, including implicit clusters. A change that would
+/// exceed it is rejected.
 pub const RESOURCES_MAX: usize = 100_000;
 
 /// Everything one node's proxy needs, compiled for that node.
@@ -109,11 +110,11 @@ impl Validated {
     pub fn next(&self, set: &ConfigSet) -> Result<Self, Vec<Diagnostic>> {
         let linked = self.linked.advance(set);
         let mut errors = linked.errors();
-        if set.len() > RESOURCES_MAX {
+        let count = set.len() + linked.implicit_clusters.len();
+        if count > RESOURCES_MAX {
             let text = format!(
-                "the config would have {} resources, more than the limit of {RESOURCES_MAX}; \
-                 remove some",
-                set.len()
+                "the config would have {count} resources, more than the limit of {RESOURCES_MAX}; \
+                 remove some"
             );
             errors.push(Diagnostic::new("config", "", &text));
         }
@@ -325,7 +326,10 @@ impl<'a> Projection<'a> {
             kind: K::KIND,
             name: name.clone(),
         };
-        self.selected(self.linked, &id)?;
+        // An implicit cluster has no selector.
+        if !self.linked.implicit_clusters.contains(&id) {
+            self.selected(self.linked, &id)?;
+        }
         self.linked.outputs.get::<K>(name)
     }
 

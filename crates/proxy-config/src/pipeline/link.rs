@@ -15,7 +15,7 @@ mod validate;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use crate::diagnostic::Diagnostic;
 use crate::kind::Kind;
@@ -33,6 +33,8 @@ pub(crate) struct Linked {
     desired: ConfigSet,
     /// The applied resources, which are always consistent.
     pub(crate) applied: ConfigSet,
+    /// The implicit clusters that applied resources use. They have outputs, but are in no set.
+    pub(crate) implicit_clusters: OrdSet<ResourceId>,
     index: Index,
     pub(crate) outputs: Outputs,
     /// Keeps its `Arc` for as long as the settings are equal.
@@ -142,6 +144,7 @@ impl Linked {
             trial.outputs.0.remove(id);
         }
         let mut affected = trial.with_dependents(changes);
+        affected.extend(trial.update_implicit_clusters(&self.applied, changes));
         let defaults = CompiledDefaults::id();
         // The Defaults are compiled first, but embed the Secrets of the collector's headers.
         let mut are_defaults_stale = changes.contains(&defaults);
@@ -161,6 +164,7 @@ impl Linked {
             }
             if new.inherited != old.inherited {
                 affected.extend(trial.applied.resources().map(|resource| resource.id()));
+                affected.extend(trial.implicit_clusters.iter().cloned());
             }
         }
         // Ids are ordered by kind, so a resource is compiled after those that it embeds.
@@ -181,6 +185,29 @@ impl Linked {
         (trial, rejections)
     }
 
+    /// Drops the implicit clusters that lost their last user, and returns those that got their first.
+    fn update_implicit_clusters(
+        &mut self,
+        before: &ConfigSet,
+        changes: &BTreeSet<ResourceId>,
+    ) -> Vec<ResourceId> {
+        let versions = changes
+            .iter()
+            .flat_map(|id| [before.resource(id), self.applied.resource(id)]);
+        let clusters =
+            BTreeSet::from_iter(versions.flatten().flat_map(|it| it.implicit_clusters()));
+        let mut added = Vec::new();
+        for id in clusters {
+            if self.index.referrers(&id).next().is_none() {
+                self.implicit_clusters.remove(&id);
+                self.outputs.0.remove(&id);
+            } else if self.implicit_clusters.insert(id.clone()).is_none() {
+                added.push(id);
+            }
+        }
+        added
+    }
+
     /// `changes`, and every resource that embeds one of them directly or indirectly.
     fn with_dependents(&self, changes: &BTreeSet<ResourceId>) -> BTreeSet<ResourceId> {
         let mut all = changes.clone();
@@ -196,7 +223,7 @@ impl Linked {
     }
 
     fn recompile(&mut self, id: &ResourceId) {
-        let Some(resource) = self.applied.resource(id).cloned() else {
+        let Some(resource) = self.applied.resolve(id) else {
             self.warnings.remove(id);
             return;
         };

@@ -400,7 +400,7 @@ impl<'a> Side<'a> {
                 scope.add(self.route(host, index), &self.nodes(host));
             }
             let targets = route.to.iter().flat_map(|to| to.iter());
-            for cluster in targets.filter_map(|it| it.cluster.as_ref()) {
+            for cluster in targets.filter_map(|it| it.cluster_reference()) {
                 let id = ResourceId {
                     kind: Kind::Cluster,
                     name: cluster.resolve(namespace),

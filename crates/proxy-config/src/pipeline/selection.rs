@@ -1,7 +1,7 @@
 //! The resources that one node needs, as a config of their own. This is what an agent receives.
 //!
 //! If the whole config is consistent, so is a selection from it, and both compile to the same
-//! listeners, routes and clusters for that node.
+//! listeners, routes and clusters for that node, except for implicit clusters that it does not use.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::diagnostic::Diagnostic;
+use crate::kind::cluster::implicit::implicit_cluster;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::parse::parse_value;
@@ -160,6 +161,12 @@ impl ConfigSet {
     /// The resource; `None` if it is absent or invalid.
     pub fn resource(&self, id: &ResourceId) -> Option<&Arc<Resource>> {
         self.entries.get(id)?.content.as_ref().ok()
+    }
+
+    /// What a reference to `id` leads to: a resource of this set, or an implicit cluster.
+    pub(crate) fn resolve(&self, id: &ResourceId) -> Option<Arc<Resource>> {
+        let stored = self.resource(id).cloned();
+        stored.or_else(|| implicit_cluster(id).map(Arc::new))
     }
 
     /// The store revision that last modified the resource.

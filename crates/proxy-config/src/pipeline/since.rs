@@ -21,6 +21,7 @@ use crate::pipeline::parse::parse_value;
 use crate::pipeline::schema::JSON_SCHEMA;
 use crate::syntax::tree::json::parse_json;
 use crate::syntax::tree::{Node, Value};
+use crate::value::cluster_ref::implicit_endpoint;
 
 /// The keyword that stands for every value with a query.
 const QUERY: &str = "?";
@@ -71,7 +72,28 @@ pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     errors.extend(newer_variables(mesh, key, value));
     errors.extend(newer_password_hashes(mesh, key, value));
     errors.extend(newer_values(mesh, key, value));
+    errors.extend(newer_addresses(mesh, key, value));
     errors
+}
+
+/// The part of [`newer_than`] that reports addresses in `to`. An `expect` needs no check of its own,
+/// because it passes only if a route has the same address.
+pub fn newer_addresses(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
+    let since = Version { major: 0, minor: 4 };
+    if mesh >= since {
+        return Vec::new();
+    }
+    let Ok(resource) = parse_value(key, value) else {
+        return Vec::new();
+    };
+    let mut references = resource.spec.references(resource.namespace());
+    references.retain(|it| implicit_endpoint(&it.target.name.name).is_some());
+    references.dedup_by(|a, b| a.path == b.path);
+    let text = message("an address", since, mesh);
+    references
+        .iter()
+        .map(|it| resource.diagnostic(&it.path, &text))
+        .collect()
 }
 
 /// The search of the schema does not reach the keys, the values or the size of a map.

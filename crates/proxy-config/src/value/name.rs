@@ -22,6 +22,11 @@ impl Name {
         &self.0
     }
 
+    /// The name of an implicit cluster, which is outside the syntax that users can write.
+    pub(crate) fn generated(name: Arc<str>) -> Self {
+        Self(name)
+    }
+
     /// The shared text.
     pub(crate) fn shared(&self) -> &Arc<str> {
         &self.0
@@ -78,6 +83,14 @@ pub struct Reference {
 }
 
 impl Reference {
+    /// Refers to `name` in the referrer's namespace.
+    pub(crate) fn local(name: Name) -> Self {
+        Self {
+            namespace: None,
+            name,
+        }
+    }
+
     /// The name without the namespace.
     pub(crate) fn name(&self) -> &str {
         self.name.shared()

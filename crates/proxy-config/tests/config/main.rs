@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod addresses;
 mod authorization;
 mod balancing;
 mod client_limits;

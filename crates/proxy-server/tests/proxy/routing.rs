@@ -15,6 +15,21 @@ fn routes(yaml: &str, backend: &Backend) -> String {
 }
 
 #[tokio::test]
+async fn a_route_forwards_to_an_address() {
+    let (web, app) = (
+        Backend::with_body("web").await,
+        Backend::with_body("app").await,
+    );
+    let yaml = format!(
+        "- {{ match: {{ path: /app }}, to: '{}' }}\n- to: web",
+        app.address
+    );
+    let proxy = TestProxy::start(&routes(&yaml, &web)).await;
+    assert_eq!(proxy.get("/app").await.text(), "app");
+    assert_eq!(proxy.get("/").await.text(), "web");
+}
+
+#[tokio::test]
 async fn every_matcher_sees_the_request_as_received() {
     let backend = Backend::with_body("ok").await;
     let yaml = "

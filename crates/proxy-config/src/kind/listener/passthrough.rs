@@ -27,7 +27,7 @@ pub struct TlsRouteSpec {
     /// The conditions on the ClientHello.
     #[serde(rename = "match")]
     pub matches: TlsMatchSpec,
-    /// The target clusters.
+    /// The target clusters or addresses.
     pub to: Targets,
 }
 

@@ -20,9 +20,9 @@ use crate::matching::RequestView;
 use crate::matching::headers::TextHeaders;
 use crate::policy::redirect::RequestUrl;
 use crate::validation::{Validator, exactly_one};
+use crate::value::cluster_ref::ClusterRef;
 use crate::value::host::{Authority, Domain, split_host};
 use crate::value::http::{HeaderName, Method};
-use crate::value::name::Reference;
 use crate::value::path::{EscapedSlashes, PathError, RequestPath, normalize_path};
 
 /// The status of a request that matches no route.
@@ -58,11 +58,12 @@ pub struct Expectation {
     #[schemars(extend("x-since" = "0.3"))]
     #[serde(deserialize_with = "address")]
     pub client_ip: Option<IpAddr>,
-    /// The expected cluster or Service: the route's only target, or one of its weighted targets.
+    /// The expected cluster, address or Service: the route's only target, or one of its weighted
+    /// targets.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<Reference>,
+    pub to: Option<ClusterRef>,
     /// The expected status of a local reply: that of `respond` or `redirect`, 404 if no route
     /// matches, or 400 if the virtual host's `escaped_slashes` rejects the path.
     ///
@@ -203,8 +204,8 @@ impl Expectation {
                 });
                 (matches, url.clone())
             }
-            (Some(reference), _) => {
-                let name = reference.resolve(namespace);
+            (Some(expected), _) => {
+                let name = expected.reference().resolve(namespace);
                 let matches = chosen.is_some_and(|route| {
                     let is_wanted = |to: &Split| {
                         let mut targets = to.targets.iter();
@@ -215,7 +216,7 @@ impl Expectation {
                     };
                     route.action.split().is_some_and(is_wanted)
                 });
-                (matches, reference.to_string())
+                (matches, expected.to_string())
             }
         };
         (!matches).then(|| format!("should go to {wanted}, but {found}"))

@@ -66,7 +66,8 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schemars(extend("x-since" = "0.2"))]
     pub skip_filters: Box<[Name]>,
-    /// Forwards requests to these clusters, or to a Service: `{ service: NAME }`.
+    /// Forwards requests to these clusters, to an address such as `localhost:3000`, or to a
+    /// Service: `{ service: NAME }`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

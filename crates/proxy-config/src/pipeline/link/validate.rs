@@ -4,6 +4,8 @@
 //! any node that the selectors allow, whichever nodes exist.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::num::NonZeroU16;
 
 use super::{Linked, Rejection};
 use crate::diagnostic::nearest;
@@ -41,7 +43,7 @@ pub(super) fn validate_links(
         } else {
             &id
         };
-        let Some(target) = linked.applied.resource(&dependency.target) else {
+        let Some(target) = linked.applied.resolve(&dependency.target) else {
             reject(
                 culprit,
                 &dependency.path,
@@ -50,7 +52,7 @@ pub(super) fn validate_links(
             continue;
         };
         for Rule { path, check } in &dependency.rules {
-            if let Some(text) = check(resource, target) {
+            if let Some(text) = check(resource, &target) {
                 reject(culprit, path.as_ref().unwrap_or(&dependency.path), &text);
             }
         }
@@ -101,9 +103,16 @@ fn not_found(linked: &Linked, referrer: &Resource, dependency: &Dependency<'_>) 
         name: dependency.target.name.clone(),
     };
     let is_target = dependency.path.rsplit('.').next() == Some("to");
+    let takes_address = is_target && kind == Kind::Cluster && !dependency.path.contains("mirror");
     let remedy = match nearest(&written, known.iter().map(String::as_str)) {
         _ if is_target && linked.applied.resource(&service).is_some() => {
             format!("write `{{ service: {written} }}` for the Service of this name")
+        }
+        _ if takes_address && written.parse::<NonZeroU16>().is_ok() => {
+            format!("write `localhost:{written}` for this port on the node")
+        }
+        _ if takes_address && (written == "localhost" || written.parse::<Ipv4Addr>().is_ok()) => {
+            format!("write `{written}:PORT` for an address")
         }
         Some(closest) => format!("did you mean `{closest}`?"),
         None if kind == Kind::Plugin => "add it with `skein plugin add NAME FILE`".to_owned(),

@@ -28,7 +28,7 @@ routes:
       - jwt:
           providers: [{ issuer: office, audiences: [reports], jwks: { hmac: [{ secret: reports, key: key }] } }]
     buffering: { request: 1MiB, response: 1MiB }
-    to: portal
+    to: $LAPTOP:9000
   - name: staff
     filters:
       - oidc:

@@ -13,7 +13,7 @@ use crate::policy::upstream_http::UpstreamHttp;
 
 /// Routes with a `hash` that none of their targets uses.
 pub(super) fn unused_hashes(set: &ConfigSet, hosts: &[&Resource]) -> Vec<Diagnostic> {
-    let ignores = |id: &ResourceId| set.resource(id).is_some_and(|it| ignores_hash(it));
+    let ignores = |id: &ResourceId| set.resolve(id).is_some_and(|it| ignores_hash(&it));
     let mut warnings = Vec::new();
     for host in hosts {
         let Spec::VirtualHost(spec) = &host.spec else {

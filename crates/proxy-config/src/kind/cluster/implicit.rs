@@ -1,0 +1,52 @@
+//! Implicit clusters: the Cluster that an address in `to` stands for.
+//!
+//! It is derived from its name alone and is never stored. Each namespace has its own, so teams
+//! share no connections, limits or metrics.
+
+use super::ClusterSpec;
+use crate::kind::cluster::endpoint::EndpointSpec;
+use crate::kind::resource::{Metadata, Resource, ResourceId};
+use crate::kind::{Kind, Spec};
+use crate::value::cluster_ref::implicit_endpoint;
+use crate::value::name::Name;
+
+/// The Cluster with one endpoint and default settings; `None` unless `id` is an implicit cluster.
+pub(crate) fn implicit_cluster(id: &ResourceId) -> Option<Resource> {
+    let spec = ClusterSpec {
+        endpoints: vec![EndpointSpec::Address(implicit_endpoint(&id.name.name)?)],
+        ..ClusterSpec::default()
+    };
+    Some(Resource {
+        metadata: Metadata {
+            namespace: id.name.namespace.parse().ok()?,
+            name: Name::generated(id.name.name.clone()),
+            ..Metadata::default()
+        },
+        spec: Spec::Cluster(Box::new(spec)),
+        location: None,
+    })
+}
+
+impl Resource {
+    /// The implicit cluster of each address in its `to` fields. One may be listed several times.
+    pub fn implicit_clusters(&self) -> Vec<ResourceId> {
+        let fields = match &self.spec {
+            Spec::VirtualHost(spec) => {
+                Vec::from_iter(spec.routes.iter().filter_map(|it| it.to.as_ref()))
+            }
+            Spec::Listener(spec) => {
+                Vec::from_iter(spec.routes.iter().map(|it| &it.to).chain(&spec.to))
+            }
+            _ => return Vec::new(),
+        };
+        let targets = fields.into_iter().flat_map(|to| to.iter());
+        targets
+            .filter_map(|target| target.cluster.as_ref())
+            .filter(|cluster| cluster.is_address())
+            .map(|cluster| ResourceId {
+                kind: Kind::Cluster,
+                name: cluster.reference().resolve(self.namespace()),
+            })
+            .collect()
+    }
+}
