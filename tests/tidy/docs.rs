@@ -84,3 +84,28 @@ fn every_relative_link_resolves() {
     assert!(checked > 100, "found only {checked} links");
     assert_none(&violations);
 }
+
+/// Counts words as `wc -w` does, including code and tables.
+fn word_count(page: &Path) -> usize {
+    read_to_string(page).unwrap().split_whitespace().count()
+}
+
+#[test]
+fn the_readme_has_at_most_900_words() {
+    let words = word_count(&root().join("README.md"));
+    assert!(
+        words <= 900,
+        "README.md has {words} words: move details to the manual"
+    );
+}
+
+#[test]
+fn the_manual_has_at_most_115_000_words() {
+    let pages = files_below(&root().join("docs"), "md");
+    assert!(pages.len() > 50, "found only {} pages", pages.len());
+    let words: usize = pages.iter().map(|page| word_count(page)).sum();
+    assert!(
+        words <= 115_000,
+        "docs/ has {words} words: cut whole facts that no reader needs"
+    );
+}
