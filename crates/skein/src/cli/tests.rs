@@ -151,20 +151,29 @@ fn every_command_has_its_own_summary() {
 }
 
 #[test]
-fn the_reference_lists_exactly_the_visible_commands() {
+fn the_reference_has_a_valid_example_of_exactly_the_visible_commands() {
     let commands = descendants(&tree(), "skein");
-    let visible: BTreeSet<&str> = commands
+    let visible: BTreeSet<String> = commands
         .iter()
         .filter(|(_, command)| !command.has_subcommands() && !command.is_hide_set())
-        .map(|(path, _)| path.as_str())
+        .map(|(path, _)| path.clone())
         .collect();
-    let mut listed = first_column(CLI_PAGE);
-    listed.retain(|span| span.starts_with("skein "));
+    let mut root = tree();
+    let mut examples = first_column(CLI_PAGE);
+    examples.retain(|span| span.starts_with("skein "));
+    let mut listed = BTreeSet::new();
+    for example in examples {
+        let matches = root
+            .try_get_matches_from_mut(example.split(' '))
+            .expect(example);
+        let levels = std::iter::successors(Some(("skein", &matches)), |level| level.1.subcommand());
+        listed.insert(levels.map(|level| level.0).collect::<Vec<_>>().join(" "));
+    }
     assert_eq!(listed, visible, "update docs/reference/cli.md");
 }
 
 #[test]
-fn the_reference_mentions_every_flag_and_environment_variable() {
+fn every_flag_is_in_the_help_or_the_reference_and_every_variable_in_the_reference() {
     let root = tree();
     let node = root.find_subcommand("node").unwrap();
     for (path, command) in descendants(&root, "skein") {
@@ -180,7 +189,9 @@ fn the_reference_mentions_every_flag_and_environment_variable() {
             {
                 continue;
             }
-            let flag = argument.get_long().map(|long| format!("--{long}"));
+            let is_in_help = !argument.is_hide_set() && argument.get_help().is_some();
+            let flag = argument.get_long().filter(|_| !is_in_help);
+            let flag = flag.map(|long| format!("--{long}"));
             let variable = argument.get_env().map(|name| name.display().to_string());
             for name in flag.into_iter().chain(variable) {
                 assert!(
