@@ -3,5 +3,6 @@
 mod addresses;
 mod daemon;
 mod failures;
+mod serve;
 mod startup;
 mod status;

@@ -1,4 +1,4 @@
-//! `skein node`, `skein init` and `skein join`: resolve a node's options and run it.
+//! `skein node`, `skein serve`, `skein init` and `skein join`: resolve a node's options and run it.
 //!
 //! Flags override the config file, which overrides the defaults.
 
@@ -8,10 +8,14 @@ mod detection;
 mod flags;
 mod init;
 mod join;
+mod launch;
 mod outbound;
+mod own_session;
 mod owner;
 mod preflight;
 mod provision;
+mod serve;
+mod standalone;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -38,10 +42,12 @@ use self::advertised::is_ipv6_only;
 pub use self::flags::Node;
 pub use self::init::Init;
 pub use self::join::Join;
+use self::launch::{Settings, run};
 use self::outbound::Outbound;
 pub(crate) use self::owner::act_as_owner;
 pub use self::provision::Provision;
-use crate::memory;
+pub use self::serve::Serve;
+use self::standalone::ServeRecord;
 
 /// Default interval and retention of scheduled snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -96,71 +102,6 @@ fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandErr
     text.map(parse).transpose()
 }
 
-/// Runs a node until it is asked to stop. `prepare` returns its settings.
-fn run(
-    output: &mut Output<'_>,
-    prepare: impl FnOnce(&mut Output<'_>) -> Result<Settings, CommandError>,
-) -> ExitCode {
-    cli_base::parent::exit_with_parent();
-    memory::disable_huge_pages();
-    memory::spawn_purge_thread();
-    let result = prepare(output).and_then(|settings| {
-        if settings.is_check {
-            node::check(&settings.options)
-                .map_err(|error| CommandError::usage(error.to_string()))?;
-            output.note("the settings are valid");
-            return Ok(());
-        }
-        act_as_owner(&settings.options.data_dir)?;
-        telemetry::init_logging(settings.log_format)
-            .map_err(|error| CommandError::usage(error.to_string()))?;
-        if let Some(notice) = settings.notice {
-            tracing::warn!("{notice}");
-        }
-        settings.outbound.install();
-        node::run(settings.options).map_err(|error| CommandError::failed(error.to_string()))
-    });
-    if !telemetry::flush_log() {
-        // Standard error is blocked, so writing the error would block too.
-        return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
-    }
-    if result.is_err() {
-        let prefix = telemetry::error_prefix().as_bytes();
-        let _ = std::io::Write::write_all(&mut std::io::stderr(), prefix);
-    }
-    output.finish(result)
-}
-
-/// Everything that a node runs with.
-struct Settings {
-    options: NodeOptions,
-    log_format: LogFormat,
-    outbound: Outbound,
-    /// `--check`.
-    is_check: bool,
-    /// What the log should say about the node's address.
-    notice: Option<String>,
-}
-
-impl Settings {
-    fn new(
-        options: NodeOptions,
-        log_format: LogFormat,
-        outbound: Outbound,
-        is_check: bool,
-    ) -> Result<Self, CommandError> {
-        let checked = options.validate();
-        checked.map_err(|error| CommandError::usage(error.to_string()))?;
-        Ok(Self {
-            options,
-            log_format,
-            outbound,
-            is_check,
-            notice: None,
-        })
-    }
-}
-
 impl Node {
     /// Runs the node until it is asked to stop.
     pub fn run(self, output: &mut Output<'_>) -> ExitCode {
@@ -205,6 +146,10 @@ impl Node {
         self.labels.extend(profile.labels);
         if self.tls_san.is_empty() {
             self.tls_san = profile.tls_names.iter().flat_map(|it| it.parse()).collect();
+        }
+        if self.files_root.is_empty() {
+            let record = ServeRecord::load(&self.data_dir())?;
+            self.files_root.extend(record.and_then(|it| it.files_root));
         }
         // During an adoption the ports still admit old clients, so none is exposed by default.
         let addresses = match &choice.advertised {

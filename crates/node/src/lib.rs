@@ -19,6 +19,7 @@ mod store;
 mod tasks;
 mod xds;
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use lifecycle::supervisor;
@@ -33,11 +34,15 @@ use crate::error::RunError;
 /// How long the process waits at exit for blocking work, such as a write to a slow disk.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node until SIGTERM, SIGINT or SIGQUIT, and returns once it has drained.
+/// Runs a node until SIGTERM, SIGINT or SIGQUIT, or until `stop` completes, and returns once it has
+/// drained. `stop` is first polled after the node has started, and is dropped at a signal.
 ///
 /// # Errors
 /// The node failed to start, or could not continue.
-pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
+pub fn run(
+    mut options: NodeOptions,
+    stop: Pin<Box<dyn Future<Output = ()> + '_>>,
+) -> Result<(), RunError> {
     options.has_builtin_ca |= CredentialsDir::of_node(&options.data_dir).is_set_up();
     agent::adjust_options(&mut options);
     file_limit::raise();
@@ -46,7 +51,7 @@ pub fn run(mut options: NodeOptions) -> Result<(), RunError> {
     let audit = AuditLog::start(options.audit_log.as_deref(), options.name.as_str())?;
     let result = runtime.block_on(async {
         lifecycle::ignore_reload_signals()?;
-        Box::pin(restart::run(options, &audit)).await
+        Box::pin(restart::run(options, &audit, stop)).await
     });
     runtime.shutdown_timeout(EXIT_TIMEOUT);
     // Last, so that it includes the calls that the shutdown has cut off.

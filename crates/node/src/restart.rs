@@ -21,10 +21,14 @@ use crate::{control_plane, data_dir, shutdown};
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs the control plane, as often as it takes, until the node is stopped.
-pub(crate) async fn run(options: NodeOptions, audit: &AuditLog) -> Result<(), RunError> {
+pub(crate) async fn run(
+    options: NodeOptions,
+    audit: &AuditLog,
+    stop: impl Future<Output = ()>,
+) -> Result<(), RunError> {
     // Listen before the proxy starts, so that a signal never ends it without a drain. One future
     // serves all runs, so that a signal between two of them is not lost.
-    let mut signal = pin!(shutdown::first_signal()?);
+    let mut signal = pin!(signal_or(shutdown::first_signal()?, stop));
     let mut handover: Option<Handover> = None;
     let mut logged = String::new();
     loop {
@@ -80,6 +84,17 @@ pub(crate) async fn run(options: NodeOptions, audit: &AuditLog) -> Result<(), Ru
             }
             () = tokio::time::sleep(RETRY_DELAY) => {}
         }
+    }
+}
+
+/// Returns the name of the signal, or `none` if `stop` completes first.
+async fn signal_or(
+    signal: impl Future<Output = &'static str>,
+    stop: impl Future<Output = ()>,
+) -> &'static str {
+    tokio::select! {
+        name = signal => name,
+        () = stop => "none",
     }
 }
 

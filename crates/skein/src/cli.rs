@@ -25,7 +25,7 @@ use cli_migrate::import::ImportCommand;
 use cli_migrate::xds::XdsCommand;
 use cli_node::backup::recover::Recover;
 use cli_node::backup::snapshot::SnapshotCommand;
-use cli_node::node::{Init, Join, Node, Provision};
+use cli_node::node::{Init, Join, Node, Provision, Serve};
 use cli_observe::doctor::DoctorCommand;
 use cli_observe::endpoints::EndpointsCommand;
 use cli_observe::errors::ErrorsCommand;
@@ -101,6 +101,7 @@ pub(crate) struct Cli {
     reason = "only one value is created per process"
 )]
 pub(crate) enum Command {
+    Serve(Serve),
     Init(Init),
     Join(Join),
     Node(Node),
@@ -193,6 +194,7 @@ impl Command {
     /// Runs the command and returns the exit code.
     pub(crate) fn run(self) -> ExitCode {
         match self {
+            Self::Serve(command) => command.run(),
             Self::Init(command) => command.run(),
             Self::Join(command) => command.run(),
             Self::Node(command) => command.run(&mut Output::standard(Format::Text)),

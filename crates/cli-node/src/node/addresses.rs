@@ -1,6 +1,7 @@
 //! Parses lists of addresses in the flags and config file of `skein node`.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 
 use model::{HostPort, ParseAddressError};
@@ -17,6 +18,12 @@ pub(super) fn port(listen: Option<&AddressList>, advertise: Option<&HostPort>) -
     PortFlags {
         listen: listen.map(|list| list.0.clone()).unwrap_or_default(),
         advertise: advertise.cloned(),
+    }
+}
+
+impl From<SocketAddr> for AddressList {
+    fn from(address: SocketAddr) -> Self {
+        Self(vec![address.into()])
     }
 }
 

@@ -106,7 +106,7 @@ pub struct Node {
     #[arg(skip)]
     pub(super) labels: BTreeMap<String, String>,
 
-    /// Directories below which routes may serve files [default: none]
+    /// Directories below which routes may serve files [default: none, or that of `skein serve`]
     #[arg(long, value_name = "DIR,…", value_delimiter = ',')]
     #[serde(deserialize_with = "list")]
     pub(super) files_root: Vec<PathBuf>,

@@ -1,4 +1,5 @@
-//! `skein init`: founds a mesh with the built-in CA, and runs its first node.
+//! `skein init`: founds a mesh with the built-in CA, or opens that of `skein serve` to other
+//! machines, and runs its first node.
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
@@ -7,16 +8,22 @@ use std::time::Duration;
 
 use cli_base::client::options::{OutputFlag, duration, variable};
 use cli_base::error::CommandError;
-use cli_base::output::{Output, Report};
-use mesh_identity::{CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, TrustDomain};
+use cli_base::output::{Format, Output, Report};
+use control_api::identity::CreateTokenRequest;
+use control_api::identity::identity_client::IdentityClient;
+use mesh_identity::{
+    CERTIFICATE_TTL_MAX, CERTIFICATE_TTL_MIN, Role, TOKEN_TTL_DEFAULT, TrustDomain,
+};
 use model::Host;
-use node_trust::identity::founding::FoundingOptions;
+use node_base::options::NodeOptions;
+use node_trust::identity::founding::{FIRST_TOKEN_USES, FoundingOptions};
 use proxy_config::Time;
 use serde::Serialize;
 
 use super::flags::Node;
 use super::owner::act_as_owner;
-use super::{Settings, preflight};
+use super::standalone::{self, ServeRecord};
+use super::{Settings, own_session, preflight};
 
 /// Found a secure mesh, and run its first node
 #[derive(Debug, clap::Args)]
@@ -29,7 +36,8 @@ It prints the `skein join` command for the other servers. All ports are authenti
 default listen on all interfaces, or only on the advertised address if that is loopback. The name
 and --advertise are remembered.
 
-On a data directory that is already set up, it just runs the node.
+The data directory of `skein serve` becomes the first server, with its config and certificates. On
+any other that is already set up, it just runs the node.
 
 For ports, limits, snapshots and more, it also takes the flags in `skein node --help`.")]
 pub struct Init {
@@ -61,16 +69,19 @@ impl Init {
     fn prepare(self, output: &mut Output<'_>) -> Result<Settings, CommandError> {
         let node = self.node.with_config_file()?;
         if node.credentials_dir().is_set_up() {
-            return node.resolve();
+            let Some(record) = ServeRecord::of_standalone(&node.data_dir())? else {
+                return node.resolve();
+            };
+            if self.trust_domain.is_some() || self.certificate_ttl != standalone::CERTIFICATE_TTL {
+                return Err(CommandError::usage(
+                    "`skein serve` has already created this mesh's CA; remove --trust-domain and \
+                     --certificate-ttl, or use an empty --data-dir",
+                ));
+            }
+            return open_standalone(node, record, output);
         }
         preflight::check_data_dir(&node.data_dir())?;
-        let host = node.advertised_host(&[]).unwrap_or_else(|| {
-            output.note(
-                "this machine has no default route, so the mesh is confined to 127.0.0.1; for \
-                 other machines to join, run `init` with --advertise HOST on an empty data directory",
-            );
-            Host::Ip(Ipv4Addr::LOCALHOST.into())
-        });
+        let host = first_host(&node, output);
         let settings = node.clone().resolve_new(&host)?;
         if settings.is_check {
             return Ok(settings);
@@ -92,6 +103,84 @@ impl Init {
         });
         node.resolve_first(&host)
     }
+}
+
+fn first_host(node: &Node, output: &mut Output<'_>) -> Host {
+    node.advertised_host(&[]).unwrap_or_else(|| {
+        output.note(
+            "this machine has no default route, so the mesh is confined to 127.0.0.1; for \
+             other machines to join, run `init` with --advertise HOST on an empty data directory",
+        );
+        Host::Ip(Ipv4Addr::LOCALHOST.into())
+    })
+}
+
+/// Moves the node of `skein serve` from loopback to the addresses of a first server.
+fn open_standalone(
+    node: Node,
+    mut record: ServeRecord,
+    output: &mut Output<'_>,
+) -> Result<Settings, CommandError> {
+    preflight::check_flags(&node)?;
+    let host = first_host(&node, output);
+    let moved = Node {
+        advertise: Some(host.clone()),
+        ..node.clone()
+    };
+    let planned = moved.resolve()?;
+    if planned.is_check {
+        return Ok(planned);
+    }
+    let options = planned.options;
+    act_as_owner(&options.data_dir)?;
+    let _lock = standalone::lock(&options.data_dir, "stop `skein serve` first")?;
+    preflight::check_common_ports(&options.addresses)?;
+    preflight::check_store_ports(&options.addresses)?;
+    let dir = node.credentials_dir();
+    if let Some(mut credentials) = dir.load()? {
+        credentials.profile.advertise = Some(host.to_string());
+        dir.save(&credentials)?;
+    }
+    let mut settings = node.resolve_first(&host)?;
+    record.is_standalone = false;
+    record.save(&options.data_dir)?;
+    if let Some(root) = &record.files_root {
+        output.note(&format!(
+            "each node that joins needs a copy of the site's files, and --files-root {}",
+            root.display()
+        ));
+    }
+    let report = report_opening(settings.options.clone(), output.format());
+    settings.after_start = Some(Box::pin(report));
+    Ok(settings)
+}
+
+/// Prints the `skein join` command. The site keeps running if that fails.
+async fn report_opening(options: NodeOptions, format: Format) -> Result<(), CommandError> {
+    let mut token = None;
+    if !is_output_journal() {
+        match Box::pin(server_token(&options)).await {
+            Ok(created) => token = Some(created),
+            Err(error) => tracing::warn!(%error, "failed to create a token for more servers"),
+        }
+    }
+    let data_dir = options.data_dir.display().to_string();
+    let _ = Output::standard(format).stream(&InitReport { token, data_dir });
+    Ok(())
+}
+
+async fn server_token(options: &NodeOptions) -> Result<String, CommandError> {
+    let session = Box::pin(own_session::open(options)).await?;
+    let call = |channel| async move {
+        let request = CreateTokenRequest {
+            role: Role::Server.to_api(),
+            ttl_seconds: TOKEN_TTL_DEFAULT.as_secs(),
+            uses: FIRST_TOKEN_USES,
+            ..CreateTokenRequest::default()
+        };
+        IdentityClient::new(channel).create_token(request).await
+    };
+    Ok(session.store().write(call).await?.into_inner().token)
 }
 
 /// Whether standard output is systemd's journal, which more users can read than should see a token.

@@ -27,7 +27,7 @@ use crate::records::{self, Change, Records};
 /// The file's name in the data directory.
 const FILE: &str = "founding";
 /// With the founder, enough for a mesh of five servers.
-const FIRST_TOKEN_USES: u32 = 4;
+pub const FIRST_TOKEN_USES: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Attempts fail until this node has elected itself and has a data key, which takes less time.
 const QUIET_ATTEMPTS: u32 = 100;
@@ -89,6 +89,17 @@ pub fn found_mesh(options: &NodeOptions, mesh: &FoundingOptions) -> Result<Token
     let record = TokenRecord::new(&token, grant, unix_now());
     found(options, mesh, root_key, vec![record], None)?;
     Ok(token)
+}
+
+/// Like [`found_mesh`], without a token.
+///
+/// # Errors
+/// [`FoundingError`]. The call can be repeated.
+pub fn found_standalone_mesh(
+    options: &NodeOptions,
+    mesh: &FoundingOptions,
+) -> Result<(), FoundingError> {
+    found(options, mesh, KeyPair::generate(), Vec::new(), None)
 }
 
 /// Like [`found_mesh`], with the keys and tokens that `skein provision` has made.

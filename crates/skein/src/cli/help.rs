@@ -6,7 +6,7 @@ use clap::{Arg, Command};
 const GROUPS: &[(&str, &str)] = &[
     (
         "Set up",
-        "demo init provision join leave node login logout context env keygen",
+        "serve demo init provision join leave node login logout context env keygen",
     ),
     ("Config", "apply config rollout secret cert plugin hash"),
     (

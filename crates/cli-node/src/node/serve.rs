@@ -1,0 +1,183 @@
+//! `skein serve`: runs a standalone node, and applies the resources of one site to it.
+
+mod checks;
+mod ownership;
+mod readiness;
+mod site;
+mod target;
+
+use std::io;
+use std::net::{TcpListener, UdpSocket};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use cli_base::client::options::variable;
+use cli_base::error::{CommandError, ErrorKind};
+use cli_base::output::{Format, Output};
+use model::{Host, NodeName};
+use node_base::options::NodeOptions;
+use node_base::options::services::ServiceDns;
+use node_trust::identity::founding::{FoundingOptions, found_standalone_mesh};
+use proxy_config::Time;
+use service_local::SocketAddress;
+
+use self::site::{Site, SiteFlags};
+use super::flags::Node;
+use super::launch::{self, Settings};
+use super::owner::act_as_owner;
+use super::standalone::{self, ServeRecord};
+use super::{own_session, preflight};
+
+/// Short, so that Ctrl-C does not wait for a browser's open connections.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+const LOG_FILTER: &str = "warn,openraft=error,chitchat=error,sled=error,quinn=error";
+
+/// Serve an application or a directory, with HTTPS if it has a domain
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein serve localhost:3000 --listen :8080
+  skein serve ./public --domain example.com
+  skein serve ./public --print
+
+It runs a node until Ctrl-C. Only the site is open to other machines. Commands such as `skein
+status` and `skein apply` find the node through its data directory.
+
+To add more machines, stop it and run `skein init` on the same data directory.")]
+pub struct Serve {
+    #[command(flatten)]
+    site: SiteFlags,
+    /// Print the site's resources as YAML, and exit
+    #[arg(long)]
+    print: bool,
+    /// Directory for the node's config, keys and certificates [default: $SKEIN_DATA_DIR, or
+    /// ./skein-data]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Node name, which cannot be changed later [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    name: Option<NodeName>,
+}
+
+impl Serve {
+    /// Runs the node until it is asked to stop.
+    pub fn run(self) -> ExitCode {
+        let mut output = Output::standard(Format::Text);
+        if self.print {
+            let printed = Site::new(self.site).and_then(|site| output.raw(site.yaml().as_bytes()));
+            return output.finish(printed);
+        }
+        default_to_quiet_log();
+        launch::run(&mut output, |output| self.prepare(output))
+    }
+
+    fn prepare(self, output: &mut Output<'_>) -> Result<Settings, CommandError> {
+        let site = Site::new(self.site)?;
+        let confined = confined_node().map_err(|error| {
+            CommandError::failed(format!("failed to open a port on loopback: {error}"))
+        })?;
+        let files_roots = Vec::from_iter(site.target.directory().cloned());
+        let node = Node {
+            name: self.name,
+            data_dir: self.data_dir,
+            files_root: files_roots.clone(),
+            ..confined
+        };
+        let (data_dir, is_set_up) = (node.data_dir(), node.credentials_dir().is_set_up());
+        if (is_set_up || preflight::has_mesh(&data_dir))
+            && ServeRecord::of_standalone(&data_dir)?.is_none()
+        {
+            return Err(CommandError::new(
+                ErrorKind::Refused,
+                format!(
+                    "{} belongs to a mesh; run it with `skein node` and pass the output of `skein \
+                     serve --print` to `skein apply`, or use another --data-dir",
+                    data_dir.display()
+                ),
+            ));
+        }
+        act_as_owner(&data_dir)?;
+        checks::run(&site, &data_dir, output)?;
+        if is_set_up {
+            let remedy = "stop it, or give this site its own, such as --data-dir .skein-2";
+            standalone::lock(&data_dir, remedy)?;
+        } else {
+            found(&node.clone().resolve_new(&Host::Ip(standalone::IP))?.options)?;
+        }
+        let mut settings = node.resolve()?;
+        // The directory of an earlier run is no longer allowed.
+        settings.options.files_roots = files_roots;
+        settings.after_start = Some(Box::pin(publish(site, settings.options.clone())));
+        Ok(settings)
+    }
+}
+
+/// Executes this command again with `SKEIN_LOG` set, since safe code cannot change its own
+/// environment. If that fails, the log is merely longer.
+fn default_to_quiet_log() {
+    if variable("SKEIN_LOG").is_none()
+        && let Ok(program) = std::env::current_exe()
+    {
+        let arguments = std::env::args_os().skip(1);
+        let _ = Command::new(program)
+            .args(arguments)
+            .env("SKEIN_LOG", LOG_FILTER)
+            .exec();
+    }
+}
+
+/// The flags of a node on loopback that takes no address from an etcd or from another node.
+fn confined_node() -> io::Result<Node> {
+    let any = (standalone::IP, 0);
+    let tcp = || TcpListener::bind(any);
+    let (client, peer, admin, gossip) = (tcp()?, tcp()?, tcp()?, UdpSocket::bind(any)?);
+    let socket = format!("skein-serve-{}", client.local_addr()?.port());
+    Ok(Node {
+        client_addr: Some(client.local_addr()?.into()),
+        peer_addr: Some(peer.local_addr()?.into()),
+        admin_addr: Some(admin.local_addr()?.into()),
+        gossip_addr: Some(gossip.local_addr()?.into()),
+        service_dns: Some(ServiceDns::Off),
+        service_socket: Some(SocketAddress::Abstract(socket)),
+        drain_time: Some(Time(DRAIN_TIME)),
+        ..Node::default()
+    })
+}
+
+fn found(options: &NodeOptions) -> Result<(), CommandError> {
+    let data_dir = &options.data_dir;
+    let is_new = !data_dir.exists();
+    let lock = standalone::lock(data_dir, "use another --data-dir")?;
+    if is_new {
+        // The default directory is often inside a repository, and holds private keys.
+        let _ = std::fs::write(data_dir.join(".gitignore"), "*\n");
+    }
+    // The record comes first, so that a crash leaves no directory that looks like another mesh's.
+    ServeRecord::standalone(None).save(data_dir)?;
+    drop(lock);
+    let mesh = FoundingOptions {
+        trust_domain: None,
+        certificate_ttl: standalone::CERTIFICATE_TTL,
+    };
+    found_standalone_mesh(options, &mesh).map_err(|error| CommandError::failed(error.to_string()))
+}
+
+/// Applies the site to the running node, and prints each URL once it works.
+async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
+    let mut output = Output::standard(Format::Text);
+    let resources = site.resources()?;
+    let session = Box::pin(own_session::open(&node)).await?;
+    let revision = Box::pin(ownership::apply(&session, &resources, &mut output)).await?;
+    ServeRecord::standalone(site.target.directory().cloned()).save(&node.data_dir)?;
+    own_session::retry(|| readiness::check_applied(&session, &resources, revision)).await?;
+    Box::pin(readiness::announce(
+        &session,
+        &site,
+        &node.data_dir,
+        &mut output,
+    ))
+    .await;
+    Ok(())
+}

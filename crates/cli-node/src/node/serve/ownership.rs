@@ -1,0 +1,118 @@
+//! Applies the site, and replaces or deletes only what an earlier `skein serve` wrote.
+//!
+//! An owner survives a user's edit, so each resource also carries a digest of its own content.
+
+use std::collections::BTreeMap;
+
+use cli_base::client::changes;
+use cli_base::client::session::Session;
+use cli_base::error::{CommandError, ErrorKind};
+use cli_base::output::Output;
+use control_api::{change, v1};
+use model::CONFIG_PREFIX;
+use proxy_config::{DEFAULT_NAMESPACE, Resource, parse_value};
+use sha2::{Digest as _, Sha256};
+use store_api::etcdserverpb::RangeRequest;
+use store_client::prefix_end;
+
+const OWNER: &str = "skein-serve";
+const DIGEST_ANNOTATION: &str = "skein-serve-digest";
+
+/// Commits the site as one change, and returns the config revision that has it.
+pub(super) async fn apply(
+    session: &Session,
+    wanted: &[Resource],
+    output: &mut Output<'_>,
+) -> Result<u64, CommandError> {
+    let prefix = format!("{CONFIG_PREFIX}{DEFAULT_NAMESPACE}/");
+    let range = RangeRequest {
+        range_end: prefix_end(prefix.as_bytes()),
+        key: prefix.into(),
+        ..RangeRequest::default()
+    };
+    let read = session.store().range(range).await?;
+    let stored = read.kvs.iter().map(|kv| {
+        let key = String::from_utf8_lossy(&kv.key).into_owned();
+        let resource = parse_value(&key, &kv.value).ok();
+        (key, resource)
+    });
+    let change = plan(wanted, stored.collect(), output)?;
+    if change.documents.is_empty() && change.deletes.is_empty() {
+        return Ok(session.status().await?.config_revision);
+    }
+    let request = change::SubmitRequest {
+        change: Some(change),
+        // The command line states what the site is now, whatever it served before.
+        accept_impact: true,
+        // An edit since the read refuses the whole change.
+        if_revision: Some(read.header.map_or(0, |it| it.revision)),
+    };
+    let response = changes::submit(session, &request, &[]).await?;
+    let result = response.change.and_then(|it| it.result);
+    match result.filter(|_| !response.refused) {
+        Some(result) => Ok(result.config_revision),
+        None => Err(CommandError::refused(Vec::new())),
+    }
+}
+
+/// `stored` has the resources by key, with `None` for one that this version cannot read.
+fn plan(
+    wanted: &[Resource],
+    mut stored: BTreeMap<String, Option<Resource>>,
+    output: &mut Output<'_>,
+) -> Result<change::ApplyRequest, CommandError> {
+    let mut request = change::ApplyRequest {
+        options: Some(change::ChangeOptions {
+            message: "skein serve".to_owned(),
+            ..change::ChangeOptions::default()
+        }),
+        ..change::ApplyRequest::default()
+    };
+    for resource in wanted {
+        match stored.remove(&resource.key()) {
+            Some(Some(old)) if old.spec == resource.spec => continue,
+            Some(old) if !old.as_ref().is_some_and(is_unedited) => {
+                return Err(CommandError::new(
+                    ErrorKind::Refused,
+                    format!(
+                        "{} was edited outside `skein serve`, so nothing was changed; run the \
+                         stored config with `skein node`, or use another --data-dir",
+                        resource.id()
+                    ),
+                ));
+            }
+            _ => {}
+        }
+        request.documents.push(v1::Document {
+            source: String::new(),
+            json: stamped(resource).canonical_json().into(),
+        });
+    }
+    for old in stored.into_values().flatten() {
+        if is_unedited(&old) {
+            request.deletes.push(v1::ResourceRef {
+                kind: old.kind().to_string(),
+                namespace: old.metadata.namespace.to_string(),
+                name: old.metadata.name.to_string(),
+            });
+        } else if old.owner() == Some(OWNER) {
+            output.note(&format!("warning: keeping {}, which was edited", old.id()));
+        }
+    }
+    Ok(request)
+}
+
+/// The resource with the owner and the digest.
+fn stamped(resource: &Resource) -> Resource {
+    let owner = OWNER.parse().expect("the owner is a valid name");
+    let mut resource = resource.clone().with_owner(Some(owner));
+    resource.metadata.annotations.remove(DIGEST_ANNOTATION);
+    let digest = format!("{:x}", Sha256::digest(resource.canonical_json()));
+    let annotations = &mut resource.metadata.annotations;
+    annotations.insert(DIGEST_ANNOTATION.to_owned(), digest);
+    resource
+}
+
+fn is_unedited(resource: &Resource) -> bool {
+    stamped(resource) == *resource
+}

@@ -1,0 +1,185 @@
+//! `skein serve`: one site in one command, and the way from there to a mesh.
+
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::process::Command;
+
+use crate::harness::{CommandOutput, Lines, Subnet, Upstream, command, get, until};
+
+/// A working directory with an `index.html`.
+struct Project {
+    dir: tempfile::TempDir,
+    subnet: Subnet,
+}
+
+impl Project {
+    fn new() -> Self {
+        let (subnet, dir) = (Subnet::claim(), tempfile::tempdir().unwrap());
+        fs::write(dir.path().join("index.html"), "home").unwrap();
+        Self { dir, subnet }
+    }
+
+    fn address(&self, port: u16) -> SocketAddr {
+        (self.subnet.ip(1), port).into()
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = command();
+        command.current_dir(&self.dir).args(line.split(' '));
+        command
+    }
+
+    fn run(&self, line: &str) -> CommandOutput {
+        self.command(line).output().unwrap().into()
+    }
+
+    /// Starts a site, and waits for its URL. `arguments` start with the target.
+    fn serve(&self, arguments: &str, port: u16) -> Lines {
+        let (address, target) = (self.address(port), arguments.split(' ').next().unwrap());
+        let mut command = self.command(&format!("serve {arguments} --listen {address}"));
+        // These are meant for client commands, and must not affect the site.
+        command.env("SKEIN_ENDPOINTS", self.address(1).to_string());
+        command
+            .env("SKEIN_CONTEXT", "other")
+            .env("SKEIN_USER", "a:b");
+        let site = Lines::spawn(&mut command);
+        assert_eq!(site.next(), format!("Serving {target} at http://{address}"));
+        site
+    }
+
+    #[track_caller]
+    fn assert_refused(&self, arguments: &str, code: i32, reason: &str) {
+        let line = format!("serve {arguments} --listen {}", self.address(8090));
+        let result = self.run(&line).exits(code);
+        assert!(result.stderr.contains(reason), "{}", result.stderr);
+        assert_eq!(result.stdout, "");
+    }
+
+    fn apply(&self, yaml: &str, flag: &str) {
+        fs::write(self.dir.path().join("change.yaml"), yaml).unwrap();
+        self.run(&format!("apply -f change.yaml {flag}")).ok();
+    }
+
+    fn body(&self, host: &str, port: u16) -> String {
+        get(self.address(port), host, "/").unwrap().body
+    }
+}
+
+fn stop(mut process: Lines) {
+    process.terminate();
+    assert!(process.ended().success());
+}
+
+#[test]
+fn serves_the_working_directory_beside_another_site_and_publishes_no_keys() {
+    let project = Project::new();
+    let _files = project.serve(".", 8080);
+    assert_eq!(project.body("any", 8080), "home");
+    let upstream = Upstream::start("app", project.address(3000));
+    let app = upstream.address.to_string();
+    project.assert_refused(&app, 1, "--data-dir .skein-2");
+    project.assert_refused(&format!("{app} --data-dir second"), 2, "this node's keys");
+    project.assert_refused(". --data-dir .skein-2", 2, "another node's keys");
+
+    let _proxy = project.serve(&format!("{app} --data-dir .skein-2"), 8081);
+    assert_eq!(project.body("any", 8081), project.body("any", 3000));
+    for data_dir in ["skein-data", ".skein-2"] {
+        let key = format!("{data_dir}/credentials/key.pem");
+        assert!(project.dir.path().join(&key).exists());
+        let response = get(project.address(8080), "any", &format!("/{key}"));
+        assert_eq!(response.unwrap().status, 404);
+    }
+}
+
+#[test]
+fn a_later_run_replaces_only_its_own_unedited_resources() {
+    let project = Project::new();
+    let site = project.serve(&format!("https://{}", project.address(3000)), 8080);
+    project.run("config get cluster serve").ok();
+    let own = "kind: VirtualHost\nname: own\ndomains: [own.test]\n\
+               routes: [{ respond: { status: 200, body: own } }]\n";
+    project.apply(own, "--wait");
+    stop(site);
+
+    let site = project.serve(".", 8081);
+    assert_eq!(project.body("any", 8081), "home");
+    assert_eq!(project.body("own.test", 8081), "own");
+    project.run("config get cluster serve").exits(4);
+    // The edit keeps the owner and the digest.
+    let host = project.run("config get virtualhost serve").ok().stdout;
+    project.apply(&host.replace('*', "edited.test"), "--wait");
+    stop(site);
+
+    project.assert_refused(".", 3, "VirtualHost/serve was edited");
+    let _node =
+        Lines::spawn(&mut project.command(&format!("node --advertise {}", project.subnet.ip(1))));
+    until("the store has the edit", || {
+        project
+            .run("config get virtualhost serve")
+            .stdout
+            .contains("edited.test")
+    });
+    assert!(
+        project
+            .run("config get listener serve")
+            .ok()
+            .stdout
+            .contains(":8081")
+    );
+    assert_eq!(project.body("edited.test", 8081), "home");
+}
+
+#[test]
+fn a_mistake_is_reported_before_anything_is_created() {
+    let project = Project::new();
+    project.assert_refused("./pubilc", 2, "No such file");
+    project.assert_refused(". --domain localhost --print", 2, "such as example.com");
+    project.assert_refused(&project.address(8090).to_string(), 2, "forward to itself");
+    let _taken = TcpListener::bind(project.address(8090)).unwrap();
+    project.assert_refused(".", 1, "already in use");
+    assert_eq!(fs::read_dir(&project.dir).unwrap().count(), 1);
+}
+
+#[test]
+fn print_creates_nothing_and_a_node_accepts_its_output() {
+    let project = Project::new();
+    let printed = [
+        ":3000",
+        "https://app.test --domain a.test --domain b.test",
+        ". --domain a.test --listen :8443 --acme-directory https://ca.test/dir",
+    ]
+    .map(|arguments| {
+        project
+            .run(&format!("serve {arguments} --print"))
+            .ok()
+            .stdout
+    });
+    assert_eq!(fs::read_dir(&project.dir).unwrap().count(), 1);
+    let _site = project.serve(".", 8080);
+    for yaml in printed {
+        project.apply(&yaml, "--dry-run");
+    }
+}
+
+#[test]
+fn init_makes_the_site_the_first_server_of_a_mesh() {
+    let project = Project::new();
+    let site = project.serve(".", 8080);
+    let init = format!("init -o json --advertise {}", project.subnet.ip(1));
+    let early = project.run(&init).exits(1);
+    assert!((early.stdout + &early.stderr).contains("stop `skein serve` first"));
+    stop(site);
+
+    let first = Lines::spawn(&mut project.command(&init));
+    let report: serde_json::Value = serde_json::from_str(&first.next()).unwrap();
+    assert_eq!(project.body("any", 8080), "home");
+    project.assert_refused(".", 3, "belongs to a mesh");
+
+    let (token, ip) = (report["token"].as_str().unwrap(), project.subnet.ip(2));
+    let join = format!("join {token} --name second --data-dir .second --advertise {ip}");
+    let _second = Lines::spawn(&mut project.command(&join));
+    let read = format!("config get virtualhost serve --data-dir .second --endpoints {ip}:2379");
+    until("the second server has the site", || {
+        project.dir.path().join(".second/mesh").exists() && project.run(&read).code == 0
+    });
+}
