@@ -77,7 +77,7 @@ def complete_lines(process: Process) -> list[str]:
 
 def check_guide(host: Host) -> None:
     blocks = re.findall(r"```\w+\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-    start_node, config, run_envoy, inspect, grpc_setup = blocks
+    start_node, config, run_envoy, inspect, grpc_setup, *_ = blocks
     host.start("node", "sh", "-ec", start_node)
     until("the node is ready", lambda: request("http://127.0.0.1:9901/ready").status == 200)
     host.write("shop.yaml", config)

@@ -107,7 +107,7 @@ def main(box: Sandbox) -> None:
     mesh = Mesh(loopback_nodes(box, 3)).init("--certificate-ttl=30s")
     endpoints = [f"https://{address}" for address in mesh.addresses("client")]
     replacements = {f"https://m{n}:2379": endpoint for n, endpoint in enumerate(endpoints, 1)}
-    access, variables, rust, python, node = code_blocks("store/from-code.md", replacements)
+    access, variables, _, rust, python, node, _ = code_blocks("store/from-code.md", replacements)
     example = (ROOT / "crates/store-client/examples/watch.rs").read_text()
     check_equal("the guide's Rust program", rust, example[example.index("use std") :])
     check_equal("its imports", set(re.findall(r"^use (\w+)", rust, re.M)), {"std", "store_client"})

@@ -5,7 +5,7 @@
 # needs: root ip unshare nsenter openssl pebble named node chromium chromedriver python:yaml
 # needs: certutil=apt:libnss3-tools node:oidc-provider=npm:oidc-provider@9
 # takes: 1m
-"""Follows docs/migrate/whole-site.md on three machines. The check moves the public address, as keepalived would."""
+"""Follows docs/migrate/nginx.md on three machines. The check moves the public address, as keepalived would."""
 
 import itertools
 import secrets
@@ -41,7 +41,9 @@ class Api(Handler):
 def follow_guide(box: Sandbox, ca: Pebble) -> None:
     original = (ROOT / "config-examples/whole-site/nginx.conf").read_text()
     box.write("nginx.conf", original.replace("/srv/www", str(WWW)).replace("10.0.0.20", LAPTOP))
-    convert, store_secrets, fields, apply = code_blocks("migrate/whole-site.md", {"https://id.example.com": ISSUER})
+    blocks = code_blocks("migrate/nginx.md", {"https://id.example.com": ISSUER})
+    start = blocks.index("skein import nginx nginx.conf > site.yaml\n")
+    convert, store_secrets, fields, apply = blocks[start : start + 4]
     box.run("sh", "-ec", convert + store_secrets, env={"SKEIN_TIMEOUT": "60s"})
     resources = list(yaml.safe_load_all((box.home / "site.yaml").read_text()))
     (listener,) = (it for it in resources if it.get("name") == "https-443")
