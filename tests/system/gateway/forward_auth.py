@@ -7,7 +7,7 @@
 # needs: /usr/share/perl5/Lemonldap/NG/Portal/Main.pm=apt:liblemonldap-ng-portal-perl
 # needs: /usr/share/perl5/GD/SecurityImage.pm=apt:libgd-securityimage-perl
 # needs: /usr/share/perl5/Image/Magick.pm=apt:libimage-magick-perl
-"""Follows docs/traffic/sign-in.md over plain HTTP, with a client that keeps cookies and follows redirects.
+"""Follows docs/traffic/filters/oidc.md over plain HTTP, with a client that keeps cookies and follows redirects.
 
 Both sign-in services are the real ones. oauth2-proxy's identity provider is a test server.
 """
@@ -113,7 +113,7 @@ def protect(node: Node, settings: str) -> None:
 
 def start_oauth2_proxy(box: Sandbox, node: Node) -> None:
     replacements = {"https://id.example.com": "http://127.0.0.1:9400", "=1h": "=1s", ":443": ":80", "tls: auto\n": ""}
-    command, config = code_blocks("traffic/sign-in.md", replacements)
+    command, config = (it for it in code_blocks("traffic/filters/oidc.md", replacements) if "oauth2-proxy" in it)
     # A token of this size makes oauth2-proxy split its session over several cookies.
     claims = {"sub": "ann", "email": "ann@example.com", "name": secrets.token_urlsafe(3000)}
     box.start("provider", "oidc-provider-mock", "--host=127.0.0.1", "--port=9400", "--user-claims", json.dumps(claims))

@@ -131,11 +131,19 @@ fn the_examples_of_the_traffic_guides_are_valid() {
         let page = fs::read_to_string(path).unwrap();
         let blocks: Vec<&str> = page.split("```yaml\n").skip(1).collect();
         assert!(!blocks.is_empty(), "{guide} has no examples");
+        // Each example builds on the earlier ones, and `routes` replaces those of the guide's host.
+        let mut set = proxy_config::ConfigSet::default();
         for rest in blocks {
-            let block = rest.split("\n```").next().unwrap();
-            let documents = parse_documents(guide, block)
+            let mut block = rest.split("\n```").next().unwrap().to_owned();
+            if block.starts_with("routes:") {
+                let host = "kind: VirtualHost\nname: shop\ndomains: [shop.example.com]\n";
+                block.insert_str(0, host);
+            }
+            let documents = parse_documents(guide, &block)
                 .unwrap_or_else(|errors| panic!("{block}: {:#?}", texts(&errors)));
-            let set: proxy_config::ConfigSet = documents.into_iter().collect();
+            for resource in documents {
+                set.insert(resource);
+            }
             if let Err(errors) = validate_config(&set) {
                 panic!("{block}: {:#?}", texts(&errors));
             }

@@ -14,7 +14,7 @@ use crate::support::{Gateway, PROTOCOLS, Protocol, Server, body, guide_example, 
 
 const SHOWCASE: &[u8] =
     include_bytes!("../../../../config-examples/plugins/showcase/showcase.wasm");
-const GUIDE: &str = include_str!("../../../../docs/traffic/filters/wasm.md");
+const GUIDE: &str = include_str!("../../../../docs/traffic/plugins.md");
 
 struct OneModule(Vec<u8>);
 
