@@ -23,7 +23,7 @@ pub enum Format {
     /// Human-readable text.
     #[default]
     Text,
-    /// JSON with the fields in docs/reference/cli.md.
+    /// JSON with the fields in docs/reference/cli-json.md.
     Json,
     /// Config as documents, and any other result with the fields of JSON. Errors are text.
     Yaml,

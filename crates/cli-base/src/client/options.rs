@@ -75,7 +75,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     pub namespace: Option<String>,
 
-    /// Output format for results and errors; JSON fields are stable (docs/reference/cli.md)
+    /// Output format for results and errors; JSON fields are stable (docs/reference/cli-json.md)
     #[arg(
         short,
         long,

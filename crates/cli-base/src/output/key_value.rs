@@ -1,4 +1,4 @@
-//! A key-value pair in the output of `get` and `watch`, with the JSON fields in docs/reference/cli.md.
+//! A key-value pair in the output of `get` and `watch`, with the JSON fields in docs/reference/cli-json.md.
 
 use serde::Serialize;
 use store_api::mvccpb::KeyValue;

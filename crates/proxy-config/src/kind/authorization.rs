@@ -44,7 +44,7 @@ pub struct AuthorizationSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<CallRuleSpec>,
-    /// Only logs and counts the calls that would be denied. The rules decide no call.
+    /// Only logs and counts the calls that would be denied. The rules are not enforced.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]

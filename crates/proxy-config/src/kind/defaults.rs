@@ -37,7 +37,7 @@ const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct DefaultsSpec {
     /// The release whose defaults the mesh follows.
     ///
-    /// Default: that of the release under which the mesh got its first config.
+    /// Default: the release that was running when the first config was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub edition: Option<Edition>,
@@ -74,13 +74,13 @@ pub struct DefaultsSpec {
     /// Default: `5s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
-    /// The `trusted_proxies` of listeners that set neither it nor `trusted_hops`.
+    /// The trusted proxies of listeners that set neither `trusted_proxies` nor `trusted_hops`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub trusted_proxies: Option<Vec<Network>>,
-    /// The `trusted_hops` of listeners that set neither it nor `trusted_proxies`.
+    /// The trusted hops of listeners that set neither `trusted_proxies` nor `trusted_hops`.
     ///
     /// Default: `0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

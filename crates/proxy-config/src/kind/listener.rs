@@ -125,8 +125,9 @@ pub struct ListenerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub trusted_proxies: Option<Vec<Network>>,
-    /// For `http`: the number of proxies in front. The client is this entry of `x-forwarded-for`,
-    /// counted from the end. Without `trusted_proxies`, a number above 0 trusts every peer.
+    /// For `http`: the number of proxies in front. With N hops, the client's address is the Nth
+    /// entry from the end of `x-forwarded-for`. Without `trusted_proxies`, a number above 0 trusts
+    /// every peer.
     ///
     /// Default: from Defaults, unless the listener sets `trusted_proxies`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,8 +139,8 @@ pub struct ListenerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub untrusted_forwarded_headers: Option<UntrustedHeaders>,
-    /// For `http` with `tls`: responds 421 if the most specific entry for a request's host is not
-    /// also that for the connection's SNI. Hosts that match no entry are not restricted.
+    /// For `http` with `tls`: responds with 421 unless the request's host and the connection's SNI
+    /// have the same best match in this list. Hosts that match no entry are not restricted.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -47,8 +47,8 @@ pub struct RolloutPolicySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bake: Option<Time>,
     /// The requests or TCP connections that a stage must serve before it passes. If neither this
-    /// nor `on_low_traffic` is set, a stage with fewer passes by its nodes' own checks. With `0`, a
-    /// stage never waits for traffic.
+    /// nor `on_low_traffic` is set, a stage with less traffic passes if its nodes' own checks
+    /// succeed. With `0`, a stage never waits for traffic.
     ///
     /// Default: `20`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -78,9 +78,9 @@ pub struct RolloutPolicySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.4"))]
     pub confirm_not_judged: Option<bool>,
-    /// How long a completed roll-out is watched for harm that arrives late. That is reported, and
-    /// with edition v0.4 reverted if the change is its likely cause and is still the last one.
-    /// `0s` disables the watch.
+    /// How long a completed roll-out is monitored. Skein reports a regression. With edition v0.4 it
+    /// also reverts the change, if that is the likely cause and no other change has followed. `0s`
+    /// disables the watch.
     ///
     /// Default: `10m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -135,8 +135,8 @@ pub enum LowTrafficAction {
     Revert,
 }
 
-/// The tolerated rises, in percentage points; `100` disables a check. A stage fails only if chance
-/// does not explain the excess.
+/// How far each rate may rise, in percentage points; `100` disables a check. A stage fails only if
+/// the excess is statistically significant.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ThresholdsSpec {

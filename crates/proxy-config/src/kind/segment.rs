@@ -25,8 +25,7 @@ use crate::value::network::{Network, NetworkSet};
 pub struct SegmentSpec {
     /// The Service must be in one of these namespaces.
     ///
-    /// Default: `[default]` with `service_labels`, so that the same label in another namespace adds
-    /// no member; otherwise any namespace.
+    /// Default: `[default]` if `service_labels` is set, otherwise any namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces: Option<Vec<Name>>,
     /// The Service must have all of these labels.

@@ -58,9 +58,9 @@ pub struct ServiceSpec {
     /// Default: `http`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: ServiceProtocolSpec,
-    /// The ports that callers dial on the service's address; at most 16. All plain numbers lead to
-    /// an instance's first port, whatever its number, and are the default port. Without any, the
-    /// first named port is the default. Required for `tcp`.
+    /// The ports that callers dial on the service's address; at most 16. Unnamed ports all lead to
+    /// the instance's first port, and together are the default port. If every port has a name, the
+    /// first is the default. Required for `tcp`.
     ///
     /// Default: `[80]`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -129,9 +129,8 @@ pub struct ServiceSpec {
     /// Default: `connect_timeout` of Defaults (`5s`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_timeout: Option<Time>,
-    /// How long calls that no instance has received wait for one to return, counted from the start
-    /// of the outage. This bridges a restart of the only instance or of its node. `0s` fails them at
-    /// once.
+    /// When no instance is available, new calls wait until this long after the outage began. This
+    /// bridges a restart of the only instance or of its node. `0s` fails them at once.
     ///
     /// Default: `10s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

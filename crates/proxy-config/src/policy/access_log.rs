@@ -86,12 +86,12 @@ pub struct AccessLogSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogMode {
-    /// It has all traffic, except what a virtual host or route omits or sends to other logs.
+    /// Logs all traffic, except what a virtual host or route omits or sends to other logs.
     #[default]
     OptOut,
-    /// It has only the requests of the virtual hosts and routes that name it.
+    /// Logs only the requests of the virtual hosts and routes that name it.
     OptIn,
-    /// It has all traffic, regardless of virtual hosts and routes.
+    /// Logs all traffic, regardless of virtual hosts and routes.
     Always,
 }
 

@@ -23,9 +23,9 @@ pub struct BufferingSpec {
     /// Default: `0B`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<Size>,
-    /// Uses the `request` buffer for an upstream that needs `Content-Length`. A larger body without
-    /// that header gets a 411. One with it streams when buffer memory is short, instead of getting
-    /// a 503.
+    /// Uses the `request` buffer for an upstream that needs `Content-Length`. A body that exceeds
+    /// the buffer and has no `Content-Length` gets a 411. When buffer memory is short, a body with
+    /// `Content-Length` is streamed instead of getting a 503.
     ///
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -17,27 +17,10 @@ pub enum Edition {
     #[default]
     #[serde(rename = "v0.2")]
     V0_2,
-    /// A Listener with `bind: ":port"` serves both IPv4 and IPv6, unless `--proxy-ip` names a
-    /// single address. A Listener removes the forwarded headers of peers that are not trusted
-    /// proxies, and its routes and filters see the peer in `x-forwarded-for`.
-    /// A node without `--https-proxy` follows the variable `HTTPS_PROXY`.
-    /// A range delete that starts outside `/skein/` is refused if it covers config.
-    /// Service calls keep their URLs and forwarded headers, and the listener settings of Defaults
-    /// do not apply to them. They reach an instance on IPv4 loopback from 127.0.0.6.
-    /// A Listener refuses requests for hosts under `.skein`. DNS gives local clients the mesh
-    /// addresses of instances that listen on loopback.
-    /// Clusters, probes and static instances cannot connect to an instance of another namespace on
-    /// their node. Edge routes to a Service with an Authorization must be in its namespace, in
-    /// `default` or in its `edge_namespaces`.
+    /// The defaults of Skein 0.3, which `docs/operate/upgrade.md` lists.
     #[serde(rename = "v0.3")]
     V0_3,
-    /// A roll-out is refused until it is accepted if it removes or bypasses a protection, or has a
-    /// failure that only Skein 0.4 predicts. A completed roll-out is reverted if it does harm
-    /// within the policy's `watch` time.
-    /// An outage extends an OIDC session by at most an hour, unless the filter sets `max_stale`.
-    /// Static files follow links anywhere within `--files-root`, and their built-in content types
-    /// have no charset.
-    /// Calls to a Service stay in the caller's zone while any instance there is healthy.
+    /// The defaults of Skein 0.4, which `docs/operate/upgrade.md` lists.
     #[serde(rename = "v0.4")]
     #[schemars(extend("x-since" = "0.4"))]
     V0_4,

@@ -72,7 +72,11 @@ impl fmt::Display for Name {
     }
 }
 
-text_form!(Name, "A name.", "^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$");
+text_form!(
+    Name,
+    "1 to 63 letters, digits, `-`, `_` or `.`, starting with a letter or digit.",
+    "^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$"
+);
 
 /// A reference to a resource of a known kind: `name` in the referrer's namespace, or
 /// `namespace/name`.

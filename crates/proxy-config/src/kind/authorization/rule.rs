@@ -40,15 +40,15 @@ pub struct CallRuleSpec {
     /// Default: any caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub segments: Option<Vec<Name>>,
-    /// The rule is about `skein forward` by one of these logins. To be allowed, a login must have
-    /// its name from a token with `--label name=NAME`.
+    /// Matches `skein forward` connections from these logins. An `allow` rule matches only logins
+    /// whose token set their name with `--label name=NAME`.
     ///
     /// Default: the rule matches no login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.4"))]
     pub logins: Option<Vec<Name>>,
-    /// The call must be for one of these ports of the Service. Its plain numbers are one port, so
-    /// each of them stands for all.
+    /// The call must be for one of these ports of the Service. All unnamed ports lead to the same
+    /// instance port, so listing one of them matches them all.
     ///
     /// Default: any port.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -25,12 +25,12 @@ const RULES_MAX: usize = 1000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuthorizeSpec {
-    /// The rules of which a request must match one. `[]` denies every request.
+    /// A request must match one of these rules. `[]` denies every request.
     ///
     /// Default: every request that is not denied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow: Option<Vec<RuleSpec>>,
-    /// The rules of which a request must match none. They take precedence over `allow`.
+    /// A request that matches any of these rules is denied. They take precedence over `allow`.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

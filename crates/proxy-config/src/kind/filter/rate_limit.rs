@@ -39,8 +39,8 @@ pub struct RateLimitSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per: Option<Time>,
-    /// The size of the bucket: how many requests may arrive at once. With `scope: mesh`, it is
-    /// raised to the requests of 500ms if it is smaller.
+    /// The size of the bucket: how many requests may arrive at once. With `scope: mesh`, it is at
+    /// least the number of requests allowed in 500ms.
     ///
     /// Default: the value of `requests`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

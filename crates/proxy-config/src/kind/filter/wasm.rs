@@ -70,8 +70,8 @@ pub struct WasmSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub cpu_limit: Option<Time>,
-    /// An older way to set `cpu_limit`, which takes precedence: 10000 to 1000000000. Each unit grants
-    /// a microsecond, and the total is at least 1s and at most 10s.
+    /// The CPU limit in microseconds, from 10000 to 1000000000, which is then clamped to between 1s
+    /// and 10s. Ignored if `cpu_limit` is set.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -46,7 +46,7 @@ pub struct NamedPortSpec {
     /// The number that an instance listens on, unless it offers the port by name. An instance that
     /// offers neither gets no calls for this port.
     ///
-    /// Default: `port`; for the default port, failing that, the instance's first port.
+    /// Default: the value of `port`. The default port falls back to the instance's first port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<u16>,
     /// What the instances speak on it.

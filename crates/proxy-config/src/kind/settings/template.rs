@@ -129,6 +129,7 @@ impl fmt::Display for SettingTemplate {
 text_form!(
     SettingTemplate,
     "Text in which `${SECRET.KEY}` stands for a value of a Secret, and `${SECRET.KEY|url}` for its \
-     percent-encoded form. `$${SECRET.KEY}` is that text with one `$`. All other text stays as it is.",
+     percent-encoded form. Write `$${SECRET.KEY}` for a literal `${SECRET.KEY}`. \
+     All other text stays as it is.",
     "^"
 );

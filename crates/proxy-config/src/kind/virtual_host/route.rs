@@ -94,9 +94,9 @@ pub struct RouteSpec {
     #[schemars(extend("x-since" = "0.3"))]
     pub files: Option<Box<FilesSpec>>,
     /// The timeout from the last byte of the request to the end of the response, including retries.
-    /// The request body is read only when there is a connection and the upstream accepts data, and
-    /// each such wait has the same limit. `0s` disables it. The built-in default ends at the
-    /// response head, after which `idle_timeout` applies.
+    /// While the request body is being sent, the timeout also limits each wait for a connection or
+    /// for the upstream to accept data. `0s` disables it. The built-in default ends at the response
+    /// head, after which `idle_timeout` applies.
     ///
     /// Default: `route_timeout` of Defaults, or else `15s` for the response head. From a host under
     /// `.skein` to a Service, none.

@@ -33,8 +33,8 @@ static EDITS: [(HeaderName, Edit); 4] = [
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResponseRewriteSpec {
-    /// Further hosts that the upstream calls itself, besides the forwarded host and the endpoint's
-    /// address and hostname. Each may have a port.
+    /// Other host names that the upstream uses in its own URLs, besides the forwarded host and the
+    /// endpoint's address and hostname. Each may have a port.
     ///
     /// Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
