@@ -136,8 +136,9 @@ impl Root {
 
     fn locate(&self, name: &[u8], kind: FileType) -> Result<Located, FileError> {
         let file = Located::new(&self.directory.handle, &[b".".as_slice(), name].concat())?;
-        let is_served =
-            self.contains(&file) && FileType::from_raw_mode(fstat(&file.handle)?.st_mode) == kind;
+        let is_served = self.contains(&file)
+            && FileType::from_raw_mode(fstat(&file.handle)?.st_mode) == kind
+            && !self.is_node_data(&file);
         is_served.then_some(file).ok_or(FileError::NotFound)
     }
 
@@ -147,6 +148,22 @@ impl Root {
         (file.path.starts_with(&self.directory.path) || is_below(&file.path, &self.shared))
             && !excluded.any(|it| file.path.starts_with(it))
     }
+
+    /// Whether a directory between the root and `file` belongs to a node. One can appear at any
+    /// time, because the default data directory is in the working directory.
+    fn is_node_data(&self, file: &Located) -> bool {
+        let root = self.directory.path.as_path();
+        let parents = file.path.ancestors().skip(1);
+        parents
+            .take_while(|it| *it == root || !root.starts_with(it))
+            .any(belongs_to_node)
+    }
+}
+
+/// Recognizes a data directory, and the credentials that `skein join` writes before the rest of one.
+fn belongs_to_node(directory: &Path) -> bool {
+    let has = |name: &str| directory.join(name).is_file();
+    (has("LOCK") && has("identity")) || (directory.ends_with("credentials") && has("key.pem"))
 }
 
 impl Located {

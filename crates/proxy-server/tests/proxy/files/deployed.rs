@@ -111,3 +111,17 @@ async fn links_stay_within_the_allowed_directories_and_reach_no_key() {
     site.expect("/page", "public/page").await;
     site.expect("/up/key /hard /state/a /out/a", "404").await;
 }
+
+#[tokio::test]
+async fn the_data_directory_of_another_node_is_never_served() {
+    let site = Site::start("{files: {root: ~/www}}").await;
+    site.create("a/LOCK a/identity a/data-keys a/wal/1 b/credentials/key.pem c/LOCK d/identity");
+    symlink(site.path("a/wal"), site.path("link")).unwrap();
+    site.expect(
+        "/a/data-keys /a/wal/1 /link/1 /b/credentials/key.pem",
+        "404",
+    )
+    .await;
+    site.expect("/c/LOCK", "c/LOCK").await;
+    site.expect("/d/identity", "d/identity").await;
+}
