@@ -254,6 +254,7 @@ impl Node {
             labels: self.labels,
             workers: self.workers.unwrap_or(default.workers),
             files_roots: self.files_root,
+            config_gate: None,
             acme_dns_command: self.acme_dns_command,
             control_threads: self.control_threads.unwrap_or(default.control_threads),
             proxy_ip: self.proxy_ip.unwrap_or(default.proxy_ip),

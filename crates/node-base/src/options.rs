@@ -1,6 +1,7 @@
 //! A node's options, their defaults and their validation. Does no I/O.
 
 pub mod addresses;
+mod config_gate;
 pub mod fleet;
 pub mod services;
 mod tls_files;
@@ -16,6 +17,7 @@ use proxy_config::compiled::TargetNode;
 use store_raft::{CORRUPTION_CHECK_INTERVAL, Timings};
 use store_server::{LEASE_TTL_MIN, Limits, QUOTA_BYTES, REQUEST_BYTES, TXN_OPS};
 
+pub use self::config_gate::ConfigGate;
 pub use self::tls_files::TlsFiles;
 use self::tls_files::{ADMIN_TLS, CLIENT_TLS, PEER_TLS, XDS_TLS};
 use crate::options::addresses::{Addresses, PortAddresses};
@@ -72,6 +74,8 @@ pub struct NodeOptions {
     pub workers: usize,
     /// The directories below which routes may serve files.
     pub files_roots: Vec<PathBuf>,
+    /// If set, the proxy serves no config, not even the last-known-good one, until it opens.
+    pub config_gate: Option<ConfigGate>,
     /// The program that adds and removes the TXT records of DNS-01 challenges.
     pub acme_dns_command: Option<PathBuf>,
     /// Threads of the control runtime, which runs the store.
@@ -248,6 +252,7 @@ impl NodeOptions {
             labels: BTreeMap::new(),
             workers: cores(),
             files_roots: Vec::new(),
+            config_gate: None,
             acme_dns_command: None,
             control_threads: (cores() / 2).clamp(1, CONTROL_THREADS_DEFAULT_MAX),
             proxy_ip: Ipv4Addr::UNSPECIFIED.into(),

@@ -91,7 +91,7 @@ impl DataPlane {
         registrations.restore(&proxy, &active.compiled.config);
         let config = Arc::clone(&active.compiled.config);
         let dns = dns::start(options, &proxy, &config, dns::from_disk(options));
-        if active.has_config() {
+        if active.has_config() && options.config_gate.is_none() {
             edition::activate(config.edition());
             active.set_listeners(listener_statuses(proxy.resume(config).await));
             active.log_failed_listeners();

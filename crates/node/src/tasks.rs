@@ -237,7 +237,13 @@ fn start_config_tasks(node: &Node) {
         data_plane.modules.clone(),
         data_plane.has_config(),
     );
-    node.tasks.spawn("reconciler", reconciler(node).run(source));
+    let (gate, reconciler) = (node.info.options.config_gate.clone(), reconciler(node));
+    node.tasks.spawn("reconciler", async move {
+        if let Some(gate) = gate {
+            gate.opened().await;
+        }
+        Box::pin(reconciler.run(source)).await;
+    });
     let endpoints = registrations::follow(
         data_plane.registrations.clone(),
         info.clone(),

@@ -12,7 +12,9 @@ mod logging;
 
 pub use exposition::Exposition;
 pub use journal::error_prefix;
-pub use logging::{LogFormat, LoggingError, dropped_log_lines, flush_log, init_logging};
+pub use logging::{
+    LogFormat, LoggingError, dropped_log_lines, flush_log, init_logging, init_logging_at,
+};
 pub use prometheus_client::registry::Registry;
 
 /// Skein's version, as shown by `skein --version`, gossip and the store's status.

@@ -62,13 +62,18 @@ impl FromStr for LogFormat {
     }
 }
 
-/// The filter used when `SKEIN_LOG` is unset. Dependencies log only errors, because they report
-/// every election at `info`.
-const DEFAULT_FILTER: &str = "info,openraft=error,chitchat=error,sled=error,quinn=error";
+/// Unless `SKEIN_LOG` is set, dependencies log only errors: they report every election at `info`.
+const DEPENDENCY_FILTER: &str = "openraft=error,chitchat=error,sled=error,quinn=error";
 
 /// Sends the process's log to stderr in `format`, filtered by the variable `SKEIN_LOG`.
 pub fn init_logging(format: LogFormat) -> Result<(), LoggingError> {
-    let filter = std::env::var("SKEIN_LOG").unwrap_or_else(|_| DEFAULT_FILTER.to_owned());
+    init_logging_at(tracing::Level::INFO, format)
+}
+
+/// Like [`init_logging`], with the `level` that applies if `SKEIN_LOG` is unset.
+pub fn init_logging_at(level: tracing::Level, format: LogFormat) -> Result<(), LoggingError> {
+    let filter =
+        std::env::var("SKEIN_LOG").unwrap_or_else(|_| format!("{level},{DEPENDENCY_FILTER}"));
     let filter = EnvFilter::try_new(&filter).map_err(|error| LoggingError::Filter {
         error: error.to_string(),
         filter,

@@ -1,7 +1,7 @@
 //! `skein serve`: one site in one command, and the way from there to a mesh.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use crate::harness::{CommandOutput, Lines, Subnet, Upstream, command, get, until};
@@ -78,14 +78,15 @@ fn serves_the_working_directory_beside_another_site_and_publishes_no_keys() {
     let upstream = Upstream::start("app", project.address(3000));
     let app = upstream.address.to_string();
     project.assert_refused(&app, 1, "--data-dir .skein-2");
-    project.assert_refused(&format!("{app} --data-dir second"), 2, "this node's keys");
-    project.assert_refused(". --data-dir .skein-2", 2, "another node's keys");
 
-    let _proxy = project.serve(&format!("{app} --data-dir .skein-2"), 8081);
+    let _proxy = project.serve(&format!("{app} --data-dir second"), 8081);
     assert_eq!(project.body("any", 8081), project.body("any", 3000));
-    for data_dir in ["skein-data", ".skein-2"] {
-        let key = format!("{data_dir}/credentials/key.pem");
-        assert!(project.dir.path().join(&key).exists());
+    for key in [
+        "skein-data/credentials/key.pem",
+        "second/credentials/key.pem",
+        "second/identity",
+    ] {
+        assert!(project.dir.path().join(key).exists());
         let response = get(project.address(8080), "any", &format!("/{key}"));
         assert_eq!(response.unwrap().status, 404);
     }
@@ -110,7 +111,13 @@ fn a_later_run_replaces_only_its_own_unedited_resources() {
     project.apply(&host.replace('*', "edited.test"), "--wait");
     stop(site);
 
-    project.assert_refused(".", 3, "VirtualHost/serve was edited");
+    let site = project.serve(".", 8081);
+    assert_eq!(project.body("edited.test", 8081), "home");
+    assert_eq!(get(project.address(8081), "any", "/").unwrap().status, 404);
+    stop(site);
+
+    let other = project.address(3000).to_string();
+    project.assert_refused(&other, 3, "VirtualHost/serve was edited");
     let _node =
         Lines::spawn(&mut project.command(&format!("node --advertise {}", project.subnet.ip(1))));
     until("the store has the edit", || {
@@ -127,6 +134,19 @@ fn a_later_run_replaces_only_its_own_unedited_resources() {
             .contains(":8081")
     );
     assert_eq!(project.body("edited.test", 8081), "home");
+}
+
+#[test]
+fn a_later_run_never_serves_the_previous_site() {
+    let project = Project::new();
+    stop(project.serve(".", 8080));
+    std::thread::scope(|scope| {
+        let starting = scope.spawn(|| stop(project.serve(".", 8081)));
+        while !starting.is_finished() {
+            assert!(TcpStream::connect(project.address(8080)).is_err());
+            std::thread::yield_now();
+        }
+    });
 }
 
 #[test]

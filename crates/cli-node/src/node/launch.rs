@@ -31,7 +31,7 @@ pub(super) fn run(
             return Ok(());
         }
         act_as_owner(&settings.options.data_dir)?;
-        telemetry::init_logging(settings.log_format)
+        telemetry::init_logging_at(settings.log_level, settings.log_format)
             .map_err(|error| CommandError::usage(error.to_string()))?;
         if let Some(notice) = settings.notice {
             tracing::warn!("{notice}");
@@ -54,6 +54,8 @@ pub(super) fn run(
 pub(super) struct Settings {
     pub(super) options: NodeOptions,
     pub(super) log_format: LogFormat,
+    /// Applies unless `SKEIN_LOG` is set.
+    pub(super) log_level: tracing::Level,
     pub(super) outbound: Outbound,
     /// `--check`.
     pub(super) is_check: bool,
@@ -76,6 +78,7 @@ impl Settings {
             log_format,
             outbound,
             is_check,
+            log_level: tracing::Level::INFO,
             notice: None,
             after_start: None,
         })

@@ -8,17 +8,15 @@ mod target;
 
 use std::io;
 use std::net::{TcpListener, UdpSocket};
-use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Duration;
 
-use cli_base::client::options::variable;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Format, Output};
 use model::{Host, NodeName};
-use node_base::options::NodeOptions;
 use node_base::options::services::ServiceDns;
+use node_base::options::{ConfigGate, NodeOptions};
 use node_trust::identity::founding::{FoundingOptions, found_standalone_mesh};
 use proxy_config::Time;
 use service_local::SocketAddress;
@@ -32,7 +30,6 @@ use super::{own_session, preflight};
 
 /// Short, so that Ctrl-C does not wait for a browser's open connections.
 const DRAIN_TIME: Duration = Duration::from_secs(1);
-const LOG_FILTER: &str = "warn,openraft=error,chitchat=error,sled=error,quinn=error";
 
 /// Serve an application or a directory, with HTTPS if it has a domain
 #[derive(Debug, clap::Args)]
@@ -69,7 +66,6 @@ impl Serve {
             let printed = Site::new(self.site).and_then(|site| output.raw(site.yaml().as_bytes()));
             return output.finish(printed);
         }
-        default_to_quiet_log();
         launch::run(&mut output, |output| self.prepare(output))
     }
 
@@ -109,22 +105,11 @@ impl Serve {
         let mut settings = node.resolve()?;
         // The directory of an earlier run is no longer allowed.
         settings.options.files_roots = files_roots;
+        // The previous site may be open to more clients than this one.
+        settings.options.config_gate = Some(ConfigGate::default());
+        settings.log_level = tracing::Level::WARN;
         settings.after_start = Some(Box::pin(publish(site, settings.options.clone())));
         Ok(settings)
-    }
-}
-
-/// Executes this command again with `SKEIN_LOG` set, since safe code cannot change its own
-/// environment. If that fails, the log is merely longer.
-fn default_to_quiet_log() {
-    if variable("SKEIN_LOG").is_none()
-        && let Ok(program) = std::env::current_exe()
-    {
-        let arguments = std::env::args_os().skip(1);
-        let _ = Command::new(program)
-            .args(arguments)
-            .env("SKEIN_LOG", LOG_FILTER)
-            .exec();
     }
 }
 
@@ -171,6 +156,9 @@ async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
     let session = Box::pin(own_session::open(&node)).await?;
     let revision = Box::pin(ownership::apply(&session, &resources, &mut output)).await?;
     ServeRecord::standalone(site.target.directory().cloned()).save(&node.data_dir)?;
+    if let Some(gate) = &node.config_gate {
+        gate.open();
+    }
     own_session::retry(|| readiness::check_applied(&session, &resources, revision)).await?;
     Box::pin(readiness::announce(
         &session,

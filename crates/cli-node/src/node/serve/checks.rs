@@ -1,26 +1,20 @@
 //! The checks that `skein serve` makes before it creates or changes anything.
 
-use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use cli_base::client::identity::DEFAULT_DATA_DIR;
 use cli_base::error::CommandError;
 use cli_base::output::Output;
-use mesh_identity::CredentialsDir;
 use model::HostPort;
 use node_base::net::routes::is_local_ip;
 use proxy_config::Bind;
 
 use super::site::Site;
 use super::target::Target;
-use crate::node::standalone::ServeRecord;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The search for other nodes' keys covers this many directories, starting with the shallowest.
-const SEARCHED_DIRECTORIES_MAX: usize = 10_000;
 
 pub(super) fn run(
     site: &Site,
@@ -28,7 +22,6 @@ pub(super) fn run(
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
     let data_dir = resolved(data_dir);
-    check_not_published(&data_dir)?;
     check_port(site.listen, "choose another address with --listen")?;
     if let Some(bind) = site.redirect() {
         check_port(bind, "omit --domain, which needs port 80")?;
@@ -90,7 +83,6 @@ fn covers(bind: Bind, address: SocketAddr) -> bool {
         }
 }
 
-/// The proxy hides its own data directory and names that start with a dot, but not another node's.
 fn check_root(root: &Path, data_dir: &Path) -> Result<(), CommandError> {
     if root.starts_with(data_dir) {
         return Err(CommandError::usage(format!(
@@ -98,55 +90,7 @@ fn check_root(root: &Path, data_dir: &Path) -> Result<(), CommandError> {
             root.display()
         )));
     }
-    let mut queue = VecDeque::from([root.to_owned()]);
-    for _ in 0..SEARCHED_DIRECTORIES_MAX {
-        let Some(dir) = queue.pop_front() else { break };
-        let has_store = dir.join("identity").is_file() && dir.join("mesh").is_file();
-        if has_store || CredentialsDir::of_node(&dir).key_file().exists() {
-            return Err(CommandError::usage(format!(
-                "the site would publish another node's keys in {}; move that directory, or serve \
-                 one that does not contain it",
-                dir.display()
-            )));
-        }
-        let entries = dir.read_dir().into_iter().flatten().flatten();
-        let children = entries
-            .filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir()))
-            .map(|it| it.path());
-        queue.extend(children.filter(|it| it != data_dir && is_visible(it, root)));
-    }
     Ok(())
-}
-
-/// Refuses a data directory inside the site of a `skein serve` that was run in a directory above it.
-fn check_not_published(data_dir: &Path) -> Result<(), CommandError> {
-    let others = data_dir
-        .ancestors()
-        .map(|it| resolved(&it.join(DEFAULT_DATA_DIR)));
-    for other in others.filter(|it| it != data_dir) {
-        let record = ServeRecord::load(&other).ok().flatten();
-        if let Some(root) = record.and_then(|it| it.files_root)
-            && is_visible(data_dir, &resolved(&root))
-        {
-            return Err(CommandError::usage(format!(
-                "the node of {} serves {}, and would publish this node's keys; use a hidden \
-                 directory, such as --data-dir .skein-2",
-                other.display(),
-                root.display()
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Whether a site with this `root` serves `path`.
-fn is_visible(path: &Path, root: &Path) -> bool {
-    let below = path.strip_prefix(root);
-    below.is_ok_and(|below| {
-        !below
-            .iter()
-            .any(|name| name.as_encoded_bytes().starts_with(b"."))
-    })
 }
 
 /// Resolves the links in a path whose last names may not exist yet.

@@ -10,7 +10,7 @@ use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
 use control_api::{change, v1};
 use model::CONFIG_PREFIX;
-use proxy_config::{DEFAULT_NAMESPACE, Resource, parse_value};
+use proxy_config::{DEFAULT_NAMESPACE, Kind, Resource, parse_value};
 use sha2::{Digest as _, Sha256};
 use store_api::etcdserverpb::RangeRequest;
 use store_client::prefix_end;
@@ -71,6 +71,11 @@ fn plan(
     for resource in wanted {
         match stored.remove(&resource.key()) {
             Some(Some(old)) if old.spec == resource.spec => continue,
+            // An edited Listener could be open to more clients than --listen states.
+            Some(Some(old)) if old.kind() != Kind::Listener && is_edit_of(&old, resource) => {
+                output.note(&format!("warning: keeping {}, which was edited", old.id()));
+                continue;
+            }
             Some(old) if !old.as_ref().is_some_and(is_unedited) => {
                 return Err(CommandError::new(
                     ErrorKind::Refused,
@@ -111,6 +116,12 @@ fn stamped(resource: &Resource) -> Resource {
     let annotations = &mut resource.metadata.annotations;
     annotations.insert(DIGEST_ANNOTATION.to_owned(), digest);
     resource
+}
+
+/// Whether `stored` was `wanted` before a user edited it.
+fn is_edit_of(stored: &Resource, wanted: &Resource) -> bool {
+    let digest = |it: &Resource| it.metadata.annotations.get(DIGEST_ANNOTATION).cloned();
+    digest(stored) == digest(&stamped(wanted))
 }
 
 fn is_unedited(resource: &Resource) -> bool {
