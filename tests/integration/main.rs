@@ -20,5 +20,4 @@ mod proxy;
 mod security;
 mod services;
 mod store;
-mod tutorial;
 mod unshared;

@@ -23,10 +23,15 @@ zone example.com {{ type primary; file "com.zone"; update-policy {{ grant skein 
 
 
 class Pebble:
-    """The CA, which requires an external account."""
+    """The CA, which by default requires an external account."""
 
     def __init__(
-        self, box: Sandbox, resolver: str = "127.0.0.1", ip: str = "127.0.0.1", program: str = "pebble"
+        self,
+        box: Sandbox,
+        resolver: str = "127.0.0.1",
+        ip: str = "127.0.0.1",
+        program: str = "pebble",
+        requires_account: bool = True,
     ) -> None:
         self.box, self.resolver, self.ip, self.program = box, resolver, ip, program
         self.trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -44,7 +49,7 @@ class Pebble:
             "privateKey": key,
             "httpPort": 80,
             "tlsPort": 443,
-            "externalAccountBindingRequired": True,
+            "externalAccountBindingRequired": requires_account,
             "externalAccountMACKeys": {"skein": secret},
             # Debian's pebble ignores these.
             "profiles": {"default": {"validityPeriod": 90 * 86400}, "shortlived": {"validityPeriod": 6 * 86400}},

@@ -23,6 +23,7 @@ from harness.manual import code_blocks
 from harness.meshes import Mesh
 from harness.nodes import Node
 from harness.sandbox import Sandbox, sandbox
+from harness.terminal import Terminal, read_steps
 from harness.traffic import Traffic
 from services.bookinfo import shop
 
@@ -150,6 +151,17 @@ def check_compose(site: Site) -> None:
     confirm("stars" not in site.fetch("http://ratings:9080/ratings/1", stranger), "also to an unlabelled container")
 
 
+def check_quick_start(site: Site) -> None:
+    guest, steps = site.guest, read_steps("docs/start/compose.md", 2)
+    # The guest reaches no registry. Its node is an agent, whose own credentials cannot change config.
+    guest.shell(f"{DOCKER} import box.tar busybox; skein login {site.server.token('admin')} --timeout 120s")
+    for step in steps:
+        step.commands = step.commands.replace("docker compose", COMPOSE.removesuffix(" --project-name shop"))
+    Terminal(guest, GUEST_SECONDS).follow(steps)
+    guest.shell("skein logout")
+    checks.passed("the commands of the Compose quick start work")
+
+
 def check_networks_and_labels(site: Site) -> None:
     guest, reader = site.guest, "--label skein.service=reader"
     guest.shell(f"{DOCKER} import --change 'LABEL skein.service=reviews' box.tar localhost/labelled")
@@ -245,6 +257,7 @@ def check_image(site: Site) -> None:
 STEPS = (
     install,
     check_compose,
+    check_quick_start,
     check_networks_and_labels,
     check_settings,
     check_health,
