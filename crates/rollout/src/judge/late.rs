@@ -205,5 +205,10 @@ fn explains(
     let all = table.sum(|_, row| row.is_proof);
     let is_flood =
         outcome == Outcome::ClientError && excess(all) > 2.0 * missing_successes(&all.staged);
-    excess(failing) > missing_successes(&own.staged).max(0.0) / 2.0 && !is_flood
+    let mut missing = missing_successes(&own.staged).max(0.0);
+    // Retries and timeouts make errors slow, so clients send fewer requests during an outage.
+    if outcome == Outcome::Error && own.staged.now.successes() == 0 {
+        missing = missing.min(own.staged.now.requests as f64);
+    }
+    excess(failing) > missing / 2.0 && !is_flood
 }

@@ -87,6 +87,21 @@ fn an_outage_reverts_only_a_change_that_chose_the_upstream_and_only_if_it_lasts(
 }
 
 #[test]
+fn an_outage_is_blamed_although_it_slows_the_clients_down() {
+    for seed in seeds() {
+        let replaced = Suspects {
+            replaced: vec![cluster("main")],
+            ..Suspects::default()
+        };
+        let mut mesh = completed(replaced, seed);
+        mesh.routes[0].new = Behavior::failing(1.0);
+        mesh.routes[0].rate /= 4.0;
+        mesh.watch_for(180);
+        assert!(mesh.rollout().late_revert_reason().is_some(), "seed {seed}");
+    }
+}
+
+#[test]
 fn unrelated_events_and_floods_revert_nothing() {
     let events: [fn(&mut Mesh); 7] = [
         |it| it.machines[1].is_down = true,
