@@ -27,6 +27,11 @@ struct Store(Mutex<HashMap<Option<SessionId>, Outcome>>);
 impl SessionStore for Store {
     fn call<'a>(&'a self, _: &'a [u8], operation: Operation) -> StoreCall<'a> {
         let mut all = self.0.lock();
+        if let Operation::End(id) = operation {
+            all.entry(None).or_default().ended.push(id);
+            let last = all.remove(&Some(id)).unwrap_or_default();
+            return Box::pin(std::future::ready(Ok(last)));
+        }
         let state = match operation {
             Operation::Get(id) | Operation::Swap(id, ..) => all.entry(Some(id)).or_default(),
             Operation::End(_) | Operation::ListEnded(_) => all.entry(None).or_default(),
@@ -35,7 +40,6 @@ impl SessionStore for Store {
             Operation::Swap(_, revision, value) if revision == state.revision => {
                 (state.revision, state.value) = (revision + 1, value);
             }
-            Operation::End(id) => state.ended.push(id),
             _ => {}
         }
         Box::pin(std::future::ready(Ok(state.clone())))
