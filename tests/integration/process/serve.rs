@@ -80,7 +80,7 @@ fn serves_the_working_directory_beside_another_site_and_publishes_no_keys() {
     project.assert_refused(&app, 1, "--data-dir .skein-2");
 
     let _proxy = project.serve(&format!("{app} --data-dir second"), 8081);
-    assert_eq!(project.body("any", 8081), project.body("any", 3000));
+    assert_eq!(project.body("any", 8081), "app / 0\n");
     for key in [
         "skein-data/credentials/key.pem",
         "second/credentials/key.pem",

@@ -20,6 +20,8 @@ use crate::harness::{Backend, Client, Response, TIMEOUT, TestProxy, fresh_addres
 use crate::http2::{Call, send_text, upstream};
 use crate::pki::{Authority, Pair, connect};
 
+const ADDRESS_RESPONSE: &str = "an address";
+
 /// An example config whose endpoints have been replaced by test upstreams.
 struct Example {
     resources: Vec<Value>,
@@ -49,6 +51,7 @@ impl Example {
             fields.remove("nodes");
             match fields["kind"].as_str().unwrap() {
                 "Listener" => fields["bind"] = json!(fresh_address()),
+                "VirtualHost" => backends.extend(replace_addresses(resource).await),
                 "Cluster" => {
                     for elsewhere in ["service", "proxy_protocol", "probe"] {
                         fields.remove(elsewhere);
@@ -160,6 +163,22 @@ impl Identity {
             }
         }
     }
+}
+
+/// Replaces each address in a route's `to` by an upstream that responds with [`ADDRESS_RESPONSE`].
+async fn replace_addresses(host: &mut Value) -> Vec<Backend> {
+    let routes = host["routes"].as_array().unwrap().clone();
+    let targets = routes.iter().filter_map(|route| route["to"].as_str());
+    let mut backends = Vec::new();
+    for address in targets.filter(|to| to.contains(':')) {
+        let backend = named_upstream(ADDRESS_RESPONSE).await;
+        let replaced = host
+            .to_string()
+            .replace(address, &backend.address.to_string());
+        *host = serde_json::from_str(&replaced).unwrap();
+        backends.push(backend);
+    }
+    backends
 }
 
 /// Collects the names that the certificate must cover.
@@ -279,7 +298,10 @@ async fn expect(
         let response = example.send(listener, authority, &request).await;
         let holds = if let Some(to) = expected["to"].as_str() {
             // With a weighted split, other clusters may respond first.
-            response.text() == to.rsplit('/').next().unwrap()
+            match to.contains(':') {
+                true => response.text() == ADDRESS_RESPONSE,
+                false => response.text() == to.rsplit('/').next().unwrap(),
+            }
         } else if let Some(url) = expected["redirect"].as_str() {
             // Expectations are written for plaintext requests.
             let over_tls = url.replacen("http:", "https:", 1);
