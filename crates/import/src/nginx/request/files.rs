@@ -82,9 +82,7 @@ impl<'a> Request<'_, 'a> {
         self.detour(|it| it.add_index(&candidates.uri, &mut route));
         self.check_suffixes(&candidates, &route);
         if candidates.uri.as_text().is_some() && self.is_fixed_target(last) {
-            if last.is_some_and(|it| it != "=404") {
-                self.report(Behavior, "if the fixed target of an internal redirect is missing, no further fallback is tried");
-            }
+            self.report_lost_fallback(&candidates, last);
             return Ok(route);
         }
         if candidates.uri.parts() != [Part::Path]
@@ -170,6 +168,16 @@ impl<'a> Request<'_, 'a> {
         self.state.is_internal
             && self.state.uri.as_text().is_some_and(is_file)
             && (self.state.is_error_page || !self.server().all("location").any(is_upstream))
+    }
+
+    fn report_lost_fallback(&mut self, candidates: &Candidates, last: Option<&String>) {
+        let is_tried = candidates.uri.as_text().is_some_and(|it| it.ends_with('/'))
+            || candidates.files.iter().any(|it| it == PATH);
+        if !is_tried && last.is_some_and(|it| it.starts_with('@')) {
+            self.report(Routing, "the fixed target of an internal redirect is not among the files to try, and does not reach the named location");
+        } else if last.is_some_and(|it| it != "=404") {
+            self.report(Behavior, "if the fixed target of an internal redirect is missing, no further fallback is tried");
+        }
     }
 
     fn settings(&mut self, file: &File, candidates: &Candidates) -> Result<Value, String> {
@@ -327,6 +335,13 @@ impl<'a> Request<'_, 'a> {
             || (has_extension(prefix) && has_extension(directive.arg(0)))
         {
             let mut whole = self.value(directive.arg(0))?;
+            let has_group = (1..=9).any(|it| directive.arg(0).contains(&format!("${it}")));
+            if has_group && whole.as_text().is_some() && self.state.uri.as_text().is_none() {
+                self.report(
+                    Routing,
+                    "a later regular expression empties the location's groups; use a named group",
+                );
+            }
             if *uri != self.state.uri {
                 whole = whole.then(uri);
             }
