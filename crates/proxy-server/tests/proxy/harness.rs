@@ -96,6 +96,13 @@ impl TestProxy {
         self.outcomes.clone()
     }
 
+    /// Waits until the workers use the endpoints that the server reports. They learn of them a
+    /// moment later, and an unchanged config takes the same way.
+    pub(crate) async fn wait_for_workers(&self) {
+        let config = self.previous.as_ref().unwrap().config.clone();
+        self.server.apply(config).await;
+    }
+
     /// A listener's bound address.
     pub(crate) fn address(&self, listener: &str) -> SocketAddr {
         let mut outcomes = self.outcomes.iter();

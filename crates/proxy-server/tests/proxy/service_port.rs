@@ -98,6 +98,7 @@ impl Host {
         let keys = [format!("default/local:{service}")];
         let has_endpoint = || server.metrics().availability(&keys)[&keys[0]].endpoints == 1;
         eventually("the instance's endpoint", has_endpoint).await;
+        self.proxy.wait_for_workers().await;
         server.hosted_instances().add(name, "one", address)
     }
 

@@ -170,10 +170,11 @@ impl Mesh {
         let (host, caller) = (&self.host.server, &self.caller.server);
         host.set_discovered([(DiscoveryTarget::LocalInstances(name(service)), local.into())]);
         caller.set_discovered([(DiscoveryTarget::Service(name(service)), registered.into())]);
-        for (server, cluster) in [(host, "local"), (caller, "service")] {
-            let key = format!("default/{cluster}:{service}");
+        for (proxy, cluster) in [(&self.host, "local"), (&self.caller, "service")] {
+            let (server, key) = (&proxy.server, format!("default/{cluster}:{service}"));
             let is_published = || server.cluster(&key).unwrap().endpoints.len() == backends.len();
             eventually("the instances to be published", is_published).await;
+            proxy.wait_for_workers().await;
         }
     }
 

@@ -190,6 +190,7 @@ async fn publish(
         cluster.endpoints.len() == endpoints.len() && endpoints.iter().all(has)
     };
     eventually("the endpoints to be published", is_published).await;
+    proxy.wait_for_workers().await;
 }
 
 /// Passes connections on to a service port, and holds their data back while it is silent.
