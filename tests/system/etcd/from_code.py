@@ -19,10 +19,10 @@ from harness.checks import check, check_equal, confirm, eventually, passed, unti
 from harness.hosts import Host, Process
 from harness.manual import code_blocks
 from harness.meshes import Mesh, loopback_nodes
-from harness.paths import ROOT, SKEIN
+from harness.paths import ROOT, TARGET
 from harness.sandbox import Sandbox, sandbox
 
-EXAMPLES = SKEIN.parent / "examples"
+EXAMPLES = TARGET / "debug/examples"
 PREFIX = "/shop/config/"
 
 
