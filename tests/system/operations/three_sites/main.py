@@ -193,12 +193,14 @@ def check_locality(mesh: Deployment) -> None:
 
 
 def check_office(mesh: Deployment) -> None:
-    office, to_leader = mesh.machines[OFFICE], f"unreachable {mesh.machines[mesh.leader()].public}"
-    office.ip(f"route add {to_leader}")
+    office = mesh.machines[OFFICE]
+    # Only the client port is cut off, because the office's calls to an instance on the leader must not fail.
+    to_leader = f"to {mesh.machines[mesh.leader()].public} ipproto tcp dport 2379 unreachable"
+    office.ip(f"rule add {to_leader}")
     since, instance = time.monotonic(), mesh.start(OFFICE, "api")
     with expect("an instance registers through a follower"):
         until("it is listed", lambda: OFFICE in mesh.first.skein("services", "api"), WAIT_SECONDS)
-    office.ip(f"route delete {to_leader}")
+    office.ip(f"rule delete {to_leader}")
     with expect("the office calls its own instance, and no other site does"):
         mesh.await_calls({OFFICE: {OFFICE}})
         time.sleep(6)
