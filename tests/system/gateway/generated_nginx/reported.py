@@ -43,7 +43,7 @@ class Finding:
             blocks = blocks[:2]
         elif self.words[0] != "if":
             blocks += (self.line,)
-        if self.words[0] == "error_page":
+        if self.words[0] == "error_page" or ("503 instead of a 502" in self.text and "error_page" in self.config.text):
             # Under `limit_except`, nginx leaves for the page without running the location's `set`.
             trace = trace | {
                 self.config.parents[it][-1] for it in self.config.lines if self.config.name(it) == "limit_except"
@@ -135,6 +135,12 @@ def missing_page(it: Difference, finding: Finding) -> bool:
     path = finding.text.split()[1].rpartition("/www")[2]
     exists = any(path == f"{directory}/{name}" for directory in ["", *DIRECTORIES] for name in FILES)
     return not exists and plain_error(it, finding)
+
+
+def lost_fallback(it: Difference, finding: Finding) -> bool:
+    """nginx ends with the status that `try_files` names, or with the 500 of a redirect loop."""
+    is_fallback = it.nginx.status == 500 or finding.words[-1] == f"={it.nginx.status}"
+    return it.aspect == "status" and it.skein.status == 404 and is_fallback
 
 
 def other_location(it: Difference, _: Finding) -> bool:
@@ -259,7 +265,7 @@ ENTRIES: dict[str, Covers] = {
     "names no file gets a 404 instead": lambda it, at: (
         it.aspect == "status" and it.skein.status == 404 and at.text.endswith(str(it.nginx.status or 444))
     ),
-    "no further fallback is tried": status(500, 404),
+    "no further fallback is tried": lost_fallback,
     "final slash is added to the client's path": lambda it, _: it.aspect == "location" and it.nginx.status == 301,
     "the other location's headers and page": other_location,
     "no charset is added to the upstream's": lambda it, _: it.aspect == "charset" and it.nginx.forwarded,
