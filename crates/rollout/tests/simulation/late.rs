@@ -15,12 +15,16 @@ fn limit() -> Suspects {
 
 /// Three nodes with 270 requests a minute in all, 40 s after a change of their host has completed.
 fn completed(suspects: Suspects, seed: u64) -> Mesh {
+    completed_with(healthy(1.5), suspects, seed)
+}
+
+fn completed_with(routes: Vec<Route>, suspects: Suspects, seed: u64) -> Mesh {
     let change = Change {
         suspects,
         reverts_late: true,
         ..changing([Series::Host("shop".into())])
     };
-    let mut mesh = Mesh::new("abc", healthy(1.5), seed);
+    let mut mesh = Mesh::new("abc", routes, seed);
     mesh.warm_up(60);
     let mut mesh = mesh.start_with(change, Policy::default());
     mesh.expect(State::Completed, "");
@@ -126,6 +130,17 @@ fn unrelated_events_and_floods_revert_nothing() {
                 "seed {seed}, event {index}"
             );
         }
+    }
+}
+
+/// The few requests before the change overstate the usual rate in some of the runs.
+#[test]
+fn a_limit_that_holds_off_a_new_client_of_a_quiet_site_stays() {
+    for seed in 0..24 {
+        let mut mesh = completed_with(healthy(0.11), limit(), seed);
+        deny(&mut mesh, 0.11, 0.11);
+        mesh.watch_for(550);
+        assert_eq!(mesh.rollout().late_revert_reason(), None, "seed {seed}");
     }
 }
 

@@ -393,6 +393,8 @@ plan-per-hour:
 
 plan-user-mistyped:
   sites: [small, plans]
+  # The judge measures the usual rate over a minute. With one node and less traffic than that, it misses this change.
+  warm_up: 70
   watch: 150
   change:
     VirtualHost/shop:
