@@ -137,6 +137,12 @@ def missing_page(it: Difference, finding: Finding) -> bool:
     return not exists and plain_error(it, finding)
 
 
+def protected_page(it: Difference, finding: Finding) -> object:
+    if it.aspect == "status":
+        return it.nginx.status in (401, 403) and plain_error(it, finding)
+    return error_page("body")(it, finding) and not it.found
+
+
 def lost_fallback(it: Difference, finding: Finding) -> bool:
     """nginx ends with the status that `try_files` names, or with the 500 of a redirect loop."""
     is_fallback = it.nginx.status == 500 or finding.words[-1] == f"={it.nginx.status}"
@@ -274,7 +280,7 @@ ENTRIES: dict[str, Covers] = {
     "names the request's own method": lambda it, _: it.header == "x-original-method" and it.expected == "GET",
     "the error keeps its own body": plain_error,
     "the error is sent unchanged": missing_page,
-    "the page is protected, so it is not sent": lambda it, at: error_page("body")(it, at) and not it.found,
+    "is sent plain, instead of the page or a denial": protected_page,
     "status of the original error": error_page("status"),
     "`charset` does not apply to the page": error_page("charset"),
     "error page keeps the upstream's other headers": intercepted_header,

@@ -336,7 +336,7 @@ fn page_differences(
         _ => matches!(status, 404 | 405 | 410 | 501..),
     });
     if listed.len() < count {
-        all.push((Behavior, "the page is protected, so it is not sent with a status that can precede the access check"));
+        all.push((Behavior, "the page is protected, so an error that can precede the access check is sent plain, instead of the page or a denial"));
     }
     let builtin = Value::Null;
     let (sent, wanted) = match entry["file"]["path"].as_str() {
