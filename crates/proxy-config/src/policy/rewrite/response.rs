@@ -314,7 +314,8 @@ pub(crate) fn fuzz(bytes: &[u8]) {
         .map(|(name, _)| (name.clone(), value.clone()))
         .collect();
     rewrite.apply(&mut headers, &origins);
-    let url = headers[LOCATION].as_bytes();
+    let location = headers.get(LOCATION).expect("a rewrite keeps the header");
+    let url = location.as_bytes();
     let is_path = url.starts_with(b"/") && !matches!(url.get(1), Some(b'/' | b'\\' | b'\t'));
     let is_own = matches!(
         url.strip_prefix(b"https://shop.test"),
