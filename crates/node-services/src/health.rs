@@ -5,7 +5,7 @@
 //! learns only of the failures in other cells.
 //!
 //! Gossip does not show that a node of another zone accepts connections, and without servers it
-//! shows nothing of other cells. In both cases this node [`dials`] the instance's node.
+//! shows nothing of other cells. In both cases this node dials the instance's node.
 
 mod dials;
 
