@@ -406,7 +406,7 @@ mod tests {
             "thread '<unnamed>' (7) panicked at /registry/sled-0.34.7/src/segment.rs:367:13:";
         let rebuilt = "WARN recovered from corruption on disk fault=\"the backend is corrupt (a panic: \
              left == right)\"";
-        let granted_ids = "thread 'control' (8) panicked at crates/node/src/run.rs:1:1:";
+        let granted_ids = "thread 'control' (8) panicked at crates/node/node/src/run.rs:1:1:";
         let log = |lines: &[&str]| lines.join("\n");
         assert!(alarms(&log(&[refused, rebuilt])).is_empty());
         assert_eq!(
