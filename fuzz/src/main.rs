@@ -21,7 +21,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     proxy_dns::fuzz::TARGETS,
     proxy_filters::fuzz::TARGETS,
     http_head::fuzz::TARGETS,
-    proxy_http2::fuzz::TARGETS,
+    http2_proto::fuzz::TARGETS,
     proxy_http3::fuzz::TARGETS,
     proxy_server::fuzz::TARGETS,
     proxy_trace::fuzz::TARGETS,

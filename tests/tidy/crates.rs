@@ -23,7 +23,7 @@ const LAYERS: &[(&str, u8, &str)] = &[
     ("rollout", 1, ""),
     ("proxy-config", 1, "proxy"),
     ("proxy-balance", 1, "proxy"),
-    ("proxy-http2", 1, ""),
+    ("http2-proto", 1, ""),
     ("store-api", 2, "store"),
     ("store-disk", 2, "store"),
     ("control-api", 2, ""),

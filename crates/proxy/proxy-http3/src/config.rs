@@ -17,7 +17,7 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
     /// The limits, as for HTTP/2.
-    pub limits: proxy_http2::Config,
+    pub limits: http2_proto::Config,
     /// How long the client may be silent. It may ask for less.
     pub idle_timeout: Duration,
     /// The interval and timeout of PING keepalive, which replace `idle_timeout`.
@@ -46,6 +46,6 @@ impl Config {
 }
 
 /// quinn cannot grow the window of a stream, so it starts larger than in HTTP/2.
-pub(crate) fn stream_window(limits: &proxy_http2::Config) -> u32 {
+pub(crate) fn stream_window(limits: &http2_proto::Config) -> u32 {
     limits.stream_window_max.min(limits.connection_window / 4)
 }

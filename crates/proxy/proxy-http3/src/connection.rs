@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use proxy_http2::{Reason, Request, StreamError, Wakeup, WindowBudget};
+use http2_proto::{Reason, Request, StreamError, Wakeup, WindowBudget};
 use quinn_proto::{ConnectionError, ConnectionHandle, EndpointEvent, ServerConfig, Transmit};
 use tls::{QuicContext, TlsError};
 

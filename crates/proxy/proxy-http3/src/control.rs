@@ -10,7 +10,7 @@ use h3::proto::coding::Encode;
 use h3::proto::frame::{Frame, SettingId, Settings};
 use h3::proto::stream::StreamType;
 use h3::proto::varint::VarInt;
-use proxy_http2::Config;
+use http2_proto::Config;
 use quinn_proto::StreamId;
 
 use crate::error::Violation;

@@ -11,7 +11,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use h3::error::Code;
-use proxy_http2::Wakeup;
+use http2_proto::Wakeup;
 use quinn_proto::{
     ConnectionEvent, ConnectionHandle, DatagramEvent, EcnCodepoint, ServerConfig, Transmit,
 };

@@ -1,7 +1,7 @@
 //! Why a handshake, a stream or a connection failed, and the error codes for that.
 
 use h3::error::Code;
-use proxy_http2::Reason;
+use http2_proto::Reason;
 use quinn_proto::VarInt;
 use tls::TlsError;
 

@@ -3,7 +3,7 @@
 //! The result must not depend on how the input is split into packets.
 
 use bytes::Bytes;
-use proxy_http2::{Config, FieldWriter, Section};
+use http2_proto::{Config, FieldWriter, Section};
 use quinn_proto::{Dir, Side, StreamId};
 
 use crate::control::ControlStreams;
@@ -30,7 +30,7 @@ const CONFIG: Config = Config {
     stream_window_max: 0,
     connection_window: 0,
     head_bytes_max: 100,
-    floods: proxy_http2::FloodLimits::PROXY,
+    floods: http2_proto::FloodLimits::PROXY,
 };
 
 /// The fields of a valid section survive encoding.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use h3::error::Code;
 use http::Method;
 use http_head::{HeaderList, Token};
-use proxy_http2::{Config, Flaw, Request, Section, StreamError};
+use http2_proto::{Config, Flaw, Request, Section, StreamError};
 
 use crate::config::stream_window;
 use crate::error::Violation;

@@ -2,7 +2,7 @@
 //!
 //! Each worker has an [`Endpoint`] on its own socket. A [`Connection`] and all its [`Stream`]s are
 //! used by one task, which calls [`Connection::receive`], runs the streams, and then calls
-//! [`Connection::transmit`]. Heads, limits and stream errors are those of `proxy-http2`, so that
+//! [`Connection::transmit`]. Heads, limits and stream errors are those of `http2-proto`, so that
 //! the same code serves the requests of both versions.
 
 mod config;

@@ -3,7 +3,7 @@
 use std::{mem, slice};
 
 use bytes::Bytes;
-use proxy_http2::FieldWriter;
+use http2_proto::FieldWriter;
 use quinn_proto::SendStream;
 
 use crate::frame::{DATA, HEADER_BYTES_MAX, HEADERS, write_header};

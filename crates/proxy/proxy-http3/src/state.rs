@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use h3::error::Code;
-use proxy_http2::{Config, Reason, StreamError, Wakeup};
+use http2_proto::{Config, Reason, StreamError, Wakeup};
 use quinn_proto::{ConnectionError, Dir, Event, ReadError, RecvStream, StreamEvent, StreamId};
 use slab::Slab;
 

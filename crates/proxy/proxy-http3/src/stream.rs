@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::StatusCode;
 use http_head::HeaderList;
-use proxy_http2::{FieldWriter, Reason, StreamError};
+use http2_proto::{FieldWriter, Reason, StreamError};
 
 use crate::error::code_for;
 use crate::state::State;

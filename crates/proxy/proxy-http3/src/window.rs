@@ -2,7 +2,7 @@
 //!
 //! Otherwise uploads that wait for a busy upstream would block the one that it is reading.
 
-use proxy_http2::WindowBudget;
+use http2_proto::WindowBudget;
 
 /// A connection's part of the budget. QUIC cannot take back a window, so it never shrinks.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! Detects the protocol of a connection from its first bytes, which are passed on unchanged.
 
-use proxy_http2::PREFACE;
+use http2_proto::PREFACE;
 use tokio::io::ReadBuf;
 
 const FRAME_HEADER_BYTES: usize = 9;

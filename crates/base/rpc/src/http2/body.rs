@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
 use http_body::{Body as _, Frame};
-use proxy_http2::{Reason, StreamError};
+use http2_proto::{Reason, StreamError};
 use tonic::body::Body;
 
 use super::Stream;

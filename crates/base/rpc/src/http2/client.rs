@@ -14,8 +14,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use http_body::{Body as _, Frame};
+use http2_proto::{AnyThread, Reason, RequestLine, StreamError};
 use parking_lot::Mutex;
-use proxy_http2::{AnyThread, Reason, RequestLine, StreamError};
 use tls::Dialer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -69,7 +69,7 @@ type Connecting = Shared<BoxFuture<'static, Result<Arc<Link>, Arc<io::Error>>>>;
 
 #[derive(Debug)]
 pub(super) struct Link {
-    pub(super) client: proxy_http2::Client<AnyThread>,
+    pub(super) client: http2_proto::Client<AnyThread>,
     pub(super) failure: Failure,
 }
 

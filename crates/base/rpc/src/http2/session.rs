@@ -58,7 +58,7 @@ impl Session {
         socket: S,
         authority: String,
     ) -> io::Result<(Self, BoxFuture<'static, ()>)> {
-        let (connection, client) = Connection::shared_client(proxy_http2::Config {
+        let (connection, client) = Connection::shared_client(http2_proto::Config {
             connection_window: CONNECTION_WINDOW,
             ..config(0, STREAM_WINDOW)
         });

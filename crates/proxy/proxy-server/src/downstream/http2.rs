@@ -19,8 +19,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::Version;
+use http2_proto::{Config, Connection, Incoming, Reason, Request, TokenBucket};
 use proxy_config::compiled::{ClientTimeouts, Http2Options, Protocol};
-use proxy_http2::{Config, Connection, Incoming, Reason, Request, TokenBucket};
 use tokio::time::Instant;
 
 use self::stream_set::StreamSet;
@@ -335,7 +335,7 @@ fn poll_connection<S>(
     client: &Http2Connection,
     transport: &mut Transport,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Box<Request>, proxy_http2::Stream) -> S,
+    start: impl Fn(Box<Request>, http2_proto::Stream) -> S,
     stats: &mut StreamStats,
 ) -> Poll<CloseReason>
 where
@@ -378,7 +378,7 @@ fn accept<S: Future + Unpin>(
     client: &Http2Connection,
     connection: &Connection,
     streams: &mut StreamSet<S>,
-    start: impl Fn(Box<Request>, proxy_http2::Stream) -> S,
+    start: impl Fn(Box<Request>, http2_proto::Stream) -> S,
 ) -> bool {
     for _ in 0..ACCEPT_BATCH {
         match connection.accept() {

@@ -16,9 +16,9 @@ use std::pin::{Pin, pin};
 
 use http::Method;
 use http_head::Token;
+use http2_proto::Reason;
 use proxy_config::RequestPath;
 use proxy_config::compiled::{Endpoint, EndpointSource, SERVICE_DOMAIN, ServicePort};
-use proxy_http2::Reason;
 use rand::RngExt as _;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@
 
 use http::HeaderName;
 use http_head::{Field, HeaderList, Key, Token, Value};
-use proxy_http2::FieldWriter;
+use http2_proto::FieldWriter;
 
 use super::message::Framing;
 

@@ -1,4 +1,4 @@
-//! HTTP/2 for downstream and upstream connections: connects the `proxy-http2` crate, which
+//! HTTP/2 for downstream and upstream connections: connects the `http2-proto` crate, which
 //! implements the protocol, to sockets and to the version-independent I/O traits.
 //! The readers and writers also serve clients' HTTP/3 streams.
 

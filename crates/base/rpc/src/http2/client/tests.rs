@@ -107,7 +107,7 @@ async fn a_caller_that_gives_up_does_not_cancel_the_connection() {
     let (listener, mut channel) = listen(PATIENT).await;
     assert!(channel.call(post(Body::empty())).now_or_never().is_none());
     let (mut socket, _) = listener.accept().await.unwrap();
-    assert_eq!(socket.read_u8().await.unwrap(), proxy_http2::PREFACE[0]);
+    assert_eq!(socket.read_u8().await.unwrap(), http2_proto::PREFACE[0]);
 }
 
 #[tokio::test]

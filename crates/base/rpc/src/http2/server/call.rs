@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body::{Body as _, Frame};
 use http_head::{HeaderList, Key, Token};
-use proxy_http2::{Flaw, Reason, Request, StreamError};
+use http2_proto::{Flaw, Reason, Request, StreamError};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{self, StatusCode, Uri, header};

@@ -6,8 +6,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use http2_proto::Client;
 use proxy_config::compiled::{Caller, Cluster, Http2Options};
-use proxy_http2::Client;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
@@ -226,7 +226,7 @@ impl Http2Pool {
         }
         let limits = ResponseLimits::for_cluster(cluster);
         let config = settings::shared(cluster.http2, limits.bytes);
-        let (connection, client) = proxy_http2::Connection::client(config);
+        let (connection, client) = http2_proto::Connection::client(config);
         let settings_received = Rc::<Notify>::default();
         let driver = Driver {
             transport: Transport::new(connection, reunite(reader, writer)),

@@ -12,8 +12,8 @@ use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use http2_proto::Pinger;
 use proxy_config::compiled::{Caller, ResourceName};
-use proxy_http2::Pinger;
 use socket2::{SockRef, TcpKeepalive};
 use tls::service::{Authenticated, ConnectionState, ServiceCertificates, ServiceId};
 use tokio::net::TcpStream;

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use http::Method;
 use http_head::Token;
+use http2_proto::{Connection, Incoming, PREFACE, RequestLine};
 use proxy_config::compiled::HeadSize;
-use proxy_http2::{Connection, Incoming, PREFACE, RequestLine};
 
 use crate::protocol::http2::head::request_head;
 use crate::protocol::http2::{Http2ResponseReader, ResponseLimits, StreamOpener, settings};

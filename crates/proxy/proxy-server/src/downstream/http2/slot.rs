@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use futures_util::future::LocalBoxFuture;
-use proxy_http2::Request;
+use http2_proto::Request;
 use tokio::time::Instant;
 
 use super::{Http2Connection, StreamOutcome, stream};

@@ -5,8 +5,8 @@ use std::future::poll_fn;
 
 use http::{Method, Version};
 use http_head::Token;
+use http2_proto::{Reason, Request};
 use proxy_config::compiled::Protocol;
-use proxy_http2::{Reason, Request};
 use tokio::time::Instant;
 
 use super::local_reply::send_local_reply;

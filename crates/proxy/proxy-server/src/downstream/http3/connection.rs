@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use proxy_http2::{Reason, Request};
+use http2_proto::{Reason, Request};
 use proxy_http3::{Connection, Incoming};
 use tokio::time::Instant;
 

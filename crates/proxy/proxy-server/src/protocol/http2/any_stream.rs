@@ -7,12 +7,12 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::StatusCode;
 use http_head::HeaderList;
-use proxy_http2::{FieldWriter, Reason, StreamError};
+use http2_proto::{FieldWriter, Reason, StreamError};
 
-/// Its methods are those of [`proxy_http2::Stream`].
+/// Its methods are those of [`http2_proto::Stream`].
 #[derive(Debug, Clone)]
 pub(crate) enum AnyStream {
-    Http2(proxy_http2::Stream),
+    Http2(http2_proto::Stream),
     Http3(proxy_http3::Stream),
 }
 
@@ -64,8 +64,8 @@ impl AnyStream {
     }
 }
 
-impl From<proxy_http2::Stream> for AnyStream {
-    fn from(stream: proxy_http2::Stream) -> Self {
+impl From<http2_proto::Stream> for AnyStream {
+    fn from(stream: http2_proto::Stream) -> Self {
         Self::Http2(stream)
     }
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
 use http_head::HeaderList;
-use proxy_http2::StreamError;
+use http2_proto::StreamError;
 
 use super::any_stream::AnyStream;
 use crate::net::timer::Progress;

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::{io, mem};
 
 use http_head::HeaderList;
-use proxy_http2::{Reason, StreamError};
+use http2_proto::{Reason, StreamError};
 
 use super::any_stream::AnyStream;
 use crate::protocol::io::{BodySink, BodySource};

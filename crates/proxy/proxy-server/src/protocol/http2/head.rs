@@ -1,15 +1,15 @@
 //! Converts an HTTP/2 request head to the version-independent form.
 //!
-//! `proxy-http2` has checked the pseudo-headers, connection-specific fields and `content-length`.
+//! `http2-proto` has checked the pseudo-headers, connection-specific fields and `content-length`.
 //! This adds the limits and the rules for `Host` that apply in every HTTP version.
 
 use std::net::SocketAddr;
 
 use http::{HeaderValue, Method, Version};
 use http_head::{HeaderList, Token, Value, any_byte};
+use http2_proto::{Flaw, Request};
 use percent_encoding::percent_decode;
 use proxy_config::compiled::HeadSize;
-use proxy_http2::{Flaw, Request};
 
 use crate::protocol::lookalikes::{is_proxy_controlled, remove_lookalikes};
 use crate::protocol::message::{Framing, HeadError, Origin, RequestHead, check_target};

@@ -5,8 +5,8 @@ use std::future::pending;
 use std::pin::pin;
 use std::rc::Rc;
 
+use http2_proto::Pinger;
 use proxy_config::compiled::ConnectionKeepalive;
-use proxy_http2::Pinger;
 use tokio::time::{sleep, timeout};
 
 /// Whether a socket receives data, for code that does not own it.

@@ -1,7 +1,7 @@
 //! The handle for sending one request on an upstream HTTP/2 connection.
 
+use http2_proto::Client;
 use proxy_config::compiled::Cluster;
-use proxy_http2::Client;
 
 /// The limits of a response head. `bytes` also limits trailers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

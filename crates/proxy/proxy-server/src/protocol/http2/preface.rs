@@ -1,6 +1,6 @@
 //! Recognises HTTP/2 by a client's connection preface (RFC 9113, 3.4).
 
-use proxy_http2::PREFACE;
+use http2_proto::PREFACE;
 
 /// The type of the frame that follows the preface (RFC 9113, 3.4).
 const SETTINGS: u8 = 4;

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 
 use http::{Method, Version};
 use http_head::{HeaderList, Token};
-use proxy_http2::{FieldWriter, Reason, RequestLine, Response, Stream, StreamError};
+use http2_proto::{FieldWriter, Reason, RequestLine, Response, Stream, StreamError};
 
 use super::body_reader::Http2BodyReader;
 use super::body_writer::Http2BodyWriter;

@@ -4,7 +4,7 @@ use std::io;
 use std::task::{Context, Poll};
 
 use http::{Method, StatusCode};
-use proxy_http2::{FieldWriter, Reason, StreamError};
+use http2_proto::{FieldWriter, Reason, StreamError};
 
 use super::any_stream::AnyStream;
 use super::body_writer::{Http2BodyWriter, closed};

@@ -1,7 +1,7 @@
 //! The limits of an HTTP/2 connection, from the `http2` block of its listener or cluster.
 
+use http2_proto::{Config, FloodLimits};
 use proxy_config::compiled::Http2Options;
-use proxy_http2::{Config, FloodLimits};
 
 /// A client's connection starts with the windows of this many streams.
 const CLIENT_WINDOWS: u32 = 16;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use proxy_http2::{Connection, WindowBudget};
+use http2_proto::{Connection, WindowBudget};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::keepalive::IoActivity;

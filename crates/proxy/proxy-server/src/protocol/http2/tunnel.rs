@@ -7,7 +7,7 @@ use std::io;
 
 use bytes::Bytes;
 use http::StatusCode;
-use proxy_http2::{Reason, RequestLine, Stream, StreamError};
+use http2_proto::{Reason, RequestLine, Stream, StreamError};
 
 use super::body_writer::closed;
 use super::opener::StreamOpener;

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use http::Method;
 use http_head::any_byte;
+use http2_proto::RequestLine;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use proxy_config::compiled::{PathChange, UpstreamHttp};
-use proxy_http2::RequestLine;
 use proxy_trace::Trace;
 
 use crate::http::forward::headers::X_SKEIN_ISOLATE;

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderValue, Method, Request, header};
 use http_head::{HeaderList, Token};
+use http2_proto::RequestLine;
 use proxy_client::{Error, USER_AGENT};
 use proxy_config::compiled::ResourceName;
-use proxy_http2::RequestLine;
 
 use crate::cluster::Upstream;
 use crate::protocol::fields::FieldSink;
