@@ -3,10 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use futures_util::FutureExt as _;
-use hickory_resolver::proto::op::Query;
-use hickory_resolver::proto::rr::RecordType;
+use hickory_proto::op::Query;
+use hickory_proto::rr::RecordType;
 use proxy_config::compiled::ResourceName;
 
+use crate::hosts::Hosts;
 use crate::message::{EDNS_PAYLOAD_BYTES, Request, Response};
 use crate::server::{self, Answer, InstanceRecord, Scope, Transport, Zone, look_up_from};
 use crate::settings::{Settings, absolute_name};
@@ -107,12 +108,14 @@ fn response(bytes: &[u8]) {
     }
 }
 
+/// The input is also read as a hosts file.
 fn resolv_conf(bytes: &[u8]) {
     let settings = Settings::parse(&String::from_utf8_lossy(bytes), None);
     assert!(!settings.servers.is_empty() && settings.attempts > 0 && !settings.timeout.is_zero());
     let name = absolute_name("a.test").expect("a valid name");
     let candidates = settings.candidates("a.test", &name);
     assert!(candidates.iter().any(|candidate| candidate.name == name));
+    Hosts::parse(&String::from_utf8_lossy(bytes)).addresses(&name);
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod client;
 mod discovery;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod hosts;
 mod message;
 mod name_state;
 mod resolver;

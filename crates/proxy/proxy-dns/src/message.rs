@@ -3,11 +3,9 @@
 //! Decides whether a message responds to a query, and what it means. Like glibc it ignores damage
 //! outside the answer section. Does no I/O.
 
-use hickory_resolver::proto::op::{
-    Edns, Header, Message, MessageType, OpCode, Query, ResponseCode,
-};
-use hickory_resolver::proto::rr::{Name, RData, Record};
-use hickory_resolver::proto::serialize::binary::{BinDecodable, BinDecoder};
+use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{Name, RData, Record};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 
 /// The size of datagram that is announced with EDNS; it passes every IPv6 link unfragmented.
 pub(crate) const EDNS_PAYLOAD_BYTES: u16 = 1232;

@@ -10,15 +10,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
-use hickory_resolver::Hosts;
-use hickory_resolver::proto::op::Query;
-use hickory_resolver::proto::rr::rdata::SRV;
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use hickory_proto::rr::rdata::SRV;
+use hickory_proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
 use proxy_config::{DnsName, ENDPOINTS_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Client, QueryError};
+use crate::hosts::Hosts;
 use crate::message::Records;
 use crate::settings::{Candidate, Settings, absolute_name};
 
@@ -155,9 +154,7 @@ impl ResolverSnapshot {
     }
 
     fn with(settings: Settings, hosts_file: &[u8]) -> Self {
-        let mut hosts = Hosts::default();
-        // Valid UTF-8 in memory is always readable, and invalid lines are skipped.
-        let _ = hosts.read_hosts_conf(String::from_utf8_lossy(hosts_file).as_bytes());
+        let hosts = Hosts::parse(&String::from_utf8_lossy(hosts_file));
         let client = Client::new(settings);
         Self { client, hosts }
     }
@@ -257,13 +254,8 @@ impl ResolverSnapshot {
 
     /// Looks a name up in `/etc/hosts`. A match bypasses DNS.
     fn lookup_hosts_file(&self, name: &Name) -> Option<Host> {
-        let [v4, v6] = [RecordType::A, RecordType::AAAA].map(|kind| {
-            let query = Query::query(name.clone(), kind);
-            let lookup = self.hosts.lookup_static_host(&query);
-            let records = lookup.iter().flat_map(|lookup| lookup.answers());
-            let addresses = records.filter_map(|record| record.data.ip_addr());
-            addresses.collect::<Vec<_>>()
-        });
+        let listed = self.hosts.addresses(name).iter().copied();
+        let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = listed.partition(IpAddr::is_ipv4);
         let mut addresses = usable(v4, v6);
         // RFC 6761, section 6.3.
         if addresses.is_empty() && name.is_localhost() {

@@ -10,9 +10,9 @@ use std::{fmt, io};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use hickory_resolver::proto::op::{self, Header, ResponseCode};
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
-use hickory_resolver::proto::serialize::binary::{BinDecodable as _, BinDecoder};
+use hickory_proto::op::{self, Header, ResponseCode};
+use hickory_proto::rr::{Name, RData, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
@@ -335,7 +335,7 @@ pub(super) async fn write_frame(stream: &mut TcpStream, message: &[u8]) -> io::R
 
 #[cfg(test)]
 mod tests {
-    use hickory_resolver::proto::rr::Record;
+    use hickory_proto::rr::Record;
     use tokio::sync::watch;
 
     use super::*;

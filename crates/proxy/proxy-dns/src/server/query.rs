@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use hickory_resolver::proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
-use hickory_resolver::proto::rr::rdata::{SOA, SRV};
-use hickory_resolver::proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use hickory_resolver::proto::serialize::binary::{BinDecodable as _, BinDecoder};
+use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::{SOA, SRV};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use proxy_config::compiled::{SERVICE_DOMAIN, is_service_domain};
 
 use super::answer::{Answer, Records};

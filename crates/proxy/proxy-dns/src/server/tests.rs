@@ -1,7 +1,7 @@
 //! Tests of the zone's records, and of the server on loopback.
 
-use hickory_resolver::proto::op::{self, Message};
-use hickory_resolver::proto::rr::{Name, RecordType};
+use hickory_proto::op::{self, Message};
+use hickory_proto::rr::{Name, RecordType};
 
 use super::forward::Forwarder;
 use super::*;

@@ -1,8 +1,8 @@
 //! Several servers, slow and broken ones, and the search list: glibc's rules against mock servers.
 
-use hickory_resolver::proto::op::{Message, ResponseCode};
-use hickory_resolver::proto::rr::Record;
-use hickory_resolver::proto::rr::rdata::{A, CNAME, SOA};
+use hickory_proto::op::{Message, ResponseCode};
+use hickory_proto::rr::Record;
+use hickory_proto::rr::rdata::{A, CNAME, SOA};
 
 use super::dns::{DnsBehavior, DnsServer};
 use super::*;
