@@ -27,14 +27,8 @@ SHORT_ROUNDS = 20
 LARGE = 100_000_000
 
 
-def measure(run):
-    """HTTP/1.1, 48 bytes, 64 connections."""
-    found, cpu = _second_by_second(run, "http", Job(), {"nginx": 0.9, "Envoy": 0.35}, direct=True)
-    return Section("HTTP/1.1", ["direct", *PEERS], [cpu, *_rates(found)])
-
-
 def measure_log(run):
-    """The same with a line of JSON for each request."""
+    """HTTP/1.1, 48 bytes, 64 connections, with a line of JSON for each request."""
     found, cpu = _second_by_second(run, "log", Job(log=True), {"nginx": 1.2, "Envoy": 0.4})
     return Section("HTTP/1.1 with an access log", PEERS, [cpu, *_rates(found)])
 
@@ -221,14 +215,14 @@ def measure_connections(run):
     return Section(f"{IDLE:,} idle connections", PEERS, [figure.reach("≤ HAProxy", 1, of="HAProxy")])
 
 
-def _second_by_second(run, name, job, goals, direct=False):
+def _second_by_second(run, name, job, goals):
     """What wrk, or h2load, finds through each proxy in many rounds of a second, and the figure of their CPU. What a request costs
     moves by a fifth within seconds, so a goal (a multiple, by peer) goes by the ratios within each round."""
     rounds = run.rounds * SHORT_ROUNDS
     load = _h3load if job.front == "h3" else _h2load if job.h2 else functools.partial(_wrk, connections=job.connections)
     with run.stage() as stage:
         lineup = Lineup(run, stage, name, job)
-        entrants = {**({"direct": (None, lineup.upstream)} if direct else {}), **lineup.proxies}
+        entrants = lineup.proxies
         found = {one: [] for one in entrants}
         for _, port in entrants.values():
             load(run, job.url(port), 1)

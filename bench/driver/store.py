@@ -46,17 +46,6 @@ def stores(run):
     return [members.Etcd] * run.tools.has("etcd") + [members.Skein]
 
 
-def measure(run):
-    """Every mode."""
-    found = {}
-    for kind in stores(run):
-        with run.stage() as stage:
-            store = kind(stage, run.tools, run.folder("store") / kind.name)
-            store.leader()
-            found[kind.name] = {mode: _one(run, store, *mode) for mode in MODES}
-    return _section(found)
-
-
 def _one(run, store, op, connections, clients):
     run.say(f"store: {store.name}, {op}, clients: {clients}")
     # One client would find the leader in one run and a follower, which asks it, in the next.
@@ -69,29 +58,6 @@ def _one(run, store, op, connections, clients):
     # The load also warms up for a tenth of the time, and that costs the members too.
     figures["cpu_us"] = figures["cpu_seconds"] / (figures["ops"] * 1.1) * 1e6
     return figures
-
-
-def _section(found):
-    figures = []
-    for mode in MODES:
-        op, _, clients = mode
-        title = f"{op}, {clients} client{'s' * (clients > 1)}"
-        rate = Figure(title, "1/s", _values(found, mode, "per_second"))
-        p50 = Figure(f"{title}: p50", "ms", _values(found, mode, "p50_ms"))
-        p99 = Figure(f"{title}: p99", "ms", _values(found, mode, "p99_ms"))
-        cpu = Figure(f"{title}: CPU of all members each", "µs", _values(found, mode, "cpu_us"))
-        if (op, clients) == ("put", 64):
-            rate.reach("≥ etcd", 1, of="etcd", at_least=True)
-        if clients == 1:
-            p50.reach("≤ 0.6 ×", 0.6, of="etcd")
-        else:
-            rate.reach("≥ 3 ×", 3, of="etcd", at_least=True)
-        if clients > 1 and op == "put":
-            cpu.reach("≤ 0.25 ×", 0.25, of="etcd")
-        if op.endswith("get"):
-            cpu.reach("≤ 0.2 ×", 0.2, of="etcd")
-        figures += [rate, p50, p99, cpu]
-    return Section("store, 3 members", ["etcd"], figures)
 
 
 def _values(found, mode, field):

@@ -7,7 +7,6 @@
 mod abuse;
 mod config;
 mod failover;
-mod fan_out;
 mod fill;
 mod handshakes;
 mod http3;
@@ -42,8 +41,6 @@ enum Command {
     Fill(fill::Arguments),
     /// Watch latency with many watchers and a steady rate of puts
     Watch(watch::Arguments),
-    /// Watchers of one prefix, each on its own stream, beside one writer
-    FanOut(fan_out::Arguments),
     /// Waits until every endpoint accepts a put, and reports the leader
     Leader(leader::Arguments),
     /// Kills or terminates the leader, and reports how long writes were unavailable
@@ -71,7 +68,6 @@ async fn main() -> anyhow::Result<()> {
         Command::Store(arguments) => store::run(arguments).await?,
         Command::Fill(arguments) => fill::run(arguments).await?,
         Command::Watch(arguments) => watch::run(arguments).await?,
-        Command::FanOut(arguments) => fan_out::run(arguments).await?,
         Command::Leader(arguments) => leader::run(arguments).await?,
         Command::Failover(arguments) => failover::run(arguments).await?,
         Command::Config(arguments) => config::run(arguments).await?,
