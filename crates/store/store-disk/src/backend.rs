@@ -20,6 +20,8 @@ use crate::file::durable;
 mod db;
 mod error;
 mod files;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod run;
 mod tree;
 

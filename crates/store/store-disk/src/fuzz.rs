@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use tempfile::TempDir;
 
 use crate::codec::{self, Format};
-use crate::{snapshot, wal};
+use crate::{backend, snapshot, wal};
 
 type Feed = fn(&[u8]);
 
@@ -18,6 +18,7 @@ type Feed = fn(&[u8]);
 pub const TARGETS: &[(&str, Feed)] = &[
     ("log", wal::fuzz::log),
     ("snapshot_file", snapshot::fuzz::file),
+    ("backend", backend::fuzz::backend),
     ("disk_record", record),
 ];
 
@@ -46,22 +47,15 @@ pub(crate) fn take_chunk<'a>(script: &mut &'a [u8]) -> &'a [u8] {
     chunk
 }
 
-/// The backend's manifest: applied position, runs, next run id.
-type Manifest = (Option<Vec<u8>>, Vec<(u64, u8, u32, u64, u64)>, u64);
-/// A chunk of a run: run id, ordinal, key-values.
-type Chunk = (u64, u32, Vec<(Vec<u8>, Option<Vec<u8>>)>);
-
 /// Decodes one of the small record types, chosen by the first byte. Whatever decodes must
 /// round-trip, and a corrupt length must not exhaust memory.
 fn record(bytes: &[u8]) {
     let Some((&shape, body)) = bytes.split_first() else {
         return;
     };
-    match shape % 4 {
+    match shape % 2 {
         0 => round_trip::<u64>(body),
-        1 => round_trip::<Vec<(u64, String)>>(body),
-        2 => round_trip::<Manifest>(body),
-        _ => round_trip::<Chunk>(body),
+        _ => round_trip::<Vec<(u64, String)>>(body),
     }
 }
 

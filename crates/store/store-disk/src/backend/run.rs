@@ -27,7 +27,7 @@ const CHUNK_BYTES: usize = 4 * 1024;
 
 /// The largest sled value. A page has up to 17, and sled moves one above 128 KiB to a separate file,
 /// which it is slow to delete, and hangs if it cannot write.
-const PIECE_BYTES: usize = 5_500;
+pub(super) const PIECE_BYTES: usize = 5_500;
 
 /// sled rewrites a page after 10 changes, and when it splits at 17 keys. A long run therefore creates
 /// its keys this far ahead, with empty values. Pages then split while they are small, and get only 8
@@ -35,7 +35,7 @@ const PIECE_BYTES: usize = 5_500;
 const KEYS_AHEAD: u32 = 18;
 
 const CHUNK_PREFIX: u8 = 1;
-const CHUNK_FORMAT: Format = Format {
+pub(super) const CHUNK_FORMAT: Format = Format {
     magic: *b"SKrc",
     version: 1,
 };

@@ -34,8 +34,8 @@ const MERGED_BYTES_MAX: u64 = 256 << 10;
 /// Keeps the manifest's page below the size at which sled gives it a separate file.
 const RUNS_MAX: usize = 1_500;
 
-const MANIFEST_KEY: &[u8] = &[0];
-const MANIFEST_FORMAT: Format = Format {
+pub(super) const MANIFEST_KEY: &[u8] = &[0];
+pub(super) const MANIFEST_FORMAT: Format = Format {
     magic: *b"SKrm",
     // Since version 2, a chunk can span several values.
     version: 2,
@@ -72,7 +72,10 @@ pub(super) struct LsmTree {
 
 impl LsmTree {
     pub(super) fn open(path: &Path, watchdog: Watchdog) -> Result<Self, TreeError> {
-        let db = Db::open(path, watchdog)?;
+        Self::from_db(Db::open(path, watchdog)?)
+    }
+
+    pub(super) fn from_db(db: Db) -> Result<Self, TreeError> {
         let manifest = match db.get(MANIFEST_KEY)? {
             Some(bytes) => codec::decode(MANIFEST_FORMAT, &bytes)
                 .map_err(|error| TreeError::from_codec("the manifest", error))?,
