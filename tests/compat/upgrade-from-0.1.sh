@@ -3,8 +3,8 @@
 # area: compat
 # summary: A rolling upgrade from real 0.1 binaries through every release, and back
 # needs: cargo git
-# takes: 25m
-# timeout: 60m
+# takes: 30m
+# timeout: 75m
 # Upgrades a mesh of real Skein 0.1 nodes through every release to this build, node by node under traffic, and
 # downgrades it the same way. The mesh is set up manually, since 0.1 has no built-in CA.
 set -euo pipefail
@@ -12,6 +12,7 @@ cd "$(dirname "$0")/../.."
 SKEIN_RELEASES=$(tests/compat/release 0.1)
 SKEIN_RELEASES+=:$(tests/compat/release 0.2)
 SKEIN_RELEASES+=:$(tests/compat/release 0.3)
+SKEIN_RELEASES+=:$(tests/compat/release 0.4)
 export SKEIN_RELEASES
 tests/system/ignored-test \
   membership::upgrade::a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic
