@@ -65,10 +65,15 @@ class Terminal:
             if FOREGROUND.fullmatch(step.commands):
                 self._start_foreground(step)
             elif step.output is None:
-                self._run(step)
+                self.run_once(step)
             else:
                 # A reader who was too quick for the output repeats the step.
-                until(f"this works:\n{step.commands}", lambda step=step: self._run(step), self.seconds)
+                until(f"this works:\n{step.commands}", lambda step=step: self.run_once(step), self.seconds)
+
+    def run_once(self, step: Step) -> bool:
+        succeeded, output = self._paste(step.commands)
+        check(succeeded, f"a command failed in\n{step.commands}{output}")
+        return step.check_output(output)
 
     def interrupt(self) -> None:
         """Presses Ctrl-C in the second terminal."""
@@ -82,11 +87,6 @@ class Terminal:
         until("it prints its URL", lambda: process.poll() is not None or "://" in process.output(), self.seconds)
         check(process.poll() is None, f"{step.commands} exited with {process.returncode}")
         until("its output is complete", lambda: step.check_output(process.output()), self.seconds)
-
-    def _run(self, step: Step) -> bool:
-        succeeded, output = self._paste(step.commands)
-        check(succeeded, f"a command failed in\n{step.commands}{output}")
-        return step.check_output(output)
 
     def _paste(self, commands: str) -> tuple[bool, str]:
         start = len(self.shell.output())

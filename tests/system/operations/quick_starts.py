@@ -12,12 +12,15 @@ Give the path of a page to follow only that one. container_engines.py follows th
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from gateway.acme_mesh import start_dns
 from harness.acme import Pebble
-from harness.checks import check, passed
+from harness.checks import check, check_equal, passed
+from harness.client import request
 from harness.sandbox import Sandbox, sandbox
 from harness.terminal import Step, Terminal, read_steps
+from harness.traffic import Traffic
 
 # Each page, and the number of outputs that it must show.
 PAGES = {
@@ -32,6 +35,10 @@ PAGES = {
 }
 DOMAIN = "--domain example.com"
 PAGES_AT_ONCE = 3
+KILL = "kill -9 %1"
+KILLED, *SURVIVORS = (f"http://127.0.0.1{it}:8000/" for it in (1, 2, 3))
+# The election timeout. A request that waits as long is a gap in the traffic.
+RESPONSE_SECONDS_MAX = 1
 # What the README's reader already has. It is no job of the shell, whose first job must be n1.
 OWN_SITE = """
 mkdir public; echo mine >public/index.html
@@ -49,11 +56,27 @@ def use_pebble(box: Sandbox, steps: list[Step]) -> None:
         step.commands = step.commands.replace(DOMAIN, f"{DOMAIN} {flags}")
 
 
-def restore_leader(steps: list[Step]) -> None:
-    """The status that a page shows has the founder as the leader, but a stall under load can cause an election."""
-    for step in steps:
-        if "leader n1" in (step.output or ""):
-            step.commands = f"skein member move-leader n1 >&2\n{step.commands}"
+def visit(url: str) -> None:
+    response = request(url, seconds=RESPONSE_SECONDS_MAX)
+    check_equal(url, (response.status, response.text), (200, "hello\n"))
+
+
+def follow_failover(terminal: Terminal, steps: list[Step]) -> None:
+    """Sends requests from before the leader is killed until the next step has written. Nothing is retried meanwhile."""
+    [at] = [index for index, step in enumerate(steps) if KILL in step.commands]
+    before, _, rest = steps[at].commands.partition(KILL)
+    terminal.follow([*steps[:at], Step(before)] if before else steps[:at])
+    visitors = [Traffic(f"requests to {url}", partial(visit, url)) for url in SURVIVORS]
+    for visitor in visitors:
+        visitor.wait_for_successes(10)
+    terminal.run_once(Step("skein status | grep -o ', leader [^,]*'\n", ", leader n1\n"))
+    # One paste, so that the write follows the kill at once.
+    terminal.run_once(Step(KILL + rest + steps[at + 1].commands, steps[at + 1].output))
+    terminal.run_once(Step(f"curl -s {KILLED} || echo down\n", "down\n"))
+    for visitor in visitors:
+        visitor.wait_for_successes(10)
+        visitor.finish()
+    terminal.follow(steps[at + 2 :])
 
 
 def follow_readme(terminal: Terminal, steps: list[Step]) -> None:
@@ -64,20 +87,19 @@ def follow_readme(terminal: Terminal, steps: list[Step]) -> None:
     for command, url in zip(serve.commands.splitlines(keepends=True), urls, strict=True):
         terminal.follow([Step(command), Step(f"curl -sS {url}\n", "mine\n")])
     # The site keeps running, because the README does not ask the reader to stop it.
-    terminal.follow([Step("mkdir empty; cd empty\n"), *mesh])
+    follow_failover(terminal, [Step("mkdir empty; cd empty\n"), *mesh])
 
 
 def follow(page: str) -> None:
     with sandbox(isolated=True) as box:
-        # Other checks load the machine.
-        box.environment["SKEIN_TIMEOUT"] = "20s"
         steps = read_steps(page, PAGES[page])
         if any(DOMAIN in it.commands for it in steps):
             use_pebble(box, steps)
-        restore_leader(steps)
         terminal = Terminal(box)
         if page == "README.md":
             follow_readme(terminal, steps)
+        elif page == "docs/start/three-nodes.md":
+            follow_failover(terminal, steps)
         else:
             terminal.follow(steps)
         terminal.interrupt()
