@@ -23,6 +23,7 @@ const CRATES: &[&[(&str, Target)]] = &[
     http_head::fuzz::TARGETS,
     http2_proto::fuzz::TARGETS,
     proxy_http3::fuzz::TARGETS,
+    proxy_inspect::fuzz::TARGETS,
     proxy_server::fuzz::TARGETS,
     proxy_trace::fuzz::TARGETS,
     proxy_wasm::fuzz::TARGETS,

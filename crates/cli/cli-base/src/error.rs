@@ -4,7 +4,7 @@ use std::io;
 
 use control_api::REFUSAL_PREFIX;
 use mesh_identity::DirectoryError;
-use proxy_config::Diagnostic;
+use proxy_syntax::Diagnostic;
 use serde::Serialize;
 use store_api::errors;
 use store_client::{ClientError, WatchError};

@@ -10,7 +10,7 @@ use cli_base::output::Report;
 use cli_observe::rollout::report::Rollout;
 use control_api::change;
 use mesh_report::impact::Impact;
-use proxy_config::Diagnostic;
+use proxy_syntax::Diagnostic;
 use serde::Serialize;
 
 use crate::changes::{Change, Summary};

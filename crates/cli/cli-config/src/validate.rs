@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Format, Output, Report};
 use mesh_report::impact::AccessRow;
-use node_config::openings;
-use proxy_config::access::opened;
-use proxy_config::{ConfigSet, Diagnostic, Environment, Validated, validate_config};
+use proxy_config::{ConfigSet, Environment, Validated, validate_config};
+use proxy_inspect::access::opened;
 use proxy_secrets::{certificate_names, validate_secret};
+use proxy_syntax::Diagnostic;
 use serde::Serialize;
 
 use crate::documents::Inputs;
@@ -124,7 +124,7 @@ impl Validate {
             error
         })?;
         let found = opened(before.resources(), after.resources());
-        let access = Vec::from_iter(found.into_iter().map(openings::row));
+        let access = Vec::from_iter(found.into_iter().map(AccessRow::from));
         let unmatched = self
             .accept
             .iter()
@@ -190,7 +190,7 @@ impl Report for ValidateReport {
 }
 
 /// Writes the JSON Schema of all kinds.
-pub(crate) fn write_schema(output: &mut Output<'_>) -> Result<(), CommandError> {
+pub fn write_schema(output: &mut Output<'_>) -> Result<(), CommandError> {
     output.raw(proxy_config::JSON_SCHEMA.as_bytes())
 }
 

@@ -415,8 +415,8 @@ fn read(path: &Path) -> Result<Node, CommandError> {
     let shown = path.display().to_string();
     let bytes = std::fs::read(path)
         .map_err(|error| CommandError::usage(format!("--config {shown}: {error}")))?;
-    let text = proxy_config::decode_text(&shown, &bytes);
-    let settings = text.and_then(|text| proxy_config::parse_settings(&shown, &text));
+    let text = proxy_syntax::decode_text(&shown, &bytes);
+    let settings = text.and_then(|text| proxy_syntax::parse_settings(&shown, &text));
     settings.map_err(|errors| {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         CommandError::usage(format!("--config {}", errors.join(" | ")))

@@ -9,7 +9,7 @@ use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::{Output, Report, escape};
 use control_api::v1;
-use proxy_config::{ExplainRequest, ExplainRequestError, Explanation};
+use proxy_inspect::explain::{ExplainRequest, ExplainRequestError, Explanation};
 use serde::Serialize;
 
 /// Show how a request would be routed, without sending it

@@ -1,11 +1,11 @@
-//! `skein graph`: prints the active config as a dataflow graph, rendered by `proxy-config`.
+//! `skein graph`: prints the active config as a dataflow graph, rendered by `proxy-inspect`.
 
 use std::io::{self, Write};
 
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::{Output, Report, escape};
-use proxy_config::Graph;
+use proxy_inspect::graph::Graph;
 use serde::Serialize;
 
 /// Show the active config as a dataflow graph

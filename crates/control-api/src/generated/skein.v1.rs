@@ -310,7 +310,7 @@ pub struct ExplainRequest {
 /// How the node would route the request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainResponse {
-    /// `proxy_config::Explanation` as JSON (UTF-8).
+    /// `proxy_inspect::explain::Explanation` as JSON (UTF-8).
     #[prost(bytes = "bytes", tag = "1")]
     pub json: ::prost::bytes::Bytes,
     /// The name of the responding node.
@@ -323,7 +323,7 @@ pub struct GraphRequest {}
 /// The compiled config of one node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GraphResponse {
-    /// `proxy_config::Graph` as JSON (UTF-8).
+    /// `proxy_inspect::graph::Graph` as JSON (UTF-8).
     #[prost(bytes = "bytes", tag = "1")]
     pub json: ::prost::bytes::Bytes,
     /// The name of the responding node.

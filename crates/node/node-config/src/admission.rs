@@ -20,9 +20,8 @@ use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use node_base::state::records;
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::{self, Purpose};
-use proxy_config::{
-    Change, ConfigSet, Diagnostic, ResourceId, Validated, check_registration, newer_than,
-};
+use proxy_config::{Change, ConfigSet, ResourceId, Validated, check_registration, newer_than};
+use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
 use store_server::{Admission, AdmissionError, Admitted, ChangeContext};
 use tokio::sync::watch;

@@ -11,7 +11,6 @@ pub mod admission;
 pub mod cache;
 pub mod edition;
 pub mod history;
-pub mod openings;
 pub mod persist;
 pub mod plugins;
 pub mod safety;

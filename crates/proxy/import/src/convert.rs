@@ -2,8 +2,8 @@
 
 use std::collections::HashSet;
 
-use proxy_config::document::with_root_cause;
-use proxy_config::{Diagnostic, Resource};
+use proxy_config::Resource;
+use proxy_syntax::{Diagnostic, with_root_cause};
 
 use crate::field::Field;
 use crate::finding::{Finding, Impact};

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use proxy_config::Location;
+use proxy_syntax::Location;
 
 use crate::finding::Impact;
 use crate::source::{Content, Progress, Slot, Source, Step};

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 
-use proxy_config::Location;
+use proxy_syntax::Location;
 
 /// What a difference affects, from the least to the most serious.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -21,7 +21,8 @@ mod tables;
 mod template;
 mod upstream;
 
-use proxy_config::{Diagnostic, Resource};
+use proxy_config::Resource;
+use proxy_syntax::Diagnostic;
 
 use crate::convert::Conversion;
 use crate::options::Options;

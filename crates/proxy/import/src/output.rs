@@ -5,9 +5,9 @@ mod yaml;
 
 use std::collections::{HashMap, HashSet};
 
-use proxy_config::{
-    ConfigSet, Diagnostic, INPUT_BYTES_MAX, Location, Resource, parse_documents, validate_config,
-};
+use proxy_config::{ConfigSet, Resource, parse_documents, validate_config};
+use proxy_syntax::tree::INPUT_BYTES_MAX;
+use proxy_syntax::{Diagnostic, Location};
 use serde_json::Value;
 
 use crate::field::Field;

@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
-use proxy_config::document::{Node, Position, Value, parse_trees, with_root_cause};
-use proxy_config::{Diagnostic, Location};
+use proxy_syntax::tree::{Node, Position, Value};
+use proxy_syntax::{Diagnostic, Location, parse_trees, with_root_cause};
 
 use crate::finding::{Finding, Impact};
 

@@ -1,8 +1,7 @@
-//! The policy between services: deciding a call, and suggesting rules from observed calls.
+//! The policy between services, and its decision for a call.
 //!
 //! This module only re-exports; each type is defined next to its spec.
 
-pub use crate::inspect::suggest::{ObservedCall, suggest};
 pub use crate::kind::authorization::call::{Call, CallRequest};
 pub use crate::kind::authorization::decision::{Decision, Policy, Reason};
 pub use crate::kind::authorization::login::Login;

@@ -25,13 +25,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use proxy_syntax::decode::{FieldError, Input, decode};
+use proxy_syntax::suggest;
+use proxy_syntax::tree::Node;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::diagnostic::suggest;
-use crate::syntax::decode::{FieldError, Input, decode};
-use crate::syntax::tree::Node;
 use crate::validation::Validator;
 use authorization::AuthorizationSpec;
 use cluster::ClusterSpec;
@@ -160,7 +160,8 @@ macro_rules! kinds {
                 }
             }
 
-            pub(crate) fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
+            /// The resources that this one refers to, from `namespace`.
+            pub fn references(&self, namespace: &Arc<str>) -> Vec<Dependency<'_>> {
                 match self {
                     $(Self::$kind(spec) => spec.references(namespace),)*
                 }

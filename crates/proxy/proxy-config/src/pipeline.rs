@@ -6,8 +6,7 @@
 //! 4. `compile` selects the part that one node runs.
 //!
 //! `since` gates new fields on the version of the mesh, and `schema` generates the JSON Schema.
-//! `selection` extracts the resources that an agent receives, and `scope` finds the traffic that a
-//! change affects.
+//! `selection` extracts the resources that an agent receives.
 
 pub(crate) mod clusters;
 pub(crate) mod compile;
@@ -18,7 +17,6 @@ pub(crate) mod filters;
 pub(crate) mod link;
 pub(crate) mod parse;
 pub(crate) mod schema;
-pub(crate) mod scope;
 pub(crate) mod selection;
 pub(crate) mod services;
 pub(crate) mod set;

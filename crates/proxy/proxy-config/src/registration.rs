@@ -13,13 +13,12 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use imbl::OrdMap;
 use model::ENDPOINT_PREFIX;
+use proxy_syntax::{Diagnostic, decode_text, parse_settings};
 use serde::{Deserialize, Serialize};
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::cluster::Cluster;
 use crate::kind::cluster::endpoint::{Endpoint, EndpointSource, PRIORITY_MAX};
 use crate::kind::cluster::instance::Instance;
-use crate::pipeline::parse::lenient::{decode_text, parse_settings};
 use crate::pipeline::set::Change;
 use crate::value::address::Address;
 use crate::value::host::normalize_host;

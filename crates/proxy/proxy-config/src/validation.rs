@@ -15,8 +15,9 @@ use std::fmt::Display;
 use std::hash::Hash;
 use std::ops::RangeInclusive;
 
-use crate::syntax::decode::FieldError;
-use crate::syntax::tree::Position;
+use proxy_syntax::decode::FieldError;
+use proxy_syntax::tree::Position;
+
 use crate::value::status::STATUSES;
 use crate::value::units::{Size, Time};
 

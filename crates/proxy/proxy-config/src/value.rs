@@ -6,9 +6,9 @@
 pub(crate) mod address;
 pub(crate) mod bind;
 pub(crate) mod cluster_ref;
-pub(crate) mod decimal;
 pub(crate) mod dns_name;
 pub(crate) mod encoding;
+pub(crate) mod env_file;
 pub(crate) mod host;
 pub(crate) mod http;
 pub(crate) mod labels;

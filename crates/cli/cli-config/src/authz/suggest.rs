@@ -8,8 +8,8 @@ use cli_base::error::CommandError;
 use cli_base::output::{Output, Report};
 use mesh_report::report::OVERFLOW;
 use mesh_report::view::{MissingNode, ObservedRow, Services, ViewName};
-use proxy_config::authorization::{ObservedCall, suggest};
 use proxy_config::compiled::Caller;
+use proxy_inspect::suggest::{ObservedCall, suggest};
 use serde::Serialize;
 use serde_json::Value;
 

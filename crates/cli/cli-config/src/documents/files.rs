@@ -6,7 +6,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use cli_base::error::{CommandError, DiagnosticLine};
-use proxy_config::{Diagnostic, INPUT_BYTES_MAX, decode_text};
+use proxy_syntax::tree::INPUT_BYTES_MAX;
+use proxy_syntax::{Diagnostic, decode_text};
 
 /// The path that means standard input.
 pub(super) const STDIN: &str = "-";

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::Path;
 
 use cli_base::error::DiagnosticLine;
-use proxy_config::{INPUT_BYTES_MAX, Resource, ResourceId, parse_documents};
+use proxy_config::{Resource, ResourceId, parse_documents};
+use proxy_syntax::tree::INPUT_BYTES_MAX;
 
 use crate::documents::files::{self, Files};
 

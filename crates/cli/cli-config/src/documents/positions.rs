@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use cli_base::error::DiagnosticLine;
-use proxy_config::{Location, Resource, SourceMap};
+use proxy_config::Resource;
+use proxy_syntax::{Location, SourceMap};
 
 /// Locates the `diagnostics` that lack a position in `texts`, which define `resources`.
 pub(super) fn add(

@@ -16,9 +16,10 @@ use proxy_config::secret::{
     KEY_REMEDY, SECRET_BYTES_MAX, SecretValue, is_valid_key, parse_env_file,
 };
 use proxy_config::{
-    DEFAULT_NAMESPACE, Name, RESOURCE_BYTES_MAX, Resource, ValueError, decode_text, parse_value,
+    DEFAULT_NAMESPACE, Name, RESOURCE_BYTES_MAX, Resource, ValueError, parse_value,
 };
 use proxy_secrets::secret_warning;
+use proxy_syntax::decode_text;
 use store_api::etcdserverpb::RangeRequest;
 
 use crate::submit::{self, ChangeFlags};

@@ -9,7 +9,8 @@ use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Format, Output, Report};
 use cli_config::documents::Inputs;
 use import::{Conversion, Finding, Options, Product};
-use proxy_config::{Address, Diagnostic, Name, Resource};
+use proxy_config::{Address, Name, Resource};
+use proxy_syntax::Diagnostic;
 use serde::Serialize;
 
 /// The arguments that the commands share.

@@ -8,7 +8,8 @@ use std::{fs, io};
 use cli_base::client::runner::run_local;
 use cli_base::error::CommandError;
 use import::{Conversion, Environment, FileSystem};
-use proxy_config::{INPUT_BYTES_MAX, decode_text};
+use proxy_syntax::decode_text;
+use proxy_syntax::tree::INPUT_BYTES_MAX;
 
 use super::config::{ImportConfig, check_secret, invalid_input};
 

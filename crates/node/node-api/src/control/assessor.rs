@@ -12,16 +12,16 @@ use model::{ConfigRevision, Version};
 use node_agents::feed;
 use node_base::blocking;
 use node_config::admission::DryRun;
+use node_config::edition;
 use node_config::history::{self, Access, ChangeRequest};
 use node_config::staging::{record, series};
-use node_config::{edition, openings};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use node_trust::identity::stored;
 use parking_lot::Mutex;
-use proxy_config::Diagnostic;
-use proxy_config::access::{Opening, opened_in};
 use proxy_config::compiled::Edition;
+use proxy_inspect::access::{Opening, opened_in};
+use proxy_syntax::Diagnostic;
 use rollout::Accepted;
 use store_mvcc::{Caller, Image};
 use tokio::time::Instant;
@@ -192,7 +192,7 @@ impl Candidate {
             Opened {
                 is_visible: access.may_read(key.as_bytes()),
                 may_accept: access.controls(key.as_bytes()),
-                row: openings::row(opening),
+                row: opening.into(),
             }
         };
         let first_edition = edition::first(&self.image);

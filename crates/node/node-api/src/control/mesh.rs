@@ -14,12 +14,13 @@ use node_observe::status::board::{addresses, unix_seconds};
 use node_observe::status::handle::StatusHandle;
 use node_proxy::discovery::registrations::Registrations;
 use node_proxy::discovery::{dns, health};
+use proxy_config::Time;
 use proxy_config::compiled::{Cluster, DiscoveryTarget, Endpoint, Labels, Route};
-use proxy_config::{
-    EndpointHealth, ExplainRequest, ExplainedEjection, Explanation, HashInput, HashedEndpoint,
-    LiveState, Time, explain_live,
-};
 use proxy_dns::DnsDiscovery;
+use proxy_inspect::explain::{
+    EndpointHealth, ExplainRequest, ExplainedEjection, Explanation, HashInput, HashedEndpoint,
+    LiveState, explain_live,
+};
 use proxy_server::ProxyServer;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -93,7 +94,7 @@ impl Mesh for MeshService {
     ) -> Result<Response<v1::GraphResponse>, Status> {
         let active = self.active.borrow().clone();
         let resolve = |cluster: &Arc<Cluster>| self.resolved_cluster(cluster);
-        let graph = proxy_config::graph_with(&active.compiled.config, &resolve);
+        let graph = proxy_inspect::graph::graph_with(&active.compiled.config, &resolve);
         let json = serde_json::to_vec(&graph)
             .map_err(|error| Status::internal(format!("skein: {error}")))?;
         let answered_by = self.info.options.name.to_string();

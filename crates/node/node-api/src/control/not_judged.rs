@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 
 use mesh_report::impact::{NotJudgedField, Replays};
 use mesh_report::report::FlowKey;
-use proxy_config::fields::{ChangedField, Class, Edit};
 use proxy_config::resource::Spec;
-use proxy_config::{ConfigSet, Kind, ResourceId, TrafficPart};
+use proxy_config::{ConfigSet, Kind, ResourceId};
+use proxy_inspect::fields::{ChangedField, Class, Edit};
+use proxy_inspect::scope::TrafficPart;
 use rollout::Series;
 
 /// The fields that an impact lists. One further entry counts the rest.
@@ -34,7 +35,7 @@ struct Coverage {
 
 impl<'a> ChangedFields<'a> {
     pub(super) fn new(before: &'a ConfigSet, after: &'a ConfigSet) -> Self {
-        let mut fields = proxy_config::fields::changed(before, after);
+        let mut fields = proxy_inspect::fields::changed(before, after);
         fields.sort_by_key(|it| Reverse(it.class));
         Self {
             before,

@@ -165,7 +165,7 @@ fn resource(document: &v1::Document) -> Result<Resource, Status> {
         ))
     })?;
     let parsed = proxy_config::parse_documents(&document.source, text);
-    let lines = |errors: &[proxy_config::Diagnostic]| {
+    let lines = |errors: &[proxy_syntax::Diagnostic]| {
         let lines: Vec<_> = errors.iter().map(ToString::to_string).collect();
         refused(&lines.join("\n"))
     };

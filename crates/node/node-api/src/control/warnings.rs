@@ -4,8 +4,9 @@ use control_api::v1;
 use mesh_identity::Role;
 use model::CONFIG_PREFIX;
 use node_trust::identity::stored;
-use proxy_config::{DEFAULT_NAMESPACE, Diagnostic, Environment, KnownNode, Validated};
+use proxy_config::{DEFAULT_NAMESPACE, Environment, KnownNode, Validated};
 use proxy_secrets::certificate_names;
+use proxy_syntax::Diagnostic;
 use store_mvcc::{Caller, Image, KeyRange};
 
 use crate::control::precondition::changed_id;

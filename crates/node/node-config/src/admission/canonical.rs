@@ -7,9 +7,8 @@ use std::time::SystemTime;
 
 use model::ENDPOINT_PREFIX;
 use node_trust::secrets::data_keys::DataKeys;
-use proxy_config::{
-    Diagnostic, canonical_registration, check_registration, parse_put, parse_value,
-};
+use proxy_config::{canonical_registration, check_registration, parse_put, parse_value};
+use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, Image, Op, PutOp, TxnOp};
 
 use super::is_config;

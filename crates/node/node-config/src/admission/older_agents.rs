@@ -8,7 +8,8 @@
 
 use mesh_gossip::{Liveness, Peers};
 use model::Version;
-use proxy_config::{Diagnostic, Kind, ResourceId, newer_addresses, newer_than};
+use proxy_config::{Kind, ResourceId, newer_addresses, newer_than};
+use proxy_syntax::Diagnostic;
 use store_mvcc::{Image, Op};
 
 /// The first version with agents. Gossip that claims an older one must not block every Service.

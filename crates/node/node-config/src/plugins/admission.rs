@@ -13,9 +13,8 @@ use model::{MODULE_PREFIX, Version};
 use proxy_config::filter::wasm::Wasm;
 use proxy_config::filter::{FilterId, FilterKind};
 use proxy_config::resource::Spec;
-use proxy_config::{
-    ConfigSet, Diagnostic, Kind, MODULE_BYTES_MAX, ModuleId, Resource, ResourceId, Validated,
-};
+use proxy_config::{ConfigSet, Kind, MODULE_BYTES_MAX, ModuleId, Resource, ResourceId, Validated};
+use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp};
 
 use crate::plugins::chunks;

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proxy_config::fields::{self, Check, Class, Traffic};
-use proxy_config::{ConfigSet, Reach, Scope, TrafficPart};
+use proxy_config::ConfigSet;
+use proxy_inspect::fields;
+use proxy_inspect::fields::{Check, Class, Traffic};
+use proxy_inspect::scope::{Reach, Scope, TrafficPart};
 use rollout::{Affected, Change, Exercise, Field, NodeSet, Selector, Series};
 
 use crate::staging::policy::selector;
@@ -36,7 +38,7 @@ const WIDENINGS: [fn(TrafficPart, &Reach) -> TrafficPart; 4] = [
 
 /// A change with only the fields that describe its scope.
 pub(super) fn describe(before: &ConfigSet, after: &ConfigSet) -> Change {
-    let scope = after.scope_since(before);
+    let scope = Scope::between(before, after);
     let settings = scope.settings.iter();
     let settings = settings
         .map(|(service, nodes)| (service.to_string(), nodes.iter().map(node_set).collect()));
@@ -88,7 +90,7 @@ fn needs(class: Class) -> Vec<Exercise> {
     }
 }
 
-fn node_set(set: &proxy_config::NodeSet) -> NodeSet {
+fn node_set(set: &proxy_inspect::scope::NodeSet) -> NodeSet {
     NodeSet {
         all: set.all.iter().map(selector).collect(),
         except: set.except.as_ref().map(selector),

@@ -8,7 +8,7 @@ use node_base::state::active_config::ListenerStatus;
 use node_base::state::info::{AGENT_ROLES, NodeInfo};
 use node_mesh::membership::bootstrap;
 use node_mesh::reports::XDS_ROLE;
-use proxy_config::Diagnostic;
+use proxy_syntax::Diagnostic;
 
 /// This node's identity, with `gossip_addr` as its advertised gossip address.
 pub fn identity(info: &NodeInfo, gossip_addr: SocketAddr) -> Identity {

@@ -2,7 +2,7 @@
 
 use control_api::v1;
 use mesh_report::view::{Explain, ViewError};
-use proxy_config::Explanation;
+use proxy_inspect::explain::Explanation;
 use tonic::Status;
 
 use crate::views::context::Context;

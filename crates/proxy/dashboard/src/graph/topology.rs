@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use mesh_report::view::Layer;
 use proxy_config::compiled::CompiledConfig;
-use proxy_config::{GraphEdge, GraphNode, GraphNodeKind, Kind, implicit_endpoint};
+use proxy_config::{Kind, implicit_endpoint};
+use proxy_inspect::graph::{GraphEdge, GraphNode, GraphNodeKind};
 
 /// The union of the configs that the nodes run. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -55,7 +56,7 @@ impl Topology {
     pub fn new<'a>(configs: impl IntoIterator<Item = &'a CompiledConfig>) -> Self {
         let mut structure = Structure::default();
         for config in configs {
-            let graph = proxy_config::graph(config);
+            let graph = proxy_inspect::graph::graph(config);
             let known = structure.vertices.len();
             for node in graph.nodes {
                 structure.add_vertex(node);

@@ -1,6 +1,6 @@
 //! Kubernetes manifests among Envoy's input, whose ConfigMaps may hold its config.
 
-use proxy_config::Location;
+use proxy_syntax::Location;
 
 use super::read::Read;
 use crate::field::Field;

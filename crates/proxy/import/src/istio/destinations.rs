@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 
-use proxy_config::Location;
+use proxy_syntax::Location;
 use serde_json::{Value, json};
 
 use super::host::{check_export, resolve};

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
-use proxy_config::Location;
+use proxy_syntax::Location;
 use serde_json::Value;
 
 use super::directives::finding;

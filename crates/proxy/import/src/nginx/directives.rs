@@ -3,13 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
-use proxy_config::Diagnostic;
+use Treatment::{Converted, Differs, Ignored, Refused};
+use proxy_syntax::Diagnostic;
 
 use super::input::is_glob;
 use super::syntax::{Directive, invalid, parse_size, parse_time, pieces};
 use crate::finding::Finding;
 use crate::finding::Impact::{self, Behavior, Routing, Security, Telemetry};
-use Treatment::{Converted, Differs, Ignored, Refused};
 
 #[derive(Clone, Copy)]
 enum Treatment {

@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-use proxy_config::{Diagnostic, INPUT_BYTES_MAX, Location};
+use proxy_syntax::tree::INPUT_BYTES_MAX;
+use proxy_syntax::{Diagnostic, Location};
 
 use super::syntax::{DEPTH_MAX, Directive, invalid, parse, pieces, too_deep};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nginx_lint_parser::syntax_kind::{SyntaxKind, SyntaxNode};
 use nginx_lint_parser::{lexer_rowan, parser};
-use proxy_config::{Diagnostic, Location};
+use proxy_syntax::{Diagnostic, Location};
 
 /// The deepest nesting of blocks and includes. Parsing and conversion are recursive.
 pub(super) const DEPTH_MAX: usize = 32;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use proxy_config::Diagnostic;
+use proxy_syntax::Diagnostic;
 use serde_json::{Map, Value, json};
 
 use crate::finding::Impact;

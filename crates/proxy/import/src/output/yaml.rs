@@ -131,7 +131,8 @@ fn scalar(text: &str) -> String {
 mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
-    use proxy_config::document::{self, Node, parse_trees};
+    use proxy_syntax::tree::Node;
+    use proxy_syntax::{parse_trees, tree};
     use serde_json::json;
 
     use super::*;
@@ -139,9 +140,9 @@ mod tests {
     fn to_json(node: &Node) -> Value {
         match &node.value {
             _ if node.is_null() => Value::Null,
-            document::Value::Scalar(text, _) => json!(&**text),
-            document::Value::List(items) => items.iter().map(to_json).collect(),
-            document::Value::Map(entries) => {
+            tree::Value::Scalar(text, _) => json!(&**text),
+            tree::Value::List(items) => items.iter().map(to_json).collect(),
+            tree::Value::Map(entries) => {
                 let entries = entries.iter();
                 entries.map(|it| (&*it.key, to_json(&it.node))).collect()
             }

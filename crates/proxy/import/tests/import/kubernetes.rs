@@ -9,7 +9,8 @@ use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::authorization::{Call, CallPort, CallRequest};
 use proxy_config::compiled::{CompiledConfig, TargetNode};
-use proxy_config::{EndpointHealth, ExplainRequest, Reference, compile, explain, parse_documents};
+use proxy_config::{Reference, compile, parse_documents};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 use serde_json::{Value, json};
 
 use crate::support::converted_with;

@@ -21,7 +21,7 @@ use crate::value::name::{Name, ResourceName};
 use rule::{CallRuleSpec, Effect, Rule};
 
 /// The maximum length of `allow` and of `deny`. Every rule may be evaluated for every call.
-pub(crate) const RULES_MAX: usize = 1000;
+pub const RULES_MAX: usize = 1000;
 
 /// Which callers may call a service. A service that an Authorization covers accepts a call only if
 /// it matches an `allow` rule and no `deny` rule, of all the Authorizations that cover the service.

@@ -266,18 +266,20 @@ pub(crate) struct InheritedDefaults {
     pub(crate) acme_directory: Option<HttpUrl>,
 }
 
-impl CompiledDefaults {
-    /// The id of the only `Defaults` resource.
-    pub(crate) fn id() -> ResourceId {
-        ResourceId {
+impl ResourceId {
+    /// The id of the mesh's only Defaults.
+    pub fn defaults() -> Self {
+        Self {
             kind: Kind::Defaults,
             name: Name::default().within(&DEFAULT_NAMESPACE.into()),
         }
     }
+}
 
+impl CompiledDefaults {
     /// The applied Defaults, or the built-in ones if there is no such resource.
     pub(crate) fn from_outputs(outputs: &Outputs) -> Arc<Self> {
-        let applied = outputs.get::<DefaultsSpec>(&Self::id().name);
+        let applied = outputs.get::<DefaultsSpec>(&ResourceId::defaults().name);
         applied.unwrap_or_else(|| Arc::new(Self::new(&DefaultsSpec::default(), None)))
     }
 

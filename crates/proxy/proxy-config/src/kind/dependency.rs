@@ -15,12 +15,13 @@ use crate::value::name::{Name, Reference};
 pub(crate) type PairCheck<'a> = Box<dyn Fn(&Resource, &Resource) -> Option<String> + 'a>;
 
 /// A reference to another resource, which must exist.
-pub(crate) struct Dependency<'a> {
-    pub(crate) target: ResourceId,
+pub struct Dependency<'a> {
+    /// The resource that is referred to.
+    pub target: ResourceId,
     /// The reference as it was written.
     pub(crate) written: &'a dyn Display,
     /// The field that holds the reference.
-    pub(crate) path: String,
+    pub path: String,
     /// Whether this field can only refer to the referrer's own namespace.
     pub(crate) is_namespace_local: bool,
     /// Further requirements on the target.

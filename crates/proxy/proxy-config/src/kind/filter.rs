@@ -132,7 +132,7 @@ macro_rules! filters {
 
         impl FilterSpec {
             /// The types that are set. A valid filter has one.
-            pub(crate) fn types(&self) -> impl Iterator<Item = &'static str> {
+            pub fn types(&self) -> impl Iterator<Item = &'static str> {
                 [$(self.$field.as_ref().map(|_| stringify!($field))),*].into_iter().flatten()
             }
 
@@ -268,7 +268,7 @@ impl FilterSpec {
     }
 
     /// The references of the list at the field `path`.
-    pub(crate) fn references_of_all<'a>(
+    pub fn references_of_all<'a>(
         specs: &'a [Self],
         namespace: &Arc<str>,
         path: impl fmt::Display,
@@ -301,7 +301,7 @@ impl FilterSpec {
     }
 
     /// The name of each filter in a list, with the defaults filled in.
-    pub(crate) fn names(specs: &[Self]) -> impl Iterator<Item = String> {
+    pub fn names(specs: &[Self]) -> impl Iterator<Item = String> {
         specs.iter().enumerate().map(|(index, spec)| {
             if let Some(name) = &spec.name {
                 return name.to_string();
@@ -374,7 +374,8 @@ pub struct RouteFilters {
     pub host: FilterList,
     /// The route's own.
     pub own: FilterList,
-    pub(crate) skip: Box<[Name]>,
+    /// The names of the inherited filters that the route skips.
+    pub skip: Box<[Name]>,
 }
 
 impl RouteFilters {

@@ -347,11 +347,13 @@ impl ResourceKind for ListenerSpec {
 }
 
 impl ListenerSpec {
-    pub(crate) fn is_http(&self) -> bool {
+    /// Whether the protocol is `http`.
+    pub fn is_http(&self) -> bool {
         self.protocol == ListenerProtocol::Http
     }
 
-    pub(crate) fn client_settings(&self) -> ClientSettings {
+    /// The settings for client connections, before Defaults apply.
+    pub fn client_settings(&self) -> ClientSettings {
         ClientSettings {
             head_timeout: self.head_timeout.map(|time| time.0),
             idle_timeout: self.idle_timeout.map(|time| time.0),

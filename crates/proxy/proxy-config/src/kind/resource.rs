@@ -5,12 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use model::CONFIG_PREFIX;
+use proxy_syntax::decode::FieldError;
+use proxy_syntax::{Diagnostic, EXPOSED_PRIVATE_KEY, Location};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, Spec};
-use crate::diagnostic::{Diagnostic, EXPOSED_PRIVATE_KEY, Location};
-use crate::syntax::decode::FieldError;
 use crate::validation::Report;
 use crate::value::is_default;
 use crate::value::name::{Name, ResourceName};
@@ -117,7 +117,7 @@ impl Eq for Resource {}
 
 /// The stored form. `schema` comes first so that a reader sees the version before anything else.
 #[derive(Serialize)]
-pub(crate) struct Stored<'a> {
+struct Stored<'a> {
     schema: u32,
     kind: Kind,
     #[serde(flatten)]
@@ -183,7 +183,8 @@ impl Resource {
         serde_saphyr::to_string(&value).expect("every JSON value has a YAML form")
     }
 
-    pub(crate) fn stored(&self) -> Stored<'_> {
+    /// The stored form, for any serializer.
+    pub fn stored(&self) -> impl Serialize {
         Stored {
             schema: SCHEMA,
             kind: self.kind(),
@@ -192,7 +193,8 @@ impl Resource {
         }
     }
 
-    pub(crate) fn namespace(&self) -> &Arc<str> {
+    /// The namespace.
+    pub fn namespace(&self) -> &Arc<str> {
         self.metadata.namespace.shared()
     }
 
@@ -238,7 +240,7 @@ impl Resource {
     }
 
     /// The nodes that compile the resource. Every node compiles every Service, to call it.
-    pub(crate) fn nodes(&self) -> Option<&NodeSelector> {
+    pub fn nodes(&self) -> Option<&NodeSelector> {
         let nodes = self.metadata.nodes.as_ref();
         nodes.filter(|_| self.kind() != Kind::Service)
     }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proxy_syntax::suggest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind, Spec};
-use crate::diagnostic::suggest;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::{Metadata, Resource, ResourceId};
@@ -206,7 +206,7 @@ impl SecretValueRef {
 }
 
 /// The dependencies of header values, each given with the path of its field.
-pub(crate) fn header_dependencies<'a>(
+pub fn header_dependencies<'a>(
     headers: Vec<(String, &'a HeaderSecretSpec)>,
     namespace: &Arc<str>,
 ) -> impl Iterator<Item = Dependency<'a>> {

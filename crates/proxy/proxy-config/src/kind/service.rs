@@ -302,7 +302,7 @@ impl ServiceSpec {
     }
 
     /// At least one port, starting with the default one.
-    pub(crate) fn declared_ports(&self) -> Vec<DeclaredPort> {
+    pub fn declared_ports(&self) -> Vec<DeclaredPort> {
         PortSpec::declare(&self.ports, self.protocol)
     }
 

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use proxy_syntax::decode::TextOrNumber;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
@@ -21,7 +22,6 @@ use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
 use crate::kind::service::port::PortRef;
-use crate::syntax::decode::json::TextOrNumber;
 use crate::validation::Validator;
 use crate::value::cluster_ref::{ClusterRef, implicit_endpoint};
 use crate::value::labels::Labels;
@@ -257,7 +257,7 @@ impl Target {
     }
 
     /// The Cluster that it names, or the implicit cluster of its address.
-    pub(crate) fn cluster_reference(&self) -> Option<&Reference> {
+    pub fn cluster_reference(&self) -> Option<&Reference> {
         self.cluster.as_ref().map(ClusterRef::reference)
     }
 
@@ -404,7 +404,7 @@ pub struct Split {
 
 impl Split {
     /// Sends everything to one cluster.
-    pub(crate) fn single(cluster: &Arc<Cluster>) -> Self {
+    pub fn single(cluster: &Arc<Cluster>) -> Self {
         let target = SplitTarget {
             cumulative_weight: 1,
             cluster: cluster.clone(),

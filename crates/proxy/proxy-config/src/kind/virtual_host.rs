@@ -13,11 +13,11 @@ mod shadowing;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use proxy_syntax::nearest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Kind, ResourceKind, Spec};
-use crate::diagnostic::nearest;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::{Claim, ClaimKey, Dependency};
 use crate::kind::filter::{FilterKind, FilterSpec};
@@ -330,7 +330,7 @@ pub(crate) fn attaches(resource: &Resource, listener: &ResourceName) -> bool {
 }
 
 /// Whether `listener` is an http listener that serves the virtual host `host` on some node.
-pub(crate) fn may_serve(listener: &Resource, host: &Resource) -> bool {
+pub fn may_serve(listener: &Resource, host: &Resource) -> bool {
     matches!(&listener.spec, Spec::Listener(spec) if spec.is_http())
         && attaches(host, &listener.name())
         && may_overlap(listener.nodes(), host.nodes())

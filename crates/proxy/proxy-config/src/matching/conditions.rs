@@ -122,7 +122,7 @@ impl Conditions {
     }
 
     /// Whether this matches every request that `other` matches.
-    pub(crate) fn covers(&self, other: &Self) -> bool {
+    pub fn covers(&self, other: &Self) -> bool {
         let methods = self.methods.is_empty()
             || (!other.methods.is_empty()
                 && other
@@ -151,7 +151,7 @@ impl Conditions {
     }
 
     /// Whether the path is the only condition.
-    pub(crate) fn is_path_only(&self) -> bool {
+    pub fn is_path_only(&self) -> bool {
         self.methods.is_empty()
             && self.headers.is_empty()
             && self.query.is_empty()

@@ -44,13 +44,14 @@ pub struct TextHeaders {
 }
 
 impl TextHeaders {
-    pub(crate) fn with_target(mut self, target: &str) -> Self {
+    /// Sets the request target: the path and query as they were sent.
+    pub fn with_target(mut self, target: &str) -> Self {
         self.target = Some(target.to_owned());
         self
     }
 
     /// These headers, as the result of editing `original`.
-    pub(crate) fn edited_from(self, original: Self) -> Self {
+    pub fn edited_from(self, original: Self) -> Self {
         Self {
             lists: self.lists,
             ..original
@@ -59,12 +60,7 @@ impl TextHeaders {
 
     /// Adds the headers that every request has: `host`, and `x-forwarded-proto` unless a trusted
     /// proxy has set it.
-    pub(crate) fn with_implicit_headers(
-        mut self,
-        host: &str,
-        scheme: &str,
-        is_trusted: bool,
-    ) -> Self {
+    pub fn with_implicit_headers(mut self, host: &str, scheme: &str, is_trusted: bool) -> Self {
         self.lists.insert("host".to_owned(), host.to_owned());
         let forwarded = self.lists.remove(PROTO).filter(|_| is_trusted);
         self.lists.insert(

@@ -230,7 +230,8 @@ impl MatchSpec {
         );
     }
 
-    pub(crate) fn compile(&self) -> Conditions {
+    /// The conditions that the router evaluates.
+    pub fn compile(&self) -> Conditions {
         let Self {
             path_prefix,
             path,

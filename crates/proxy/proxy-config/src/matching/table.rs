@@ -17,7 +17,7 @@ use crate::value::pattern::{Pattern, Segment, split_segment};
 /// The conditions of a virtual host's routes, and the index over them. It holds no actions, so it
 /// can be reused when only clusters change.
 #[derive(Debug)]
-pub(crate) struct RouteTable {
+pub struct RouteTable {
     /// By route index.
     conditions: Box<[Conditions]>,
     /// The candidates for every path.
@@ -45,7 +45,8 @@ struct Node {
 }
 
 impl RouteTable {
-    pub(crate) fn new(conditions: Vec<Conditions>) -> Self {
+    /// Indexes the conditions of routes, given in their order.
+    pub fn new(conditions: Vec<Conditions>) -> Self {
         let mut table = Self {
             conditions: conditions.into(),
             any: Bucket::default(),
@@ -112,12 +113,13 @@ impl RouteTable {
         table
     }
 
-    pub(crate) fn conditions(&self) -> &[Conditions] {
+    /// The conditions of each route.
+    pub fn conditions(&self) -> &[Conditions] {
         &self.conditions
     }
 
     /// The index of the first matching route.
-    pub(crate) fn find(&self, request: &RequestView<'_>) -> Option<usize> {
+    pub fn find(&self, request: &RequestView<'_>) -> Option<usize> {
         let matches = |route: &Conditions| route.check_beyond_path(request).is_ok();
         self.first(
             request,

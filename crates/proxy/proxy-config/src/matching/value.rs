@@ -46,7 +46,8 @@ pub struct QueryCondition {
 }
 
 impl ValueCondition {
-    pub(crate) fn matches(&self, value: &str) -> bool {
+    /// Whether `value` satisfies the condition.
+    pub fn matches(&self, value: &str) -> bool {
         match self {
             Self::Present => true,
             Self::Exact(exact) => **exact == *value,
@@ -138,7 +139,7 @@ pub(crate) fn decoded(text: &str) -> Cow<'_, str> {
 }
 
 /// Encodes one parameter so that it decodes to this name and value.
-pub(crate) fn encoded(name: &str, value: &str) -> String {
+pub fn encoded(name: &str, value: &str) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair(name, value).finish()
 }

@@ -3,7 +3,7 @@
 //! Applies the `nodes` selectors and compiles listeners for the node's address. It is incremental:
 //! whatever did not change keeps its `Arc`. Nothing is rejected here; that happens in `link`.
 
-mod authorization;
+pub(crate) mod authorization;
 pub(crate) mod managed;
 mod secret_headers;
 mod services;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use model::ConfigRevision;
+use proxy_syntax::Diagnostic;
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::authorization::decision::Policy;
 use crate::kind::cluster::ClusterSpec;
 use crate::kind::defaults::Defaults;

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use proxy_syntax::Diagnostic;
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::Kind;
 use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::defaults::{CompiledDefaults, Defaults};
@@ -145,7 +145,7 @@ impl Linked {
         }
         let mut affected = trial.with_dependents(changes);
         affected.extend(trial.update_implicit_clusters(&self.applied, changes));
-        let defaults = CompiledDefaults::id();
+        let defaults = ResourceId::defaults();
         // The Defaults are compiled first, but embed the Secrets of the collector's headers.
         let mut are_defaults_stale = changes.contains(&defaults);
         for id in changes.iter().filter(|id| id.kind == Kind::Secret) {

@@ -3,7 +3,7 @@
 //! Each resource is validated on its own here. Rules between resources are in `link`.
 
 pub(crate) mod from_file;
-pub(crate) mod lenient;
+pub(crate) mod put;
 #[cfg(test)]
 mod spelling_tests;
 #[cfg(test)]
@@ -13,16 +13,14 @@ use std::cell::LazyCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::diagnostic::{Diagnostic, Location};
+use proxy_syntax::decode::{FieldError, Input, decode};
+use proxy_syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
+use proxy_syntax::{
+    Diagnostic, Location, SourceMap, parse_json, parse_trees, unwrapped, with_root_cause,
+};
+
 use crate::kind::resource::{Metadata, RESOURCE_BYTES_MAX, Resource, ResourceId, SCHEMA};
 use crate::kind::{Kind, Spec};
-use crate::syntax::decode::{FieldError, Input, decode};
-use crate::syntax::documents::unwrapped;
-use crate::syntax::locate::SourceMap;
-use crate::syntax::root_cause::with_root_cause;
-use crate::syntax::tree::json::parse_json;
-use crate::syntax::tree::yaml::parse_yaml;
-use crate::syntax::tree::{Entry, Node, Position, Style, SyntaxError, Value};
 use crate::value::name::DEFAULT_NAMESPACE;
 use crate::value::secret::redact_error;
 use from_file::{ReadFile, Resolver};
@@ -45,7 +43,7 @@ const COMMON_FIELDS: &[&str] = &[
 ///
 /// # Errors
 /// The diagnostics of all documents, or a single one for a syntax error or an input larger than
-/// [`INPUT_BYTES_MAX`](crate::INPUT_BYTES_MAX).
+/// [`INPUT_BYTES_MAX`](proxy_syntax::tree::INPUT_BYTES_MAX).
 pub fn parse_documents(source: &str, text: &str) -> Result<Vec<Resource>, Vec<Diagnostic>> {
     parse_sources([(source, text)])
 }
@@ -98,14 +96,6 @@ pub fn parse_manifests<'a>(
     } else {
         Err(errors)
     }
-}
-
-/// Parses the YAML or JSON documents of one input, whatever they describe.
-///
-/// # Errors
-/// A syntax error, or an input that exceeds a limit.
-pub fn parse_trees(source: &str, text: &str) -> Result<Vec<Node>, Vec<Diagnostic>> {
-    parse_yaml(text).map_err(|error| vec![Reader::lenient(source).syntax(source, &error)])
 }
 
 /// The errors in the files of Settings, each at the position of its file in the input.
@@ -207,12 +197,7 @@ impl Reader {
     }
 
     fn location(&self, position: Position) -> Option<Location> {
-        let file = self.file.clone()?;
-        (position.line > 0).then_some(Location {
-            file,
-            line: position.line,
-            column: position.column,
-        })
+        position.in_file(self.file.clone()?)
     }
 
     fn syntax(&self, label: &str, error: &SyntaxError) -> Diagnostic {

@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use proxy_syntax::Diagnostic;
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::cluster::implicit::implicit_cluster;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::{Kind, Spec};
 use crate::pipeline::parse::parse_value;
+use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
 use crate::value::name::ResourceName;
 
@@ -204,6 +205,14 @@ impl ConfigSet {
             Spec::Defaults(defaults) => defaults.edition,
             _ => None,
         })
+    }
+
+    /// What the Defaults specify for a Service without an Authorization.
+    pub fn default_authorization(&self) -> DefaultAuthorizationSpec {
+        match self.of_kind(Kind::Defaults).next().map(|it| &it.spec) {
+            Some(Spec::Defaults(spec)) => spec.authorization.unwrap_or_default(),
+            _ => DefaultAuthorizationSpec::default(),
+        }
     }
 
     /// The number of keys.

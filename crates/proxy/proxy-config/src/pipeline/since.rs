@@ -11,16 +11,15 @@ mod variables;
 use std::sync::LazyLock;
 
 use model::Version;
+use proxy_syntax::tree::{Node, Value};
+use proxy_syntax::{Diagnostic, parse_json};
 use serde_json::Value as Json;
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::Spec;
 use crate::kind::resource::ResourceId;
 use crate::kind::secret::FULL_SIZE_VALUES_MAX;
 use crate::pipeline::parse::parse_value;
 use crate::pipeline::schema::JSON_SCHEMA;
-use crate::syntax::tree::json::parse_json;
-use crate::syntax::tree::{Node, Value};
 use crate::value::cluster_ref::implicit_endpoint;
 
 /// The keyword that stands for every value with a query.

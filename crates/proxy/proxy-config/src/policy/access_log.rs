@@ -18,12 +18,12 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use proxy_syntax::decode::Keyword;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::syntax::decode::keyword::Keyword;
 use crate::validation::Validator;
 use crate::value::name::Name;
 use condition::{LogConditionSpec, LogConditions, Outcome};

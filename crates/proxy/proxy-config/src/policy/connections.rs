@@ -202,11 +202,3 @@ pub struct TcpKeepalive {
     /// The number of unanswered probes that closes the connection.
     pub probes: Option<u32>,
 }
-
-impl ConnectionKeepalive {
-    /// The interval and the timeout, as `skein explain` reports them.
-    pub(crate) fn explain(self) -> (Time, Time) {
-        let Self { interval, timeout } = self;
-        (Time(interval), Time(timeout))
-    }
-}

@@ -152,17 +152,6 @@ impl ErrorPages {
             .min_by_key(|(width, _)| *width)
             .map(|(_, page)| page)
     }
-
-    /// The lines of `skein explain`.
-    pub(crate) fn explain(levels: [(&str, &Self); 3]) -> Vec<String> {
-        let lines = levels.into_iter().flat_map(|(level, pages)| {
-            pages
-                .entries()
-                .iter()
-                .map(move |page| format!("{page} ({level})"))
-        });
-        lines.collect()
-    }
 }
 
 /// A compiled entry of `error_pages`.

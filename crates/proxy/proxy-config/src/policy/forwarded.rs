@@ -95,7 +95,8 @@ impl ForwardingPolicy<'_> {
         self.proxies.map_or(self.hops > 0, |it| it.contains(peer))
     }
 
-    pub(crate) fn trusts_any(&self) -> bool {
+    /// Whether any peer is a trusted proxy.
+    pub fn trusts_any(&self) -> bool {
         (self.proxies).map_or(self.hops > 0, |it| !it.networks().is_empty())
     }
 

@@ -87,13 +87,6 @@ pub struct Http2Options {
     pub max_stream_window: u32,
 }
 
-impl Http2Options {
-    /// These options, unless they are the default, which `skein explain` omits.
-    pub(crate) fn explain(self) -> Option<Self> {
-        (self != Self::default()).then_some(self)
-    }
-}
-
 impl Default for Http2Options {
     fn default() -> Self {
         Http2Spec::default().compile()

@@ -3,12 +3,12 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use proxy_syntax::decode::Keyword;
 use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::syntax::decode::keyword::Keyword;
 use crate::validation::Validator;
 use crate::value::network::Network;
 
@@ -100,7 +100,8 @@ impl ProxyProtocolSpec {
         at.unique(sources);
     }
 
-    pub(crate) fn compile(&self) -> ProxyProtocolPolicy {
+    /// The policy, from the short or the long form.
+    pub fn compile(&self) -> ProxyProtocolPolicy {
         match self {
             Self::Mode(mode) => ProxyProtocolPolicy {
                 mode: *mode,

@@ -6,10 +6,10 @@ pub(crate) mod substitution;
 use std::borrow::Cow;
 use std::fmt;
 
+use proxy_syntax::suggest;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::diagnostic::suggest;
 use crate::matching::spec::MatchSpec;
 use crate::validation::Validator;
 use crate::value::host::normalize_host;
@@ -139,7 +139,8 @@ impl RewriteSpec {
         }
     }
 
-    pub(crate) fn compile(&self, matches: &MatchSpec) -> Rewrite {
+    /// The rewrite for a route with the conditions `matches`.
+    pub fn compile(&self, matches: &MatchSpec) -> Rewrite {
         let Self {
             path,
             path_prefix,

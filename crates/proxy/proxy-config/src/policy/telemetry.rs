@@ -51,19 +51,4 @@ impl Telemetry {
             sampling: sampling.or(self.sampling),
         }
     }
-
-    /// A line for each override.
-    pub(crate) fn explain(&self) -> Vec<String> {
-        let SamplingSpec {
-            sample_percent,
-            client_sampling,
-        } = self.sampling.unwrap_or_default();
-        let verb = client_sampling.map(|it| if it { "follows" } else { "ignores" });
-        let lines = [
-            (self.access_log.as_ref()).map(|it| format!("access log: {it}")),
-            sample_percent.map(|it| format!("tracing samples {it}%")),
-            verb.map(|it| format!("tracing {it} the client's sampling decision")),
-        ];
-        lines.into_iter().flatten().collect()
-    }
 }

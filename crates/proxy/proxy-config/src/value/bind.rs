@@ -23,7 +23,7 @@ impl Bind {
 
     /// Whether the two could conflict on one node. The node's own address and a wildcard address
     /// conflict with every other of the same IP family; `[::]` covers IPv6 only.
-    pub(crate) fn conflicts(&self, other: &Self) -> bool {
+    pub fn conflicts(&self, other: &Self) -> bool {
         let ips = self.ip.zip(other.ip);
         let families_differ = ips.is_some_and(|(a, b)| a.is_ipv4() != b.is_ipv4());
         let any = |ip: Option<IpAddr>| ip.is_none_or(|ip| ip.is_unspecified());

@@ -33,7 +33,7 @@ impl Name {
     }
 
     /// This name, qualified with `namespace`.
-    pub(crate) fn within(&self, namespace: &Arc<str>) -> ResourceName {
+    pub fn within(&self, namespace: &Arc<str>) -> ResourceName {
         ResourceName {
             namespace: namespace.clone(),
             name: self.0.clone(),
@@ -96,7 +96,7 @@ impl Reference {
     }
 
     /// The name without the namespace.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.name.shared()
     }
 

@@ -51,7 +51,7 @@ impl Pattern {
     }
 
     /// The literal prefix of every matching path: whole segments, without a trailing slash.
-    pub(crate) fn head(&self) -> Option<&str> {
+    pub fn head(&self) -> Option<&str> {
         self.head.as_deref()
     }
 }
@@ -282,12 +282,12 @@ impl PathTemplate {
     }
 
     /// The literal prefix before the first variable, including its trailing slash.
-    pub(crate) fn head(&self) -> &str {
+    pub fn head(&self) -> &str {
         &self.text[..self.text.find('{').unwrap_or(self.text.len())]
     }
 
     /// A path that matches.
-    pub(crate) fn example(&self) -> String {
+    pub fn example(&self) -> String {
         let segment = |segment: &Segment| match segment {
             Segment::Literal(literal) => format!("/{literal}"),
             Segment::Variable | Segment::Rest => "/x".to_owned(),

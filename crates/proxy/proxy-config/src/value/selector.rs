@@ -52,7 +52,7 @@ impl NodeSelector {
 }
 
 /// Whether `outer` is certain to select every node that `inner` selects.
-pub(crate) fn covers(outer: Option<&NodeSelector>, inner: Option<&NodeSelector>) -> bool {
+pub fn covers(outer: Option<&NodeSelector>, inner: Option<&NodeSelector>) -> bool {
     use NodeSelector::{Labels, Names};
     match (outer, inner) {
         (None, _) => true,
@@ -66,7 +66,7 @@ pub(crate) fn covers(outer: Option<&NodeSelector>, inner: Option<&NodeSelector>)
 }
 
 /// Whether some node could be selected by both.
-pub(crate) fn may_overlap(a: Option<&NodeSelector>, b: Option<&NodeSelector>) -> bool {
+pub fn may_overlap(a: Option<&NodeSelector>, b: Option<&NodeSelector>) -> bool {
     use NodeSelector::{Labels, Names};
     match (a, b) {
         (Some(Names(one)), Some(Names(other))) => !one.is_disjoint(other),

@@ -7,8 +7,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use proxy_syntax::decimal::{Decimal, has_comma, has_thousands_point};
+
 use super::text_form;
-use crate::value::decimal::{Decimal, has_comma, has_thousands_point};
 
 /// The longest duration; more is surely a mistake and is refused.
 const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -164,7 +165,7 @@ fn nanos_per(unit: &str) -> Option<u64> {
 
 impl Time {
     /// The duration as a timeout, where `0s` means none.
-    pub(crate) fn as_limit(self) -> Option<Duration> {
+    pub fn as_limit(self) -> Option<Duration> {
         Some(self.0).filter(|time| !time.is_zero())
     }
 }

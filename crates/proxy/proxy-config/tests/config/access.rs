@@ -3,8 +3,8 @@
 mod imported;
 mod properties;
 
-use proxy_config::access::{Opening, opened, opened_in};
 use proxy_config::compiled::Edition;
+use proxy_inspect::access::{Opening, opened, opened_in};
 
 use crate::set;
 

@@ -180,7 +180,7 @@ fn an_open_route_to_a_protected_address_is_an_access_change() {
     let before =
         base_with("to: 'app:80', filters: [{authorize: {allow: [{client_ips: [10.1.0.0/16]}]}}]");
     let after = with(&before, &host("two", "to: 'app:80'"));
-    let found = format!("{:?}", proxy_config::access::opened(&before, &after));
+    let found = format!("{:?}", proxy_inspect::access::opened(&before, &after));
     assert!(
         found.contains("now reaches Cluster/address:app:80"),
         "{found}"

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use model::ConfigRevision;
 use proxy_config::authorization::{
-    Call, CallPort, CallRequest, Decision, Login, ObservedCall, Policy, suggest,
-    unauthorized_routes,
+    Call, CallPort, CallRequest, Decision, Login, Policy, unauthorized_routes,
 };
 use proxy_config::compiled::{Caller, ResourceName};
 use proxy_config::{
     EscapedSlashes, Kind, compile, normalize_path, parse_documents, validate_config,
 };
+use proxy_inspect::suggest::{ObservedCall, suggest};
 
 use crate::{compiled, node, set, texts, with, without};
 

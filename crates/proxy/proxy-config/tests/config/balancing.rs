@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{Balance, HashOn, HashPolicy, NewCookie, SlowStart};
-use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
+use proxy_config::parse_documents;
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, named, node, set, with};
 

@@ -1,9 +1,7 @@
 //! Routes by client address, and the settings that limit one client.
 
-use proxy_config::{
-    EndpointHealth, ExplainRequest, explain, newer_than, parse_documents, parse_value,
-    validate_config,
-};
+use proxy_config::{newer_than, parse_documents, parse_value, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, set, texts, with};
 

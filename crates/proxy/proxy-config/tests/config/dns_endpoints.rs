@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use proxy_config::compiled::{AddressCounts, DiscoveryTarget, Endpoint, EndpointSource, Labels};
-use proxy_config::{DnsName, EndpointHealth, ExplainRequest, explain, parse_documents};
+use proxy_config::{DnsName, parse_documents};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, named, set, texts, with};
 

@@ -1,9 +1,9 @@
 //! Explanations, graphs and the JSON Schema.
 
 use proxy_config::compiled::{Cluster, Endpoint};
-use proxy_config::{
-    EndpointHealth, ExplainRequest, Explanation, Graph, Verdict, explain, graph, json_schema,
-};
+use proxy_config::json_schema;
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, Explanation, Verdict, explain};
+use proxy_inspect::graph::{Graph, graph};
 
 use crate::{BASE, compiled, set, with};
 
@@ -268,7 +268,7 @@ fn explains_every_timeout_and_limit() {
 {kind: Defaults, drain_timeout: 11s, request_timeout: 12m, trusted_hops: 2, buffering: {response: 3MiB, retry: 3MiB}}";
     let config = compiled(&with(&set(BASE), more)).config;
     struct Panics;
-    impl proxy_config::LiveState for Panics {
+    impl proxy_inspect::explain::LiveState for Panics {
         fn health(&self, cluster: &Cluster, endpoint: &Endpoint) -> EndpointHealth {
             health(cluster, endpoint)
         }
@@ -286,7 +286,7 @@ fn explains_every_timeout_and_limit() {
             true
         }
     }
-    let text = proxy_config::explain_live(
+    let text = proxy_inspect::explain::explain_live(
         &config,
         &ExplainRequest::get("http://shop.test/").unwrap(),
         &Panics,
@@ -670,7 +670,7 @@ fn a_tcp_timeout_is_shown_as_an_idle_timeout() {
 #[test]
 fn renamed_json_fields_are_written_under_both_names_and_read_from_the_old_one() {
     let ejected = |_: &Cluster, _: &Endpoint| EndpointHealth {
-        ejected: Some(proxy_config::ExplainedEjection {
+        ejected: Some(proxy_inspect::explain::ExplainedEjection {
             reason: "consecutive_5xx".to_owned(),
             remaining: "25s".parse().unwrap(),
         }),

@@ -2,10 +2,9 @@
 
 use proxy_config::compiled::Edition;
 use proxy_config::filter::FilterKind;
-use proxy_config::{
-    ConfigSet, EndpointHealth, ExplainRequest, compile, explain, graph, parse_documents,
-    validate_config,
-};
+use proxy_config::{ConfigSet, compile, parse_documents, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
+use proxy_inspect::graph::graph;
 
 use crate::{compiled, node, texts};
 

@@ -1,8 +1,7 @@
 //! What a virtual host or route overrides: access logs, trace sampling and escaped slashes.
 
-use proxy_config::{
-    EndpointHealth, ExplainRequest, explain, newer_than, parse_documents, validate_config,
-};
+use proxy_config::{newer_than, parse_documents, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, set, texts, with};
 

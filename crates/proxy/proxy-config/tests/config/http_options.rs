@@ -1,6 +1,7 @@
 //! Upstream HTTP options, and fields that only stored config may still have.
 
-use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_value, validate_config};
+use proxy_config::{parse_value, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use super::*;
 

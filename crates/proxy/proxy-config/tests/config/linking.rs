@@ -442,9 +442,9 @@ fn domains_with_different_ports_do_not_conflict() {
 ---
 {kind: Listener, name: more, bind: ':81', protocol: http}";
         let config = compiled(&with(&set(BASE), two)).config;
-        let request = proxy_config::ExplainRequest::get(url).unwrap();
-        let health = |_: &_, _: &_| proxy_config::EndpointHealth::default();
-        let explanation = proxy_config::explain(&config, &request, &health);
+        let request = proxy_inspect::explain::ExplainRequest::get(url).unwrap();
+        let health = |_: &_, _: &_| proxy_inspect::explain::EndpointHealth::default();
+        let explanation = proxy_inspect::explain::explain(&config, &request, &health);
         explanation.virtual_host.unwrap().name
     };
     assert_eq!(explained("http://shop.test:81/"), "other");

@@ -42,7 +42,8 @@ mod versions;
 use std::collections::BTreeMap;
 
 use proxy_config::compiled::{ResourceName, TargetNode};
-use proxy_config::{Compiled, ConfigSet, Diagnostic, Kind, ResourceId, compile, parse_documents};
+use proxy_config::{Compiled, ConfigSet, Kind, ResourceId, compile, parse_documents};
+use proxy_syntax::Diagnostic;
 
 /// The set of all documents of a well-formed text.
 fn set(text: &str) -> ConfigSet {

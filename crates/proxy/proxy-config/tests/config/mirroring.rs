@@ -1,8 +1,8 @@
 //! Request mirroring.
 
-use proxy_config::{
-    EndpointHealth, ExplainRequest, explain, graph, parse_documents, validate_config,
-};
+use proxy_config::{parse_documents, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
+use proxy_inspect::graph::graph;
 
 use crate::{BASE, compiled, set, texts, with, without};
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{FailurePercentage, OutlierDetection, SuccessRate};
-use proxy_config::{
-    EndpointHealth, ExplainRequest, ExplainedEjection, Time, explain, parse_documents,
-};
+use proxy_config::{Time, parse_documents};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, ExplainedEjection, explain};
 
 use crate::{BASE, compiled, named, set, texts, with};
 

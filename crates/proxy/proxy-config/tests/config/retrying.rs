@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{Defaults, PolicySource};
-use proxy_config::{EndpointHealth, ExplainRequest, Explanation, explain, parse_documents};
+use proxy_config::parse_documents;
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, Explanation, explain};
 
 use crate::{BASE, compiled, set, texts, with};
 

@@ -1,6 +1,7 @@
 //! Rewrites by regular expression, template and header.
 
-use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
+use proxy_config::parse_documents;
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, set, texts, with};
 

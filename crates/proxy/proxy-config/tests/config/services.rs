@@ -9,10 +9,11 @@ use model::{ConfigRevision, Version};
 use proptest::prelude::*;
 use proxy_config::compiled::{CompiledConfig, Instance, Labels, ServiceProtocol, UnixUser};
 use proxy_config::{
-    Change, Compiled, ConfigSet, EndpointHealth, ExplainRequest, Kind, Registration, Registry,
-    Selection, SelectorTerms, check_registration, compile, explain, graph, newer_than,
-    parse_documents, registration_key, validate_config,
+    Change, Compiled, ConfigSet, Kind, Registration, Registry, Selection, SelectorTerms,
+    check_registration, compile, newer_than, parse_documents, registration_key, validate_config,
 };
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
+use proxy_inspect::graph::graph;
 
 use crate::{BASE, compiled, named, node, routed, set, texts, with, without};
 

@@ -1,7 +1,8 @@
 //! Subset load balancing.
 
 use proxy_config::compiled::{Labels, SubsetFallback};
-use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents, validate_config};
+use proxy_config::{parse_documents, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{compiled, named, set, texts};
 

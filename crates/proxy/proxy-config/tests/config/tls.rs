@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use proxy_config::compiled::{CertificateSource, CompiledConfig, TlsVersion};
-use proxy_config::{
-    EndpointHealth, ExplainRequest, Kind, compile, explain, graph, parse_documents, validate_config,
-};
+use proxy_config::{Kind, compile, parse_documents, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
+use proxy_inspect::graph::graph;
 
 use crate::{BASE, compiled, node, set, texts, with, without};
 

@@ -1,9 +1,9 @@
 //! UDP listeners and Unix sockets.
 
 use proxy_config::compiled::Protocol;
-use proxy_config::{
-    EndpointHealth, ExplainRequest, explain, graph, parse_documents, validate_config,
-};
+use proxy_config::{parse_documents, validate_config};
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
+use proxy_inspect::graph::graph;
 
 use crate::{compiled, named, set, texts, with};
 

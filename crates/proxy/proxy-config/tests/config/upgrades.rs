@@ -1,7 +1,8 @@
 //! Protocol upgrades.
 
 use proxy_config::compiled::Upgrades;
-use proxy_config::{EndpointHealth, ExplainRequest, explain, parse_documents};
+use proxy_config::parse_documents;
+use proxy_inspect::explain::{EndpointHealth, ExplainRequest, explain};
 
 use crate::{BASE, compiled, set, texts, with};
 

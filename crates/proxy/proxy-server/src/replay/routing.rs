@@ -8,7 +8,8 @@ use proxy_config::compiled::{
     Action, ClientSettings, FilesAction, HttpListener, Protocol, RequestUrl, Route, Router, Via,
 };
 use proxy_config::filter::FilterConfig;
-use proxy_config::{Domain, ExplainRequest, PathCondition, RequestView, split_host};
+use proxy_config::{Domain, PathCondition, RequestView, split_host};
+use proxy_inspect::explain::ExplainRequest;
 
 use super::filters;
 use super::request::{ReplayedRequest, rebuild_head};

@@ -10,7 +10,7 @@ use node_config::history::{Access, Delivery};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use parking_lot::Mutex;
-use proxy_config::Diagnostic;
+use proxy_syntax::Diagnostic;
 use store_mvcc::Image;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;

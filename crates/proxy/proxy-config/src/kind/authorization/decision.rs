@@ -89,6 +89,11 @@ impl<'a> Reason<'a> {
 }
 
 impl Policy {
+    /// The Segments, sorted by name.
+    pub fn segments(&self) -> &[Arc<Segment>] {
+        &self.segments
+    }
+
     /// Decides a call. Allocates nothing.
     pub fn decide(&self, call: &Call<'_>) -> Decision<'_> {
         let authorizations = self.authorizations(call.service);

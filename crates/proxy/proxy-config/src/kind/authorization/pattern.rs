@@ -26,7 +26,7 @@ pub enum CallerPattern {
 
 impl CallerPattern {
     /// The pattern for exactly `caller`, as a rule in `namespace` writes it.
-    pub(crate) fn exactly(caller: &Caller, namespace: &str) -> Option<Self> {
+    pub fn exactly(caller: &Caller, namespace: &str) -> Option<Self> {
         let text = match caller {
             Caller::Edge => return Some(Self::Edge),
             Caller::Forward => return None,

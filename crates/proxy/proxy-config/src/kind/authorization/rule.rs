@@ -266,7 +266,7 @@ enum PathMatcher {
 
 impl Rule {
     /// Whether the rule is about every caller.
-    pub(crate) fn has_wildcard(&self) -> bool {
+    pub fn has_wildcard(&self) -> bool {
         self.callers.is_any
     }
 

@@ -22,7 +22,7 @@ const ENTRIES_MAX: usize = 256;
 const DEFAULT_METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 const DEFAULT_MAX_AGE: Duration = Duration::from_secs(600);
 /// Origins that no policy has a reason to name: an expression that matches one matches any site.
-pub(crate) const UNRELATED_ORIGINS: [&str; 3] = [
+pub const UNRELATED_ORIGINS: [&str; 3] = [
     "https://unrelated.invalid",
     "http://unrelated.invalid",
     "https://an-unrelated-site.com",

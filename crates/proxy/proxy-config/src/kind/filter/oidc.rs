@@ -298,7 +298,8 @@ impl FilterSettings for OidcSpec {
 }
 
 impl OidcSpec {
-    pub(crate) fn provider_urls(&self) -> impl Iterator<Item = &HttpUrl> {
+    /// The configured URLs of the identity provider.
+    pub fn provider_urls(&self) -> impl Iterator<Item = &HttpUrl> {
         let endpoints = self.endpoints.overrides().map(|(_, url)| url);
         endpoints.chain(&self.discovery_url).chain([&self.issuer])
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proxy_syntax::decode::any_value;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -14,7 +15,6 @@ use crate::kind::Kind;
 use crate::kind::context::CompileContext;
 use crate::kind::dependency::Dependency;
 use crate::kind::plugin::{Plugin, PluginSpec};
-use crate::syntax::decode::json::any_value;
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::name::{DEFAULT_NAMESPACE, Reference, ResourceName};

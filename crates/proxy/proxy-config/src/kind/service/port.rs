@@ -7,6 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use proxy_syntax::decode::{PORT_OR_MAP, TextOrNumber};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
@@ -15,8 +16,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::kind::cluster::Cluster;
 use crate::kind::cluster::instance::ServiceProtocol;
 use crate::kind::cluster::offer::PortSelector;
-use crate::syntax::decode::PORT_OR_MAP;
-use crate::syntax::decode::json::TextOrNumber;
 use crate::validation::Validator;
 use crate::value::service_host::is_dns_label;
 use crate::value::{ValueError, text_form};
@@ -125,7 +124,7 @@ pub struct CallPort<'a> {
 }
 
 /// A port with its defaults filled in.
-pub(crate) struct DeclaredPort {
+pub struct DeclaredPort {
     pub(super) numbers: Box<[u16]>,
     pub(super) protocol: ServiceProtocol,
     pub(super) selector: PortSelector,
@@ -340,14 +339,16 @@ impl JsonSchema for PortRef {
 }
 
 impl DeclaredPort {
-    pub(crate) fn as_called(&self) -> CallPort<'_> {
+    /// The port as a policy sees it.
+    pub fn as_called(&self) -> CallPort<'_> {
         CallPort {
             name: self.selector.name.as_deref(),
             numbers: &self.numbers,
         }
     }
 
-    pub(crate) fn is_tcp(&self) -> bool {
+    /// Whether it carries TCP connections instead of HTTP requests.
+    pub fn is_tcp(&self) -> bool {
         self.protocol == ServiceProtocol::Tcp
     }
 }

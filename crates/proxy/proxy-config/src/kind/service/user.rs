@@ -4,11 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use proxy_syntax::decode::TextOrNumber;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::syntax::decode::json::TextOrNumber;
 use crate::value::ValueError;
 
 /// The limit of `useradd`.

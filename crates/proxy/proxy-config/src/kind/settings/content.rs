@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 
+use proxy_syntax::{Diagnostic, nearest};
+
 use super::SettingsSpec;
 use super::budget::Budget;
 use super::format::Format;
 use super::schema::Schema;
-use crate::diagnostic::{Diagnostic, nearest};
 use crate::kind::Spec;
 use crate::kind::resource::Resource;
 use crate::validation::{Report, Validator};

@@ -3,12 +3,11 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use proxy_syntax::decode::Keyword;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::syntax::decode::keyword::Keyword;
 
 /// What a change does to running instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]

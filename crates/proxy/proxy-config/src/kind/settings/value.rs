@@ -4,13 +4,13 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
+use proxy_syntax::decode::any_value;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value as Json, json};
 
 use super::template::{SettingTemplate, TemplatePart};
-use crate::syntax::decode::json::any_value;
 use crate::value::name::Name;
 use crate::value::secret::SecretValueRef;
 

@@ -37,7 +37,7 @@ impl FilesAction {
     }
 
     /// What happens to a request whose rewritten path is `path`.
-    pub(crate) fn describe(&self, method: &str, path: &str) -> String {
+    pub fn describe(&self, method: &str, path: &str) -> String {
         let tried = self.files.describe(path);
         match (matches!(method, "GET" | "HEAD"), &self.to) {
             (true, Some(to)) => format!("{tried}; otherwise forward to {to}"),

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use proxy_syntax::suggest;
 use schemars::JsonSchema;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::diagnostic::suggest;
 use crate::kind::split::Split;
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::route::Route;

@@ -95,7 +95,7 @@ impl MirrorSpec {
     }
 
     /// The dependency of the mirror at `path`.
-    pub(crate) fn reference(&self, namespace: &Arc<str>, path: &str) -> Option<Dependency<'_>> {
+    pub fn reference(&self, namespace: &Arc<str>, path: &str) -> Option<Dependency<'_>> {
         let field = if self.to.is_some() { "to" } else { "service" };
         let dependency =
             self.destination()?

@@ -1,7 +1,8 @@
 //! One route of a virtual host: its spec, validation and references.
 //!
-//! A new route field is added here, in `route_compiler` and in `inspect::explain::route`. Rust points
-//! out every place, because each function destructures the spec or the compiled route without `..`.
+//! A new route field is added here, in `route_compiler` and in `proxy_inspect::explain::route`.
+//! Rust points out every place, because each function destructures the spec or the compiled
+//! route without `..`.
 
 mod compiled;
 

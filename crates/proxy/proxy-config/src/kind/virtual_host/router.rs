@@ -21,6 +21,7 @@ use crate::policy::telemetry::Telemetry;
 use crate::value::host::{Authority, Domain, split_host};
 use crate::value::name::ResourceName;
 use crate::value::path::EscapedSlashes;
+use crate::value::service_host::hosts_of;
 
 /// A persistent map with fixed hash keys, for the same reason as `matching::HashMap`.
 type HostMap = imbl::GenericHashMap<
@@ -141,7 +142,7 @@ impl VirtualHost {
     }
 
     /// The same on a listener with these filters.
-    pub(crate) fn route_with_filters(
+    pub fn route_with_filters(
         &self,
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
@@ -264,6 +265,13 @@ impl Router {
                 }
             }
         }
+    }
+
+    /// A router that sends every host name of `service` to `routes`.
+    pub fn for_service(service: &ResourceName, routes: Option<&Arc<VirtualHost>>) -> Self {
+        let mut router = Self::default();
+        hosts_of(service).for_each(|host| router.set_exact(&host, None, routes));
+        router
     }
 
     /// Sets or removes the virtual host of one exact host, whatever domains it lists.

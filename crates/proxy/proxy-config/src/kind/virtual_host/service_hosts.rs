@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::diagnostic::Diagnostic;
+use proxy_syntax::Diagnostic;
+
 use crate::kind::dependency::Dependency;
 use crate::kind::resource::Resource;
 use crate::kind::{Kind, Spec};
@@ -13,7 +14,7 @@ use crate::value::name::ResourceName;
 use crate::value::service_host::{is_service_pattern, service_of_host};
 
 /// Whether `resource` is a virtual host with a domain under `.skein`.
-pub(crate) fn is_service_host(resource: &Resource) -> bool {
+pub fn is_service_host(resource: &Resource) -> bool {
     let mut domains = domains(resource).iter();
     domains.any(|authority| is_service_pattern(&authority.domain))
 }
@@ -24,7 +25,7 @@ pub fn routed_services(resource: &Resource) -> BTreeSet<ResourceName> {
 }
 
 /// The Service that one entry of `domains` names.
-pub(crate) fn service_of(authority: &Authority) -> Option<ResourceName> {
+pub fn service_of(authority: &Authority) -> Option<ResourceName> {
     match &authority.domain {
         Domain::Exact(host) => service_of_host(host),
         Domain::Suffix(_) | Domain::Prefix(_) | Domain::Any => None,
@@ -32,7 +33,7 @@ pub(crate) fn service_of(authority: &Authority) -> Option<ResourceName> {
 }
 
 /// The domains of a virtual host; none for any other resource.
-pub(crate) fn domains(resource: &Resource) -> &[Authority] {
+pub fn domains(resource: &Resource) -> &[Authority] {
     match &resource.spec {
         Spec::VirtualHost(spec) => &spec.domains,
         _ => &[],

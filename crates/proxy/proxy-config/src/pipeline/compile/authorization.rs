@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use proxy_syntax::Diagnostic;
+
 use super::{CompiledConfig, Projection};
-use crate::diagnostic::Diagnostic;
 use crate::kind::authorization::AuthorizationSpec;
+use crate::kind::authorization::decision::Policy;
 use crate::kind::authorization::rule::Effect;
-use crate::kind::defaults::CompiledDefaults;
+use crate::kind::context::{CompileContext, Output, Outputs};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::segment::{Segment, SegmentSpec};
 use crate::kind::service::port::DeclaredPort;
-use crate::kind::{Kind, Spec};
+use crate::kind::{Kind, ResourceKind, Spec};
 use crate::pipeline::set::ConfigSet;
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::value::labels::Labels;
@@ -46,7 +48,7 @@ impl Projection<'_> {
                 };
             }
         }
-        let default = match applied.resource(&CompiledDefaults::id()).map(|it| &it.spec) {
+        let default = match applied.resource(&ResourceId::defaults()).map(|it| &it.spec) {
             Some(Spec::Defaults(spec)) => spec.authorization.unwrap_or_default(),
             _ => DefaultAuthorizationSpec::default(),
         };
@@ -54,6 +56,35 @@ impl Projection<'_> {
             Arc::make_mut(policy).default = default;
         }
     }
+}
+
+/// Compiles only the policy of `set`. Linking would drop a resource whose Secret is absent.
+pub fn unlinked_policy(set: &ConfigSet) -> Policy {
+    let (mut policy, mut outputs) = (Policy::default(), Outputs::default());
+    let mut segments = Vec::new();
+    let kinds = [Kind::Service, Kind::Segment, Kind::Authorization];
+    for resource in kinds.into_iter().flat_map(|it| set.of_kind(it)) {
+        match &resource.spec {
+            Spec::Segment(spec) => {
+                let segment = || Segment::new(spec, &resource.metadata.name);
+                outputs.0.insert(resource.id(), Output::new(segment()));
+                segments.push(Arc::new(segment()));
+            }
+            Spec::Authorization(spec) => {
+                let context = CompileContext {
+                    resource,
+                    outputs: &outputs,
+                };
+                policy.replace(None, spec.compile(&context).map(Arc::new));
+            }
+            _ => {
+                policy.labels.insert(resource.name(), labels_of(resource));
+            }
+        }
+    }
+    policy.segments = segments.into();
+    policy.default = set.default_authorization();
+    policy
 }
 
 fn labels_of(service: &Resource) -> Labels {

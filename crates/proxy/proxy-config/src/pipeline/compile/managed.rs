@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use model::NodeName;
 
-use crate::kind::defaults::CompiledDefaults;
 use crate::kind::listener::ListenerSpec;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::may_serve;
@@ -197,7 +196,7 @@ pub(super) fn dns_settings<'a>(
 }
 
 fn default_acme(set: &ConfigSet) -> Option<&AcmeSpec> {
-    match &set.resource(&CompiledDefaults::id())?.spec {
+    match &set.resource(&ResourceId::defaults())?.spec {
         Spec::Defaults(spec) => spec.acme.as_deref(),
         _ => None,
     }

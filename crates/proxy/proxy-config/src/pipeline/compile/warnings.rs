@@ -13,8 +13,9 @@ mod variables;
 
 use std::collections::{BTreeSet, HashSet};
 
+use proxy_syntax::Diagnostic;
+
 use super::{Validated, authorization};
-use crate::diagnostic::Diagnostic;
 use crate::kind::Kind;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::service_hosts::{is_service_host, unauthorized_routes};

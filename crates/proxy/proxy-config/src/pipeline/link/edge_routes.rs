@@ -5,8 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use proxy_syntax::Diagnostic;
+
 use super::Linked;
-use crate::diagnostic::Diagnostic;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::{Kind, Spec};
 use crate::policy::edition::Edition;

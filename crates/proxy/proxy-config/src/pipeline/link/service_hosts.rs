@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use proxy_syntax::Diagnostic;
+
 use super::{Linked, Rejection};
-use crate::diagnostic::Diagnostic;
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::service::port::PortRef;
 use crate::kind::virtual_host::service_hosts::{

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
 
+use proxy_syntax::nearest;
+
 use super::{Linked, Rejection};
-use crate::diagnostic::nearest;
 use crate::kind::Kind;
 use crate::kind::dependency::{Claim, Dependency, Rule};
 use crate::kind::resource::{Resource, ResourceId};

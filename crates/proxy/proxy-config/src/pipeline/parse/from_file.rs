@@ -2,8 +2,9 @@
 //!
 //! No spec can hold a path, so none is ever stored, and no node reads a file for it.
 
+use proxy_syntax::tree::{Entry, INPUT_BYTES_MAX, Node, Style, SyntaxError, Value};
+
 use crate::kind::Kind;
-use crate::syntax::tree::{Entry, INPUT_BYTES_MAX, Node, Style, SyntaxError, Value};
 use crate::value::secret::trim_value;
 
 /// Takes the name of an input and a path in it. Returns the file's text, or `problem; remedy`.

@@ -1,7 +1,9 @@
 //! Tests of real-world input: alternative spellings, other proxies' field names, pasted text.
 
+use proxy_syntax::{decode_text, parse_settings};
+
 use super::*;
-use crate::pipeline::parse::lenient::{decode_text, parse_put, parse_settings};
+use crate::pipeline::parse::put::parse_put;
 
 const CLUSTER: &str = "kind: Cluster\nname: a\nendpoints: [10.0.0.1:80]\n";
 const LISTENER: &str = "kind: Listener\nname: a\nbind: ':80'\n";
@@ -323,7 +325,7 @@ fn byte_order_marks_and_utf16_are_read_and_other_encodings_named() {
         "in: the byte 0xe9 is not UTF-8 text; save the file as UTF-8 (in:2:6)"
     );
     assert_eq!(
-        error(&vec![0xc3; crate::INPUT_BYTES_MAX + 1]),
+        error(&vec![0xc3; proxy_syntax::tree::INPUT_BYTES_MAX + 1]),
         "in: the input is larger than the limit of 8 MiB; split it"
     );
 }

@@ -5,9 +5,9 @@
 use std::str::FromStr;
 
 use http::HeaderName;
+use proxy_syntax::{nearest, suggest};
 
 use super::time_format::TimeFormat;
-use crate::diagnostic::{nearest, suggest};
 use crate::value::ValueError;
 
 macro_rules! standard_fields {

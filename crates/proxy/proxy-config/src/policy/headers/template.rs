@@ -8,9 +8,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue};
+use proxy_syntax::suggest;
 
 use super::secret::SecretHeader;
-use crate::diagnostic::suggest;
 use crate::policy::access_log::operator::{
     AddressOf, AddressPart, CertificateField, Operator, StandardField, TlsProperty,
 };

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use proxy_syntax::decode::Keyword;
 use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
@@ -13,7 +14,6 @@ use super::{
     CaSource, CertificateSource, CertificateSpec, HTTP_ALPN, SecretLookup, SecretReference,
     TlsVersion, boxed_strings, validate_subject_names,
 };
-use crate::syntax::decode::keyword::Keyword;
 use crate::validation::Validator;
 use crate::value::is_default;
 use crate::value::tls::{AlpnName, SubjectName, TrustedCa};

@@ -1,6 +1,6 @@
 //! Routes as `import nginx` writes them: `parts`, `candidates` and many expressions.
 
-use proxy_config::access::{Opening, opened};
+use proxy_inspect::access::{Opening, opened};
 
 use crate::set;
 

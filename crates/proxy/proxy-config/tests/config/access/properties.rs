@@ -3,8 +3,8 @@
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
-use proxy_config::access::opened;
 use proxy_config::{ConfigSet, RequestView, TextHeaders};
+use proxy_inspect::access::opened;
 
 use crate::{BASE, compiled, set, with};
 

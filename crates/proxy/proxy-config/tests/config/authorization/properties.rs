@@ -4,8 +4,8 @@ use model::ConfigRevision;
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use proptest::test_runner::RngSeed;
-use proxy_config::authorization::{ObservedCall, suggest};
 use proxy_config::{Compiled, ConfigSet, compile};
+use proxy_inspect::suggest::{ObservedCall, suggest};
 use serde_json::{Value, json};
 
 use super::{decide, policy, service_name};

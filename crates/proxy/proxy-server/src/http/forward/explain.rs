@@ -18,7 +18,7 @@ const MALFORMED: &str = "a header is malformed";
 /// a TCP or UDP client, which is hashed by its address alone.
 pub(crate) fn explain_hash_key(
     cluster: &Cluster,
-    request: Option<&proxy_config::HashInput<'_>>,
+    request: Option<&proxy_inspect::explain::HashInput<'_>>,
 ) -> Result<u64, &'static str> {
     let request = request.ok_or(HASHES_ADDRESS)?;
     if request.hashes_mutated_header && cluster.balance != Balance::IpHash {
@@ -49,7 +49,7 @@ pub(crate) fn explain_hash_key(
 }
 
 /// `None` if a header is invalid.
-fn header_map(request: &proxy_config::HashInput<'_>) -> Option<HeaderList> {
+fn header_map(request: &proxy_inspect::explain::HashInput<'_>) -> Option<HeaderList> {
     let mut headers = HeaderList::new();
     for (name, value) in request.headers {
         let name = HeaderName::from_bytes(name.as_bytes()).ok()?;

@@ -3,13 +3,14 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mesh_health::HealthView;
 use proxy_balance::{Balancer, Eligible, PickContext, slow_start_share};
-use proxy_config::HashInput;
 use proxy_config::compiled::{Cluster, Endpoint, Labels};
+use proxy_inspect::explain::HashInput;
 use tls::Expiry;
+use tokio::time::Instant;
 
 use super::ProxyServer;
 use crate::cluster::ClusterShared;
@@ -77,7 +78,8 @@ impl ProxyServer {
         let mut endpoints = endpoint_set.cluster.endpoints.iter();
         let index = endpoints.position(|endpoint| endpoint.address == address)?;
         let since = endpoint_set.eligible_since.get(index).copied().flatten()?;
-        Some(slow_start_share(&slow_start, since.elapsed())).filter(|share| *share < 100)
+        let elapsed = Instant::from_std(since).elapsed();
+        Some(slow_start_share(&slow_start, elapsed)).filter(|share| *share < 100)
     }
 
     /// The reason for an endpoint's outlier ejection and the time remaining, if it is ejected.
@@ -86,7 +88,7 @@ impl ProxyServer {
         let ejections = shared.ejections.read();
         let mut active = ejections.active.iter();
         let (_, ejection) = active.find(|(ejected, _)| *ejected == address)?;
-        let remaining = ejection.until.saturating_duration_since(Instant::now());
+        let remaining = Instant::from_std(ejection.until) - Instant::now();
         Some((ejection.kind.as_str(), remaining))
     }
 
@@ -95,7 +97,7 @@ impl ProxyServer {
     pub fn connect_backoff(&self, cluster: &str, address: SocketAddr) -> Option<Duration> {
         self.shared(cluster)?
             .connect_backoffs
-            .remaining(address, Instant::now().into())
+            .remaining(address, Instant::now())
     }
 
     /// Whether an endpoint of `cluster` (`namespace/name`) gets none of the traffic for `subset`

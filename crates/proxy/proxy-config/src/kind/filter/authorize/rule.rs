@@ -144,7 +144,8 @@ impl RuleSpec {
             || self.unless.as_deref().is_some_and(Self::needs_request)
     }
 
-    pub(crate) fn compile(&self) -> Rule {
+    /// The rule that the filter evaluates.
+    pub fn compile(&self) -> Rule {
         let claim = |(name, value): (&String, &Value)| ClaimCondition {
             name: name.as_str().into(),
             values: claim_values(value).unwrap_or_default(),

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use proxy_syntax::decode::Keyword;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::syntax::decode::keyword::Keyword;
 use crate::validation::{Validator, exactly_one};
 use crate::value::http::HeaderName;
 

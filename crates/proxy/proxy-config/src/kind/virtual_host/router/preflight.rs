@@ -12,7 +12,7 @@ use crate::matching::conditions::Conditions;
 impl VirtualHost {
     /// The route that a preflight request takes instead of the one that it matches, if any.
     /// `listener` has the listener's filters.
-    pub(crate) fn preflight_route(
+    pub fn preflight_route(
         &self,
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,

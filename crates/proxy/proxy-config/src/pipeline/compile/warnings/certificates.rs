@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::diagnostic::Diagnostic;
+use proxy_syntax::Diagnostic;
+
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::virtual_host::service_hosts::domains;
 use crate::kind::virtual_host::{VirtualHostSpec, may_serve};

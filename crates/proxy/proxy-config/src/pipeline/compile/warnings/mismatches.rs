@@ -3,7 +3,8 @@
 use std::cell::LazyCell;
 use std::collections::HashSet;
 
-use crate::diagnostic::Diagnostic;
+use proxy_syntax::Diagnostic;
+
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::split::Traffic;
 use crate::kind::{Kind, Spec};

@@ -8,7 +8,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 
-use crate::diagnostic::Diagnostic;
+use proxy_syntax::Diagnostic;
+
 use crate::kind::resource::Resource;
 use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::service_hosts::domains;

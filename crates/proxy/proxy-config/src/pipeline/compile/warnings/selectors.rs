@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use model::NodeName;
+use proxy_syntax::Diagnostic;
 
-use crate::diagnostic::Diagnostic;
 use crate::kind::Spec;
 use crate::kind::resource::Resource;
 use crate::value::selector::NodeSelector;

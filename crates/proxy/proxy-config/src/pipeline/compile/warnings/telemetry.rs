@@ -1,6 +1,7 @@
 //! Finds virtual hosts and routes that rely on a log or a collector which Defaults lacks.
 
-use crate::diagnostic::Diagnostic;
+use proxy_syntax::Diagnostic;
+
 use crate::kind::resource::Resource;
 use crate::kind::{Kind, Spec};
 use crate::pipeline::set::ConfigSet;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::diagnostic::Diagnostic;
+use proxy_syntax::Diagnostic;
+
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::settings::names::is_protected_variable;
 use crate::kind::{Kind, Spec};

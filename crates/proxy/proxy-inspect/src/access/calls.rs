@@ -1,0 +1,379 @@
+//! The calls, logins and outside hosts that a change allows for Services. The mesh's own policy
+//! decides each example.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use model::{EgressHosts, EgressRule};
+use proxy_config::analysis::{DeclaredPort, unlinked_policy};
+use proxy_config::authorization::{
+    AuthorizationSpec, Call, CallRequest, CallRuleSpec, CallerPattern, Login, Policy, Reason,
+};
+use proxy_config::compiled::{Caller, ResourceName};
+use proxy_config::resource::{ServiceSpec, Spec};
+use proxy_config::{ConfigSet, Kind, ResourceId};
+
+use super::clients::{clients, is_specific};
+use super::examples::methods;
+use super::findings::{Findings, Gap, added};
+use super::paths::OTHER;
+
+/// Returns `None` at the limit of work.
+pub(super) fn compare(
+    before: &ConfigSet,
+    after: &ConfigSet,
+    changed: &[ResourceId],
+    findings: &mut Findings,
+) -> Option<()> {
+    let mut affects_all = before.default_authorization() != after.default_authorization();
+    // A namespace, and one of its Services or all.
+    let mut affected = BTreeSet::new();
+    for id in changed {
+        affects_all |= id.kind == Kind::Segment;
+        let versions = [before.resource(id), after.resource(id)];
+        if let (Some(old), Some(new)) = (service(before, id), service(after, id)) {
+            findings.add_all(id, service_gaps(old, new), "");
+            affected.insert((&*id.name.namespace, Some(&*id.name.name)));
+            let [old, new] = versions.map(|it| it.map(|it| &it.metadata.labels));
+            affects_all |= old != new && after.of_kind(Kind::Segment).next().is_some();
+        }
+        for resource in versions.into_iter().flatten() {
+            if let Spec::Authorization(spec) = &resource.spec {
+                affected.insert((
+                    &*id.name.namespace,
+                    spec.service.as_ref().map(|it| it.as_str()),
+                ));
+            }
+        }
+    }
+    if !affects_all && affected.is_empty() {
+        return Some(());
+    }
+    let policies = Policies::new(before, after);
+    for resource in after.of_kind(Kind::Service) {
+        let (id, metadata) = (resource.id(), &resource.metadata);
+        let has = |name| affected.contains(&(metadata.namespace.as_str(), name));
+        if (affects_all || has(None) || has(Some(metadata.name.as_str())))
+            && let (Some(old), Some(new)) = (service(before, &id), service(after, &id))
+        {
+            let mut examples = Examples::default();
+            examples.add_rules(before, &policies.old, &id.name);
+            examples.add_rules(after, &policies.new, &id.name);
+            examples.callers.extend(policies.members.iter().cloned());
+            let old_ports = old.declared_ports();
+            for port in new.declared_ports() {
+                if let Some(old) = old_ports.iter().find(|it| is_same_port(it, &port)) {
+                    policies.logins(&id, old, &port, &examples, findings);
+                    policies.calls(&id, old, &port, &examples, findings)?;
+                }
+            }
+        }
+    }
+    Some(())
+}
+
+fn is_same_port(old: &DeclaredPort, new: &DeclaredPort) -> bool {
+    let (old, new) = (old.as_called(), new.as_called());
+    old.name == new.name || old.numbers == new.numbers
+}
+
+fn service<'a>(set: &'a ConfigSet, id: &ResourceId) -> Option<&'a ServiceSpec> {
+    match &set.resource(id)?.spec {
+        Spec::Service(spec) => Some(spec),
+        _ => None,
+    }
+}
+
+/// A service of the namespace that no rule names.
+fn any_service(namespace: &str) -> Caller {
+    Caller::Service(ResourceName {
+        namespace: namespace.into(),
+        name: "*".into(),
+    })
+}
+
+/// What the rules of one Service distinguish.
+#[derive(Default)]
+struct Examples<'a> {
+    callers: BTreeSet<Caller>,
+    logins: BTreeSet<&'a str>,
+    methods: Vec<&'a str>,
+    paths: BTreeSet<String>,
+}
+
+impl<'a> Examples<'a> {
+    fn add_rules(&mut self, set: &'a ConfigSet, policy: &Policy, service: &ResourceName) {
+        // It sorts before every other caller.
+        self.callers.insert(any_service("*"));
+        self.paths.insert(format!("/{OTHER}"));
+        for authorization in policy.authorizations(service) {
+            let id = ResourceId {
+                kind: Kind::Authorization,
+                name: authorization.name.clone(),
+            };
+            if let Some(Spec::Authorization(spec)) = set.resource(&id).map(|it| &it.spec) {
+                let AuthorizationSpec {
+                    service: _,
+                    allow,
+                    deny,
+                    dry_run: _,
+                } = spec;
+                for rule in allow.iter().chain(deny) {
+                    self.add_rule(rule, &service.namespace);
+                }
+            }
+        }
+    }
+
+    fn add_rule(&mut self, rule: &'a CallRuleSpec, namespace: &Arc<str>) {
+        let CallRuleSpec {
+            from,
+            namespaces,
+            segments: _,
+            logins,
+            ports: _,
+            methods,
+            path,
+            path_prefix,
+        } = rule;
+        self.callers
+            .extend(from.iter().flatten().map(|it| match it {
+                CallerPattern::Any | CallerPattern::Edge => Caller::Edge,
+                CallerPattern::Namespace(name) => any_service(name.as_str()),
+                CallerPattern::Service(name) => Caller::Service(name.resolve(namespace)),
+            }));
+        self.callers.extend(
+            namespaces
+                .iter()
+                .flatten()
+                .map(|it| any_service(it.as_str())),
+        );
+        self.logins
+            .extend(logins.iter().flatten().map(|it| it.as_str()));
+        self.methods
+            .extend(methods.iter().flatten().map(|it| it.as_str()));
+        self.paths.extend(
+            path.iter()
+                .chain(path_prefix)
+                .map(|it| it.as_str().to_owned()),
+        );
+        self.paths.extend(
+            path_prefix
+                .iter()
+                .map(|it| format!("{}/{OTHER}", it.as_str().trim_end_matches('/'))),
+        );
+    }
+}
+
+struct Policies {
+    old: Policy,
+    new: Policy,
+    /// One caller for each combination of Segments before and after.
+    members: Vec<Caller>,
+    /// The addresses of the caller's node and the instance's that Segments distinguish.
+    addresses: Vec<[IpAddr; 2]>,
+}
+
+impl Policies {
+    fn new(before: &ConfigSet, after: &ConfigSet) -> Self {
+        let (old, new) = (unlinked_policy(before), unlinked_policy(after));
+        let mut members = BTreeMap::new();
+        for name in after.of_kind(Kind::Service).map(|it| it.name()) {
+            let class = [&old, &new]
+                .map(|it| Vec::from_iter(it.segments_of(&name).map(|it| it.name.clone())));
+            if class.iter().any(|it| !it.is_empty()) {
+                members.insert(class, Caller::Service(name));
+            }
+        }
+        let segments = old.segments().iter().chain(new.segments());
+        let ranges = Vec::from_iter(segments.filter_map(|it| it.networks.as_ref()));
+        let nodes = clients(&ranges, &ranges);
+        let addresses = nodes
+            .iter()
+            .flat_map(|a| nodes.iter().map(move |b| [a.address, b.address]))
+            .collect();
+        Self {
+            old,
+            new,
+            members: members.into_values().collect(),
+            addresses,
+        }
+    }
+
+    fn logins(
+        &self,
+        id: &ResourceId,
+        old: &DeclaredPort,
+        new: &DeclaredPort,
+        examples: &Examples<'_>,
+        findings: &mut Findings,
+    ) {
+        for &name in &examples.logins {
+            let gains = |is_admin| {
+                let login = Login {
+                    name,
+                    is_name_granted: true,
+                    is_admin,
+                };
+                self.old
+                    .admit_login(login, &id.name, old.as_called())
+                    .is_err()
+                    && self
+                        .new
+                        .admit_login(login, &id.name, new.as_called())
+                        .is_ok()
+            };
+            if gains(false) || gains(true) {
+                let gap = Gap::grant("login", format!("the login {name} may now forward to it"));
+                findings.add_all(id, vec![gap], "");
+            }
+        }
+    }
+
+    fn calls(
+        &self,
+        id: &ResourceId,
+        old: &DeclaredPort,
+        new: &DeclaredPort,
+        examples: &Examples<'_>,
+        findings: &mut Findings,
+    ) -> Option<()> {
+        let anyone = any_service("*");
+        // They bound each opening, so they are part of its id.
+        let denied = self.new.authorizations(&id.name).flat_map(|it| &it.deny);
+        let denied = Vec::from_iter(denied.map(ToString::to_string));
+        let methods = methods(examples.methods.iter().copied());
+        let requests = examples.paths.iter().flat_map(|path| {
+            methods
+                .iter()
+                .map(move |&method| CallRequest { method, path })
+        });
+        for request in requests {
+            for &[caller_address, local_address] in &self.addresses {
+                findings.spend(examples.callers.len())?;
+                for caller in &examples.callers {
+                    let [was, is] = [old, new].map(|port| Call {
+                        caller,
+                        service: &id.name,
+                        port: port.as_called(),
+                        caller_address,
+                        local_address,
+                        request: (!port.is_tcp()).then_some(request),
+                    });
+                    let (before, after) = (self.old.decide(&was), self.new.decide(&is));
+                    if before.is_allowed || !after.is_allowed {
+                        continue;
+                    }
+                    let named = Some(caller).filter(|it| **it != anyone);
+                    let gap = call_gap(named, before.reason, after.reason);
+                    findings.add_all(id, vec![gap], &format!("{is:?} {denied:?}"));
+                    if named.is_none() {
+                        break;
+                    }
+                }
+            }
+        }
+        Some(())
+    }
+}
+
+/// `caller` is `None` for a service that no rule names.
+fn call_gap(caller: Option<&Caller>, denial: Reason<'_>, approval: Reason<'_>) -> Gap {
+    let is_named = approval.rule().is_some_and(|it| !it.has_wildcard());
+    let is_grant = match denial {
+        Reason::DenyRule(rule) => !rule.has_wildcard() && approval.rule().is_some(),
+        Reason::Segment(_) => is_named || caller.is_some(),
+        Reason::NoRuleMatches(_)
+        | Reason::MeshDefault
+        | Reason::NoPolicy
+        | Reason::AllowRule(_) => is_named,
+    };
+    let others = if is_named {
+        "the members of a Segment"
+    } else {
+        "every service"
+    };
+    let caller = caller.map_or_else(|| others.to_owned(), ToString::to_string);
+    let text = match (denial, approval.rule()) {
+        (Reason::DenyRule(rule), _) => {
+            format!("{caller} may now make calls that were denied ({rule})")
+        }
+        (_, Some(rule)) if !is_grant => format!("{caller} may now call it ({rule})"),
+        _ => format!("{caller} may now call it"),
+    };
+    Gap::lost("call", text).granted_if(is_grant)
+}
+
+fn service_gaps(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Gap> {
+    let ServiceSpec {
+        protocol: _,
+        ports: _,
+        user,
+        instances: _,
+        probe: _,
+        probe_port: _,
+        egress,
+        keys,
+        edge_namespaces,
+        upgrades: _,
+        balance: _,
+        limits: _,
+        connect_timeout: _,
+        instance_wait: _,
+        outage_timeout: _,
+        idle_timeout: _,
+        panic_threshold: _,
+        slow_start: _,
+        outlier: _,
+        subsets: _,
+        prefer_zone: _,
+    } = new;
+    let mut gaps = match (&old.egress, egress) {
+        (None, _) => Vec::new(),
+        (Some(_), None) => vec![Gap::lost("egress", "may now connect to any host")],
+        (Some(old), Some(new)) => new.iter().filter_map(|it| egress_gap(old, it)).collect(),
+    };
+    if *user != old.user {
+        gaps.push(Gap::grant("user", "another Unix user may now run it"));
+    }
+    if *keys && !old.keys {
+        gaps.push(Gap::grant("keys", "may now use its keys in the store"));
+    }
+    let [before, after] =
+        [&old.edge_namespaces, edge_namespaces].map(|it| it.as_deref().unwrap_or_default());
+    for name in added(before, after) {
+        gaps.push(Gap::grant(
+            "edge",
+            format!("the namespace {name} may now route to it"),
+        ));
+    }
+    gaps
+}
+
+fn egress_gap(old: &[EgressRule], new: &EgressRule) -> Option<Gap> {
+    let covers = |old: &EgressRule| {
+        let has_hosts = match (old.hosts(), new.hosts()) {
+            (EgressHosts::Any, _) => true,
+            (EgressHosts::Network(_, ours), EgressHosts::Network(first, theirs)) => {
+                ours <= theirs && old.hosts().contains(*first)
+            }
+            (
+                EgressHosts::Subdomains(_),
+                EgressHosts::Name(name) | EgressHosts::Subdomains(name),
+            ) => old.hosts().matches(name),
+            _ => false,
+        };
+        (has_hosts || old.hosts() == new.hosts())
+            && old.ports().contains(new.ports().start())
+            && old.ports().contains(new.ports().end())
+    };
+    let is_named = match new.hosts() {
+        EgressHosts::Any => false,
+        EgressHosts::Name(_) => true,
+        EgressHosts::Subdomains(domain) => domain.contains('.') || &**domain == "internal",
+        EgressHosts::Network(first, prefix) => is_specific(*first, *prefix),
+    };
+    (!old.iter().any(covers))
+        .then(|| Gap::lost("egress", format!("may now connect to {new}")).granted_if(is_named))
+}

@@ -1,0 +1,386 @@
+//! The listeners and virtual hosts of one config. Their routes are compiled on first use.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use proxy_config::analysis::{RouteTable, domains, is_service_host, may_serve};
+use proxy_config::resource::{FilesSpec, ListenerSpec, RouteSpec, Spec, Targets, VirtualHostSpec};
+use proxy_config::{Conditions, ConfigSet, Domain, Kind, RequestPath, Resource, split_host};
+
+use super::filters::Guard;
+
+pub(super) struct Sites<'a> {
+    pub(super) listeners: Vec<Entrance<'a>>,
+    pub(super) all: Vec<Site<'a>>,
+    /// By exact domain. The wildcards are under the empty name.
+    by_domain: SiteIndex,
+    /// By [`Site::target_names`].
+    by_target: OnceCell<SiteIndex>,
+    /// The indexes of the sites and routes that serve each directory.
+    by_directory: OnceCell<BTreeMap<String, Vec<(usize, usize)>>>,
+}
+
+/// Sorted pairs of a name's hash and an index into [`Sites::all`]. Every change builds it, so it
+/// allocates nothing for each site.
+struct SiteIndex(Vec<(u64, usize)>);
+
+impl SiteIndex {
+    fn new(names: &[(&str, usize)]) -> Self {
+        let mut pairs = Vec::from_iter(names.iter().map(|(name, at)| (Self::key(name), *at)));
+        pairs.sort_unstable();
+        pairs.dedup();
+        Self(pairs)
+    }
+
+    fn key(name: &str) -> u64 {
+        FixedState::default().hash_one(name)
+    }
+
+    /// The sites with this name, and any whose name collides with it.
+    fn get(&self, name: &str) -> &[(u64, usize)] {
+        let key = Self::key(name);
+        let rest = &self.0[self.0.partition_point(|it| it.0 < key)..];
+        &rest[..rest.partition_point(|it| it.0 == key)]
+    }
+}
+
+/// A listener with its filters.
+pub(super) struct Entrance<'a> {
+    pub(super) resource: &'a Resource,
+    pub(super) spec: &'a ListenerSpec,
+    pub(super) guards: Vec<Guard>,
+}
+
+/// A virtual host; or a Service or a listener without HTTP, which have one route for everything.
+pub(super) struct Site<'a> {
+    pub(super) resource: &'a Resource,
+    /// It routes service calls, and attaches to no listener.
+    pub(super) is_internal: bool,
+    routes: OnceCell<Box<Routes>>,
+    /// The indexes of the routes that lead to each upstream.
+    by_upstream: OnceCell<BTreeMap<String, Vec<usize>>>,
+}
+
+pub(super) struct Routes {
+    pub(super) table: RouteTable,
+    /// The indexes of the routes with `client_ips`.
+    pub(super) limited: Vec<usize>,
+    pub(super) shared_guards: Vec<Guard>,
+    /// For each route.
+    pub(super) guards: Vec<Vec<Guard>>,
+    /// For each route.
+    pub(super) upstreams: Vec<Vec<String>>,
+}
+
+impl<'a> Sites<'a> {
+    pub(super) fn new(set: &'a ConfigSet) -> Self {
+        let (mut listeners, mut all) = (Vec::new(), Vec::new());
+        for resource in set.of_kind(Kind::Listener) {
+            if let Spec::Listener(spec) = &resource.spec {
+                listeners.push(Entrance {
+                    resource,
+                    spec,
+                    guards: Guard::all(&spec.filters),
+                });
+                all.extend((!spec.is_http()).then(|| Site::new(resource, false)));
+            }
+        }
+        let mut by_domain = Vec::new();
+        for resource in set.of_kind(Kind::VirtualHost) {
+            for authority in domains(resource) {
+                let name = match &authority.domain {
+                    Domain::Exact(name) => &**name,
+                    Domain::Suffix(_) | Domain::Prefix(_) | Domain::Any => "",
+                };
+                by_domain.push((name, all.len()));
+            }
+            all.push(Site::new(
+                resource,
+                is_service_host(resource) && set.has_services(),
+            ));
+        }
+        Self {
+            listeners,
+            all,
+            by_domain: SiteIndex::new(&by_domain),
+            by_target: OnceCell::new(),
+            by_directory: OnceCell::new(),
+        }
+    }
+
+    /// The virtual hosts with a domain that matches `host`, on any listener and node.
+    pub(super) fn matching(&self, host: &str) -> Vec<&Site<'a>> {
+        let Ok((name, port)) = split_host(host) else {
+            return Vec::new();
+        };
+        let lists = [self.by_domain.get(&name), self.by_domain.get("")];
+        let sites = lists.into_iter().flatten().map(|(_, at)| &self.all[*at]);
+        sites
+            .filter(|site| {
+                domains(site.resource)
+                    .iter()
+                    .any(|it| it.matches(&name, port))
+            })
+            .collect()
+    }
+
+    /// How many sites [`Self::matching`] checks for every host.
+    pub(super) fn wildcard_count(&self) -> usize {
+        self.by_domain.get("").len()
+    }
+
+    /// The sites that lead to `upstream`, each with the index of the route.
+    pub(super) fn routes_to(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
+        let is_directory = upstream.starts_with('/');
+        let of_files = is_directory.then(|| self.routes_to_directory(upstream));
+        let of_targets = (!is_directory).then(|| self.routes_to_target(upstream));
+        of_files
+            .into_iter()
+            .flatten()
+            .chain(of_targets.into_iter().flatten())
+    }
+
+    fn routes_to_directory(&self, path: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
+        let index = self.by_directory.get_or_init(|| {
+            let mut index = BTreeMap::<String, Vec<(usize, usize)>>::new();
+            for (at, site) in self.all.iter().enumerate() {
+                for (route, spec) in site.specs().iter().enumerate() {
+                    for name in served_paths(spec) {
+                        index.entry(name).or_default().push((at, route));
+                    }
+                }
+            }
+            index
+        });
+        let parents = path.trim_end_matches('/').match_indices('/');
+        let above = parents.filter_map(move |(end, _)| index.get(&path[..=end]));
+        let below = index
+            .range(path.to_owned()..)
+            .take_while(move |it| it.0.starts_with(path));
+        above
+            .chain(below.map(|it| it.1))
+            .flatten()
+            .map(move |(at, route)| (&self.all[*at], *route))
+    }
+
+    fn routes_to_target(&self, upstream: &str) -> impl Iterator<Item = (&Site<'a>, usize)> {
+        let index = self.by_target.get_or_init(|| {
+            let mut pairs = Vec::new();
+            for (at, site) in self.all.iter().enumerate() {
+                pairs.extend(site.target_names().map(|name| (name, at)));
+            }
+            SiteIndex::new(&pairs)
+        });
+        // `Kind/[namespace/]name[:port]`. The colons of an implicit cluster are part of its name.
+        let last = upstream.rsplit_once('/').map_or(upstream, |it| it.1);
+        let name = match last.split_once(':') {
+            Some((service, _)) if upstream.starts_with("Service/") => service,
+            _ => last,
+        };
+        index.get(name).iter().flat_map(move |(_, at)| {
+            let site = &self.all[*at];
+            let routes = site.routes_to(upstream).into_iter().flatten();
+            routes.map(move |route| (site, *route))
+        })
+    }
+}
+
+/// Whether two upstreams are the same, or one is a directory within the other.
+pub(super) fn overlaps(a: &str, b: &str) -> bool {
+    a == b || (a.starts_with('/') && (a.starts_with(b) || b.starts_with(a)))
+}
+
+impl Entrance<'_> {
+    pub(super) fn serves(&self, site: &Site<'_>) -> bool {
+        std::ptr::eq(self.resource, site.resource)
+            || (!site.is_internal && may_serve(self.resource, site.resource))
+    }
+}
+
+impl<'a> Site<'a> {
+    pub(super) fn new(resource: &'a Resource, is_internal: bool) -> Self {
+        Self {
+            resource,
+            is_internal,
+            routes: OnceCell::new(),
+            by_upstream: OnceCell::new(),
+        }
+    }
+
+    /// Empty unless it is a virtual host.
+    pub(super) fn specs(&self) -> &'a [RouteSpec] {
+        match &self.resource.spec {
+            Spec::VirtualHost(spec) => &spec.routes,
+            _ => &[],
+        }
+    }
+
+    pub(super) fn routes(&self) -> &Routes {
+        self.routes.get_or_init(|| {
+            let Spec::VirtualHost(spec) = &self.resource.spec else {
+                return Box::new(Routes {
+                    table: RouteTable::new(vec![Conditions::default()]),
+                    limited: Vec::new(),
+                    shared_guards: Vec::new(),
+                    guards: vec![Vec::new()],
+                    upstreams: self.upstreams(),
+                });
+            };
+            let VirtualHostSpec {
+                listeners: _,
+                domains: _,
+                filters,
+                routes,
+                headers: _,
+                error_pages: _,
+                access_log: _,
+                tracing: _,
+                escaped_slashes: _,
+                buffering: _,
+                expect: _,
+            } = spec;
+            Box::new(Routes {
+                table: RouteTable::new(routes.iter().map(|it| it.matches.compile()).collect()),
+                limited: (0..routes.len())
+                    .filter(|at| routes[*at].matches.client_ips.is_some())
+                    .collect(),
+                shared_guards: Guard::all(filters),
+                guards: routes.iter().map(|it| Guard::all(&it.filters)).collect(),
+                upstreams: self.upstreams(),
+            })
+        })
+    }
+
+    /// The names of its Clusters and Services without their namespaces.
+    fn target_names(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        let listener: Option<&'a ListenerSpec> = match &self.resource.spec {
+            Spec::Listener(spec) => Some(spec),
+            _ => None,
+        };
+        let of_listener = listener
+            .into_iter()
+            .flat_map(|spec| spec.routes.iter().map(|it| &it.to).chain(&spec.to));
+        let of_routes = self.specs().iter().filter_map(|it| it.to.as_ref());
+        let targets = of_routes.chain(of_listener).flat_map(Targets::iter);
+        let references =
+            targets.flat_map(|it| it.cluster_reference().into_iter().chain(&it.service));
+        references.map(|it| it.name())
+    }
+
+    /// The indexes of the routes to a Cluster or Service.
+    fn routes_to(&self, upstream: &str) -> Option<&Vec<usize>> {
+        let index = self.by_upstream.get_or_init(|| {
+            let mut index = BTreeMap::<String, Vec<usize>>::new();
+            for (route, names) in self.upstreams().into_iter().enumerate() {
+                for name in names {
+                    index.entry(name).or_default().push(route);
+                }
+            }
+            index
+        });
+        index.get(upstream)
+    }
+
+    /// For each route, the names of its Clusters and Services, and its directory.
+    fn upstreams(&self) -> Vec<Vec<String>> {
+        let namespace = self.resource.namespace();
+        match &self.resource.spec {
+            Spec::VirtualHost(spec) => {
+                let of_route = |route: &RouteSpec| -> Vec<String> {
+                    route
+                        .to
+                        .iter()
+                        .flat_map(|it| names(it, namespace))
+                        .chain(served_paths(route))
+                        .collect()
+                };
+                spec.routes.iter().map(of_route).collect()
+            }
+            Spec::Listener(spec) => {
+                let all = spec.routes.iter().map(|it| &it.to).chain(&spec.to);
+                vec![all.flat_map(|it| names(it, namespace)).collect()]
+            }
+            _ => vec![vec![self.resource.id().to_string()]],
+        }
+    }
+}
+
+fn names(targets: &Targets, namespace: &Arc<str>) -> Vec<String> {
+    let mut all = Vec::new();
+    for target in targets.iter().filter(|it| it.weight > 0) {
+        let port = target
+            .port
+            .as_ref()
+            .map(|it| format!(":{it}"))
+            .unwrap_or_default();
+        all.extend(
+            target
+                .cluster_reference()
+                .map(|it| format!("Cluster/{}", it.resolve(namespace))),
+        );
+        all.extend(
+            target
+                .service
+                .iter()
+                .map(|it| format!("Service/{}{port}", it.resolve(namespace))),
+        );
+    }
+    all
+}
+
+/// The route's directory and its fixed files elsewhere, each with a trailing slash.
+fn served_paths(route: &RouteSpec) -> Vec<String> {
+    let (Some(files), Some(directory)) = (&route.files, directory(route)) else {
+        return Vec::new();
+    };
+    let names = files
+        .candidates
+        .iter()
+        .map(|it| &it.file)
+        .chain(&files.fallback);
+    let fixed = names
+        .filter(|it| it.starts_with('/'))
+        .map(|it| format!("{}{it}/", files.root.trim_end_matches('/')));
+    let mut all = Vec::from_iter(fixed.filter(|it| !it.starts_with(&directory)));
+    all.insert(0, directory);
+    all
+}
+
+/// The part of its root that a route serves, with a trailing slash.
+pub(super) fn directory(route: &RouteSpec) -> Option<String> {
+    // No setting serves hidden files or lists a directory.
+    let FilesSpec {
+        root,
+        candidates: _,
+        extensions: _,
+        index: _,
+        fallback: _,
+        precompressed: _,
+        content_types: _,
+        builtin_types: _,
+        default_type: _,
+    } = route.files.as_deref()?;
+    let start = route
+        .matches
+        .path_prefix
+        .as_ref()
+        .or(route.matches.path.as_ref());
+    let rewrite = route
+        .rewrite
+        .as_ref()
+        .map(|it| it.compile(&route.matches))
+        .unwrap_or_default();
+    let path = start.map(|it| RequestPath::from_normalized(it.as_str().into()));
+    let below = path
+        .as_ref()
+        .and_then(|it| rewrite.path.apply(it).ok())
+        .unwrap_or_default();
+    Some(format!(
+        "{}{}/",
+        root.trim_end_matches('/'),
+        below.trim_end_matches('/')
+    ))
+}
