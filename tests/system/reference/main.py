@@ -28,7 +28,7 @@ def main() -> None:
     plan = parser.add_mutually_exclusive_group()
     plan.add_argument("--steps", nargs="+", choices=all_steps, metavar="STEP", help="run only these of: %(choices)s")
     plan.add_argument(
-        "--soak", nargs="?", type=float, const=30, metavar="MINUTES", help="repeat for 30 minutes, and report growth"
+        "--soak", nargs="?", type=float, const=30, metavar="MINUTES", help="repeat for 30 minutes, and fail on a leak"
     )
     options = parser.parse_args()
     by_hand.remember_outer_pid()
