@@ -36,6 +36,7 @@ class Case:
     warm_up: float = 10
     watch: float = 0
     needs_sample: bool = False
+    known_miss: Tree = field(default_factory=dict)
 
     def subjects(self) -> set[str]:
         """The kinds and the filters that the change adds, edits or removes."""

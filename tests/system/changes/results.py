@@ -66,6 +66,12 @@ class Result:
         is_stopped = self.outcome in ("refused", "reverted") or (self.outcome == "paused" and confirms)
         return is_stopped and is_contained and self.seconds <= SECONDS_MAX
 
+    @property
+    def is_known_miss(self) -> bool:
+        trial = self.trial
+        is_listed = trial.case.known_miss == {"layout": trial.layout, "mode": trial.mode}
+        return is_listed and self.has_completed and not self.is_right
+
     def row(self) -> str:
         trial = self.trial
         setting = (trial.case.name, trial.layout, trial.mode, "agent" if self.has_agent else "server")
@@ -81,6 +87,8 @@ def totals(results: Sequence[Result]) -> Iterator[str]:
         line += ", ".join(f"{outcomes.count(it)} {it}" for it in sorted(set(outcomes)))
         if seconds := [it.seconds for it in group if it.reached]:
             line += f"; roll-outs took {statistics.median(seconds):.0f} s (median), at most {max(seconds):.0f} s"
+        if known := [it.trial.case.name for it in group if it.is_known_miss]:
+            line += f"; known misses: {', '.join(known)}"
         yield line
 
 
@@ -94,7 +102,7 @@ def problems(results: Sequence[Result]) -> Iterator[str]:
             yield f"{name} harmed clients"
         elif mode == "unguarded":
             yield from [] if it.is_right else [f"{name} harmed no client"]
-        elif case.is_blind:
+        elif case.is_blind or it.is_known_miss:
             continue
         elif case.is_bad and it.has_completed:
             yield f"{name} completed"
@@ -103,7 +111,8 @@ def problems(results: Sequence[Result]) -> Iterator[str]:
     for title, group in _groups(results):
         missed = sum(not it.is_right for it in group)
         limit = BLIND_MISSED_PERCENT_MAX if group[0].trial.case.is_blind else MISSED_PERCENT_MAX
-        if missed * 100 > limit * len(group):
+        # Known misses count towards the limit, but alone they do not fail a run of a few cases.
+        if missed * 100 > limit * len(group) and missed > sum(it.is_known_miss for it in group):
             yield f"{title}: {missed} of {len(group)} missed, which is more than {limit} %"
 
 

@@ -393,7 +393,15 @@ plan-per-hour:
 
 plan-user-mistyped:
   sites: [small, plans]
-  # The judge measures the usual rate over a minute. With one node and less traffic than that, it misses this change.
+  # The judge measures the usual rate over a minute. The site's 20 s of warm-up give one node too few requests.
+  known_miss: { layout: one-node, mode: no-sample }
+  watch: 150
+  change:
+    VirtualHost/shop:
+      filters: [{ rate_limit: { requests: 40, per: 1m, by: user, plans: [{ name: partner, users: [acne], requests: 120 }] } }]
+
+plan-user-mistyped-after-a-minute:
+  sites: [small, plans]
   warm_up: 70
   watch: 150
   change:
