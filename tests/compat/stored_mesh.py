@@ -4,7 +4,7 @@
 # summary: The data directories, login and backup of a released mesh with the built-in CA still work
 # needs: root ip unshare nsenter curl openssl faketime
 # takes: 1m
-"""Starts this build on each tests/compat/*/mesh.tar.xz. With --record, writes that of the binary under test.
+"""Starts this build on the oldest and the latest tests/compat/*/mesh.tar.xz.
 
 The machines' clocks are set to a fixed time after the recording, so the result does not depend on today's date.
 """
@@ -215,12 +215,15 @@ def reopen(box: Sandbox, archive: Path) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--record", action="store_true")
+    parser.add_argument("--record", action="store_true", help="write the archive of the binary under test")
+    parser.add_argument("--all", action="store_true", help="also open the releases in between")
     parser.add_argument("archive", nargs="?", type=Path, help="only this one")
     options = parser.parse_args()
     if not options.record and not options.archive:
         archives = sorted(HERE.glob("*/mesh.tar.xz"))
         check(archives, "no mesh is recorded")
+        if not options.all:
+            del archives[1:-1]
         # Each needs namespaces of its own.
         sys.exit(any([subprocess.call([sys.executable, __file__, it]) for it in archives]))
     with sandbox(isolated=True) as box:
