@@ -57,6 +57,7 @@ fn everything_newer_than_a_release_declares_its_version() {
         ("0.1", include_str!("version-0.1.txt")),
         ("0.2", include_str!("version-0.2.txt")),
         ("0.3", include_str!("version-0.3.txt")),
+        ("0.4", include_str!("version-0.4.txt")),
     ];
     let schema = json_schema();
     for (release, accepted) in releases {

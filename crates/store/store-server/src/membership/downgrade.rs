@@ -66,3 +66,19 @@ pub(crate) fn info(meta: ImageMeta) -> pb::DowngradeInfo {
         _ => pb::DowngradeInfo::default(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_in_the_history_prevents_a_downgrade_to_0_3() {
+        let restored = Image::default().skipped_to(1000).with_required_version();
+        let request = pb::DowngradeRequest {
+            action: DowngradeAction::Validate.into(),
+            version: "0.3".to_owned(),
+        };
+        let error = plan(&restored, &request).unwrap_err();
+        assert!(error.message().contains("from before a restore"), "{error}");
+    }
+}
