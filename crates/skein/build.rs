@@ -1,22 +1,29 @@
-//! Shrinks the release binary with the linker options that work on this machine.
+//! Selects the linker options that work on this machine: a smaller release binary, and a debug binary
+//! that starts sooner.
 
 use std::env;
 use std::path::PathBuf;
 use std::process::Command;
 
 /// Folding identical functions needs lld or gold. Packed relocations need glibc 2.36.
-const OPTIONS: [&str; 2] = ["--icf=all", "-z,pack-relative-relocs"];
+const FOR_SIZE: &[&str] = &["-Wl,--icf=all", "-Wl,-z,pack-relative-relocs"];
+/// Relocating the unoptimised binary is half the cost of a command, and the tests run thousands.
+const FOR_TESTS: &[&str] = &["-no-pie"];
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     // The `dist` profile has another level: it is not optimised for size.
-    let is_for_size = env::var("OPT_LEVEL").is_ok_and(|level| level == "z");
-    if !is_for_size || env::var("HOST") != env::var("TARGET") {
+    let options = match env::var("OPT_LEVEL").as_deref() {
+        Ok("z") => FOR_SIZE,
+        Ok("0") => FOR_TESTS,
+        _ => return,
+    };
+    if env::var("HOST") != env::var("TARGET") {
         return;
     }
-    for option in OPTIONS {
+    for option in options {
         if links_and_runs(option) == Some(true) {
-            println!("cargo::rustc-link-arg-bins=-Wl,{option}");
+            println!("cargo::rustc-link-arg-bins={option}");
         }
     }
 }
@@ -31,6 +38,6 @@ fn links_and_runs(option: &str) -> Option<bool> {
     rustc.arg(&source).arg("-o").arg(&program);
     rustc.args(flags.split('\x1f').filter(|flag| !flag.is_empty()));
     rustc.args(env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
-    rustc.arg(format!("-Clink-arg=-Wl,--fatal-warnings,{option}"));
+    rustc.arg(format!("-Clink-args=-Wl,--fatal-warnings {option}"));
     Some(rustc.status().ok()?.success() && Command::new(program).status().ok()?.success())
 }
