@@ -3,6 +3,7 @@
 //! Each command defines its own flags and help text.
 
 mod arguments;
+mod config;
 mod help;
 mod namespace;
 mod usage;
@@ -13,7 +14,6 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use cli_base::client::runner::{Remote, run_local};
 use cli_base::output::{Format, Output};
-use cli_config::ConfigCommand;
 use cli_config::apply::Apply;
 use cli_config::authz::AuthzCommand;
 use cli_config::plugin::PluginCommand;
@@ -125,7 +125,7 @@ pub(crate) enum Command {
     Kv(KvCommand),
     Apply(Remote<Apply>),
     #[command(subcommand)]
-    Config(ConfigCommand),
+    Config(config::ConfigCommand),
     #[command(subcommand)]
     Rollout(RolloutCommand),
     Status(Remote<Status>),

@@ -1,10 +1,8 @@
 //! `skein config history`, `show`, and `diff` of two versions.
 
 use std::io::{self, Write};
-use std::process::ExitCode;
 
 use cli_base::client::history;
-use cli_base::client::runner::{Remote, run_local};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::table::Table;
@@ -15,7 +13,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::changes::{Action, Change, Summary};
-use crate::{local, manifest};
+use crate::manifest;
 
 /// List the versions of the config, newest first
 #[derive(Debug, clap::Args)]
@@ -33,7 +31,7 @@ pub struct History {
     limit: Option<u32>,
     /// List the versions in a node's data directory instead; needs no quorum and no running node
     #[arg(long, conflicts_with_all = ["limit", "context"])]
-    local: bool,
+    pub local: bool,
 }
 
 /// Show who made a version, and what it changed
@@ -49,17 +47,6 @@ pub struct Show {
     /// Print the whole config as of that version, without private keys
     #[arg(long)]
     full: bool,
-}
-
-/// Runs the command against the mesh, or with `--local` on a data directory.
-pub(crate) fn dispatch(remote: Remote<History>) -> ExitCode {
-    if !remote.command.local {
-        return remote.run();
-    }
-    let data_dir = remote.options.data_dir.as_deref();
-    run_local(remote.options.output, |output| {
-        local::history(data_dir, output)
-    })
 }
 
 impl MeshCommand for History {

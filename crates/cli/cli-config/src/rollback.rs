@@ -1,8 +1,5 @@
 //! `skein config rollback`: restores an earlier config as a new version.
 
-use std::process::ExitCode;
-
-use cli_base::client::runner::{Remote, run_local};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::{history, queue};
 use cli_base::error::CommandError;
@@ -11,8 +8,8 @@ use cli_base::prompt;
 use control_api::change;
 
 use crate::report::{ApplyReport, Mode};
+use crate::submit;
 use crate::wait::WaitFlag;
-use crate::{local, submit};
 
 /// Undo the last change, or restore the config of an earlier version
 #[derive(Debug, clap::Args)]
@@ -30,7 +27,7 @@ may write, or --namespace. On a terminal, it shows its plan and asks.")]
 pub struct Rollback {
     /// The version whose config to restore [default: the one before the last change]
     #[arg(id = "number", value_name = "VERSION")]
-    version: Option<u64>,
+    pub version: Option<u64>,
     /// The reason for the rollback, for `skein config history`
     #[arg(short, long, value_name = "TEXT")]
     message: Option<String>,
@@ -39,24 +36,12 @@ pub struct Rollback {
     dry_run: bool,
     /// Roll back without showing the plan and asking
     #[arg(short, long)]
-    yes: bool,
+    pub yes: bool,
     #[command(flatten)]
     wait: WaitFlag,
     /// Pin only the node with this data directory, until `skein config unpin`; needs no quorum
     #[arg(long, conflicts_with_all = ["message", "dry_run", "wait", "context", "namespace"])]
-    local: bool,
-}
-
-/// Runs the command against the mesh, or with `--local` on a data directory.
-pub(crate) fn dispatch(remote: Remote<Rollback>) -> ExitCode {
-    if !remote.command.local {
-        return remote.run();
-    }
-    let Rollback { version, yes, .. } = remote.command;
-    let data_dir = remote.options.data_dir.as_deref();
-    run_local(remote.options.output, |output| {
-        local::rollback(data_dir, version, yes, output)
-    })
+    pub local: bool,
 }
 
 impl MeshCommand for Rollback {

@@ -1,8 +1,9 @@
-//! Commands that run a node or rebuild its data directory: `init`, `join`, `node`, `provision`,
-//! `snapshot` and `recover`.
+//! Commands that run a node or work on its data directory: `init`, `join`, `node`, `provision`,
+//! `snapshot`, `recover` and `config pin`.
 
 #![allow(missing_docs, reason = "items are public only for the crates above")]
 
 pub mod backup;
+pub mod local_config;
 pub(crate) mod memory;
 pub mod node;

@@ -75,10 +75,7 @@ impl Unpin {
 }
 
 /// `skein config history --local`.
-pub(crate) fn history(
-    data_dir: Option<&Path>,
-    output: &mut Output<'_>,
-) -> Result<(), CommandError> {
+pub fn history(data_dir: Option<&Path>, output: &mut Output<'_>) -> Result<(), CommandError> {
     output.show(&HistoryReport {
         versions: LocalConfigs::read(&resolve(data_dir))
             .map_err(local_error)?
@@ -88,7 +85,7 @@ pub(crate) fn history(
 }
 
 /// `skein config rollback --local`: pins `version`, or else the one before the current one.
-pub(crate) fn rollback(
+pub fn rollback(
     data_dir: Option<&Path>,
     version: Option<u64>,
     yes: bool,
