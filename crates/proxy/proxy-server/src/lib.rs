@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `by_address` | a map keyed by the address of a compiled config object |
+//! | `executor` | the choice between threads and, in tests, the caller's runtime |
 //! | `net` | sockets, buffered I/O, timers, the PROXY protocol and ClientHello parsers |
 //! | `outbound` | local callers, the services' loopback addresses, hosts outside the mesh |
 //! | `stats` | counters, response flags and the access logs |
@@ -30,6 +31,7 @@ mod certificates;
 mod cluster;
 mod context;
 mod downstream;
+mod executor;
 mod files;
 mod filters;
 #[cfg(any(test, fuzzing))]
@@ -52,6 +54,7 @@ pub use cluster::{
 };
 pub use downstream::service_port::health_query::is_instance_usable;
 pub use downstream::tcp::forwarded::{ForwardError, ForwardedConnection};
+pub use executor::Executor;
 pub use files::status::{FileRoots, RootError};
 pub use filters::FilterError;
 pub use net::bind::BindError;

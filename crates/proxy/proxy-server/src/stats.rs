@@ -26,6 +26,8 @@ use flows::FlowStats;
 use instances::HostedInstances;
 use routes::RouteStats;
 
+use crate::executor::Executor;
+
 /// What all workers report to. Clones share their state.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeStats {
@@ -44,9 +46,10 @@ impl NodeStats {
         workers: usize,
         stdout: Box<dyn Write + Send>,
         data_dir: Option<PathBuf>,
+        executor: Executor,
     ) -> io::Result<Self> {
         Ok(Self {
-            logs: LogOutputs::start(stdout, data_dir)?,
+            logs: LogOutputs::start(stdout, data_dir, executor)?,
             routes: RouteStats::new(workers),
             flows: FlowStats::new(workers),
             failures: FailureLog::default(),

@@ -366,8 +366,9 @@ mod tests {
         [192, 0, 2, number].into()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_server_is_still_awaited_after_the_next_was_asked() {
+        testkit::clock::start_ticking();
         let ((slow, switch), (silent, _off)) = (server(1, false).await, server(2, false).await);
         let (upstreams, servers) = (Upstreams::default(), [slow, silent]);
         let (addresses, _) = tokio::join!(upstreams.addresses("a.test", &servers), async {

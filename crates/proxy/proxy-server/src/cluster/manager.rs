@@ -17,7 +17,6 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::{self, Thread};
-use std::time::Instant;
 
 use discovery::Discovery;
 use imbl::OrdMap;
@@ -31,10 +30,12 @@ use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use sweeps::SweepSchedule;
 use tokio::sync::{oneshot, watch as channel};
+use tokio::time::Instant;
 
 use crate::cluster::outlier::counters::ManagerWaker;
 use crate::cluster::outlier::detector::OutlierDetector;
 use crate::cluster::shared::ClusterShared;
+use crate::executor::{Executor, spawn_polling};
 pub use updates::ClusterUpdates;
 pub(crate) use updates::UpdateLog;
 
@@ -67,8 +68,19 @@ struct Inbox {
 impl ClusterManager {
     /// Starts the thread. It announces changed endpoint sets on `updates`, and exits when that
     /// channel has no receivers left.
-    pub(crate) fn start(updates: channel::Sender<UpdateLog>) -> io::Result<Self> {
-        Self::start_with(updates, Box::new(EndpointGroups::new))
+    pub(crate) fn start(
+        updates: channel::Sender<UpdateLog>,
+        executor: Executor,
+    ) -> io::Result<Self> {
+        let build_groups = Box::new(EndpointGroups::new);
+        if executor == Executor::Threads {
+            return Self::start_with(updates, build_groups);
+        }
+        let inbox: Arc<Mutex<Inbox>> = Arc::default();
+        let mut manager = ManagerThread::new(inbox.clone(), updates, build_groups);
+        spawn_polling(move || while manager.step() {});
+        let thread = thread::current();
+        Ok(Self { inbox, thread })
     }
 
     fn start_with(
@@ -172,31 +184,35 @@ impl ManagerThread {
 
     fn run(mut self) {
         loop {
-            self.process_inbox();
-            self.detect_outliers();
-            let next = self.queue.pop();
-            if let Some(key) = &next {
-                self.rebuild(key);
-                self.close_sessions(key);
+            while self.step() {}
+            if self.updates.is_closed() {
+                return;
             }
-            // Wake the workers once per batch of cheap rebuilds, and once per hash table.
-            if !self.unannounced.is_empty() && !self.queue.has_cheap() {
-                let keys = self.unannounced.drain(..);
-                self.updates
-                    .send_modify(|log| keys.for_each(|key| log.add(key)));
-            }
-            if !self.queue.blocks_apply() {
-                for ready in self.waiting.drain(..) {
-                    let _ = ready.send(());
-                }
-            }
-            if next.is_none() {
-                if self.updates.is_closed() {
-                    return;
-                }
-                self.park();
+            self.park();
+        }
+    }
+
+    /// Processes the inputs and rebuilds one cluster. Returns false if none was queued.
+    fn step(&mut self) -> bool {
+        self.process_inbox();
+        self.detect_outliers();
+        let next = self.queue.pop();
+        if let Some(key) = &next {
+            self.rebuild(key);
+            self.close_sessions(key);
+        }
+        // Wake the workers once per batch of cheap rebuilds, and once per hash table.
+        if !self.unannounced.is_empty() && !self.queue.has_cheap() {
+            let keys = self.unannounced.drain(..);
+            self.updates
+                .send_modify(|log| keys.for_each(|key| log.add(key)));
+        }
+        if !self.queue.blocks_apply() {
+            for ready in self.waiting.drain(..) {
+                let _ = ready.send(());
             }
         }
+        next.is_some()
     }
 
     /// Applies the pending inputs and queues the rebuilds that they require.
@@ -323,7 +339,7 @@ impl ManagerThread {
     /// Runs outlier detection: for all clusters if a worker signalled, otherwise for those whose
     /// sweep is due.
     fn detect_outliers(&mut self) {
-        let (now, was_woken) = (Instant::now(), self.waker.take_woken());
+        let (now, was_woken) = (Instant::now().into_std(), self.waker.take_woken());
         let keys = if was_woken {
             self.sweeps.all()
         } else {
@@ -348,7 +364,7 @@ impl ManagerThread {
     /// Waits for an input, a worker's signal or the next sweep.
     fn park(&self) {
         match self.sweeps.next() {
-            Some(next) => thread::park_timeout(next.saturating_duration_since(Instant::now())),
+            Some(next) => thread::park_timeout(Instant::from_std(next) - Instant::now()),
             None => thread::park(),
         }
     }

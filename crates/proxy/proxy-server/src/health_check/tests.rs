@@ -99,8 +99,9 @@ async fn drops_only_the_verdicts_outside_the_assignment() {
     assert!(checker.running.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restarts_a_check_that_panics() {
+    testkit::clock::start_ticking();
     let (_listener, address) = listen("127.0.0.1:0").await;
     let mut checker = HealthChecker::new();
     // Computing the next check's time overflows, so the task panics.

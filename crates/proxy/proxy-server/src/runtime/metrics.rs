@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn sums_the_counters_of_all_workers() {
         let metrics = ProxyMetrics::new(
-            NodeStats::start(2, Box::new(std::io::sink()), None).unwrap(),
+            NodeStats::start(2, Box::new(std::io::sink()), None, crate::Executor::Threads).unwrap(),
             proxy_trace::Exporter::new("n1".into()).queue(),
             Arc::default(),
             Arc::new(

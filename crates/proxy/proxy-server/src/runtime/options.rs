@@ -10,6 +10,7 @@ use proxy_secrets::{PlaintextKeys, PrivateKeys};
 use proxy_wasm::{ModuleSource, NoModules};
 use tls::service::ServiceCertificates;
 
+use crate::executor::Executor;
 use crate::outbound::options::ServiceOptions;
 
 /// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
@@ -19,6 +20,8 @@ pub(super) const CONNECTIONS_MAX: usize = 50_000;
 pub struct ProxyOptions {
     /// The number of worker threads; 0 means one per core.
     pub workers: usize,
+    /// Where the workers run.
+    pub executor: Executor,
     /// The limit of concurrent downstream connections, at most 50,000. Further ones are rejected.
     pub connections: usize,
     /// The output of the access logs that have no file.
@@ -45,6 +48,7 @@ impl Default for ProxyOptions {
     fn default() -> Self {
         Self {
             workers: 0,
+            executor: Executor::Threads,
             connections: CONNECTIONS_MAX,
             access_log: Box::new(io::stdout()),
             data_dir: None,

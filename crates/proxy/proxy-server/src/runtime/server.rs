@@ -90,10 +90,10 @@ impl ProxyServer {
         let count = worker_count(options.workers);
         let reset_key = ResetKey::new(options.data_dir.as_deref());
         let bound = Bound::new(options.services, count, options.data_dir.as_deref());
-        let data_dir = options.data_dir.clone();
+        let (executor, data_dir) = (options.executor, options.data_dir.clone());
         let client_connections = Arc::default();
         let files = NodeFiles::new(options.files_roots, data_dir, options.connections);
-        let stats = NodeStats::start(count, options.access_log, options.data_dir)?;
+        let stats = NodeStats::start(count, options.access_log, options.data_dir, executor)?;
         let local_dialer = LocalDialer::new(options.node.name.clone());
         let span_exporter = Exporter::new(options.node.name.clone());
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
@@ -118,7 +118,7 @@ impl ProxyServer {
                 cluster_updates: cluster_updates.clone(),
                 heartbeat: liveness.heartbeat(index),
             };
-            runtime_metrics.push(thread.spawn()?);
+            runtime_metrics.push(thread.spawn(executor)?);
             workers.push(commands);
         }
         let certificates = Certificates::start(options.reload_interval, options.private_keys)?;
@@ -132,7 +132,7 @@ impl ProxyServer {
         Ok(Self {
             workers,
             liveness,
-            cluster_manager: ClusterManager::start(updates_sender)?,
+            cluster_manager: ClusterManager::start(updates_sender, executor)?,
             cluster_updates,
             local_dialer,
             used_services: UsedServices::default(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use tokio::runtime::{Builder, LocalOptions, RuntimeMetrics};
+use tokio::runtime::{Builder, Handle, LocalOptions, RuntimeMetrics};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -16,6 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::cluster::ClusterUpdates;
 use crate::context::pacing::Pace;
 use crate::context::{NodeHandles, Worker};
+use crate::executor::Executor;
 use crate::net::io::run_batches;
 use crate::runtime::command::Command;
 use crate::runtime::listeners::Listeners;
@@ -38,9 +39,13 @@ pub(crate) struct WorkerThread {
 }
 
 impl WorkerThread {
-    /// Starts the thread, which runs until it receives [`Command::Stop`]. The returned metrics can
+    /// Starts the worker, which runs until it receives [`Command::Stop`]. The returned metrics can
     /// be read without waking it.
-    pub(crate) fn spawn(self) -> io::Result<RuntimeMetrics> {
+    pub(crate) fn spawn(self, executor: Executor) -> io::Result<RuntimeMetrics> {
+        if executor == Executor::Local {
+            spawn_local(self.run());
+            return Ok(Handle::current().metrics());
+        }
         let (started_sender, started) = std::sync::mpsc::channel();
         let thread = thread::Builder::new().name(format!("worker-{}", self.index));
         thread.spawn(move || {

@@ -7,7 +7,7 @@ use crate::support::{Gateway, PROTOCOLS, with_filters};
 const GUIDE: &str = include_str!("../../../../../docs/traffic/filters/api-key.md");
 const UNAUTHENTICATED: u16 = 16;
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_guide_admits_its_key_and_no_other() {
     let gateway = Gateway::from_guide(GUIDE).await;
     let hash = KeyHash::of(b"example-key").to_string();

@@ -28,7 +28,7 @@ async fn the_example_of_the_guide_allows_and_denies_over_every_protocol() {
     assert_eq!(gateway.results("authorize", "denied"), 3);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn other_spellings_of_a_path_and_a_forged_address_do_not_evade_a_rule() {
     let gateway = Gateway::from_guide(GUIDE).await;
     let headers = [BILLING[0], ("x-forwarded-for", "10.0.0.1")];
@@ -58,7 +58,7 @@ async fn a_trusted_proxy_supplies_the_client_address() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_dry_run_only_logs_and_counts() {
     let filters = "[{ authorize: { dry_run: true, deny: [{ name: everyone }] } }]";
     let gateway = Gateway::start(&with_filters(filters)).await;
@@ -129,7 +129,7 @@ async fn wait_for_denial_in_log(proxy: &TestProxy) {
     eventually("the denial", || proxy.log.lines().iter().any(is_denial)).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_tcp_listener_closes_denied_connections() {
     let upstream = greeter().await;
     let proxy = TestProxy::start(&connection_config("tcp", upstream.address)).await;
@@ -154,7 +154,7 @@ async fn a_tcp_listener_checks_the_address_in_the_proxy_header() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_udp_listener_drops_denied_datagrams() {
     let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let proxy = TestProxy::start(&connection_config("udp", upstream.local_addr().unwrap())).await;

@@ -41,7 +41,7 @@ async fn the_guide_admits_its_user_and_challenges_a_client_without_credentials()
     assert_eq!(gateway.results("basic_auth", "denied"), 3);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn only_the_log_tells_an_unknown_user_from_a_wrong_password() {
     let gateway = Gateway::start(&config("right", "optional: true")).await;
     for protocol in PROTOCOLS {

@@ -243,7 +243,7 @@ async fn a_limit_by_a_removed_credential_has_a_bucket_for_each_user() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_key_in_the_query_is_not_logged_when_an_earlier_filter_replies() {
     let keys = format!("keys: {{ a: '{}' }}", KeyHash::of(b"secret"));
     let filters = format!(

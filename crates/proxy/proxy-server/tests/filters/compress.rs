@@ -85,7 +85,7 @@ async fn stream_gateway(
     (gateway, sender)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_guide_example_compresses_with_each_encoding() {
     let (gateway, document) = (document_gateway().await, document());
     for encoding in ENCODINGS {
@@ -178,7 +178,7 @@ async fn a_direct_response_is_compressed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_event_arrives_while_the_upstream_holds_back_the_next() {
     let compressed = ENCODINGS.map(|name| ("content_types: [text/event-stream]", name, Some(name)));
     for (settings, accepted, encoding) in compressed.into_iter().chain([("", "gzip", None)]) {

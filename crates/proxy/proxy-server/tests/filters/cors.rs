@@ -70,7 +70,7 @@ async fn the_guide_example_serves_a_browser_app() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_denied_preflight_names_its_rule_in_the_access_log() {
     let gateway = Gateway::start(&with_filters(&format!("[cors: {{ origins: ['{APP}'] }}]"))).await;
     let reply = preflight(&gateway, Protocol::Http1, "/", "https://other.test").await;

@@ -126,7 +126,7 @@ async fn the_example_of_the_guide_works() {
     assert_eq!(gateway.upstream.last_request().headers()["x-user"], "ann");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn every_kind_of_service_allows_and_denies_every_kind_of_client() {
     let service = service().await;
     for config in configs(&service, "timeout: 1m, upstream_headers: [x-user, x-role]") {
@@ -177,7 +177,7 @@ async fn a_url_has_its_own_host_unless_the_clients_is_requested() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_timeout_fails_closed_or_open() {
     let service = service().await;
     let closed = configs(&service, "timeout: 20ms");

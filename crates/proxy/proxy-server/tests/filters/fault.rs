@@ -2,7 +2,7 @@
 
 use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters, with_host};
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_guide_example_aborts_and_delays() {
     let gateway =
         Gateway::from_guide(include_str!("../../../../../docs/traffic/filters/fault.md")).await;
@@ -27,7 +27,7 @@ async fn the_guide_example_aborts_and_delays() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_grpc_status_follows_the_delay() {
     let fault = "[fault: { delay: { duration: 1ms }, abort: { grpc_status: RESOURCE_EXHAUSTED } }]";
     let gateway = Gateway::start(&with_filters(fault)).await;
@@ -38,7 +38,7 @@ async fn a_grpc_status_follows_the_delay() {
     assert_eq!(gateway.results("fault", "delayed_and_aborted"), 3);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_delay_ends_with_the_route_timeout() {
     let routes =
         "routes: [{ filters: [fault: { delay: { duration: 1h } }], timeout: 20ms, to: api }]";

@@ -51,7 +51,7 @@ fn call(method: &str, format: &str, data: &'static [u8]) -> http::Request<Body> 
     request.body(body(data)).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_guide_example_translates_both_formats_and_leaves_grpc_alone() {
     let gateway = gateway("").await;
     for protocol in CLIENTS {
@@ -144,7 +144,7 @@ async fn a_message_arrives_while_its_stream_is_open() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_deadline_ends_a_stream_with_a_status_unless_a_message_is_incomplete() {
     let gateway = &gateway("").await;
     let read = async |protocol, data: &'static [u8]| {

@@ -60,7 +60,7 @@ async fn from_guide(issuer: &Issuer) -> (Gateway, Backend) {
     (Gateway::start(&yaml).await, server)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_guide_accepts_a_valid_token_and_explains_a_rejection() {
     let issuer = Issuer::new();
     let (gateway, key_server) = from_guide(&issuer).await;
@@ -175,7 +175,7 @@ async fn a_client_cannot_drop_a_claim_header_by_naming_it_in_connection() {
     assert_eq!(gateway.upstream.last_header("x-user"), ["ann"]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tokens_in_the_query_and_in_cookies_are_removed() {
     let issuer = Issuer::new();
     let filters = issuer.filters("from: [{ query: token }, { cookie: session }]");
@@ -266,7 +266,7 @@ fn hs256(secret: &[u8], issuer: &str) -> String {
     format!("Bearer {message}.{}", BASE64.encode(tag))
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn hmac_pem_and_discovered_keys_verify_only_their_own_tokens() {
     let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let issuer = Issuer(Ed25519KeyPair::from_pkcs8(&key.serialize_der()).unwrap());

@@ -163,7 +163,7 @@ async fn until(holds: impl AsyncFnMut() -> bool) {
     wait.until("the session", holds).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_login_needs_its_own_browser_and_a_valid_token() {
     let provider = Provider::start().await;
     let node = provider.node("oidc").await;

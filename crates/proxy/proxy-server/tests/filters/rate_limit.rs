@@ -6,7 +6,7 @@ use crate::support::{Gateway, PROTOCOLS, Protocol, with_filters, with_host};
 
 const GUIDE: &str = include_str!("../../../../../docs/traffic/filters/rate-limit.md");
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_example_of_the_guide_limits_each_api_key() {
     let gateway = Gateway::from_guide(GUIDE).await;
     for protocol in PROTOCOLS {
@@ -60,7 +60,7 @@ async fn buckets_are_per_route_and_survive_an_unrelated_change() {
     assert_eq!(gateway.get(Protocol::Http2, "/a", &[]).await.status, 429);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_dry_run_logs_and_counts_but_rejects_nothing() {
     let filters = "[{ rate_limit: { requests: 1, per: 1h, dry_run: true } }]";
     let gateway = Gateway::start(&with_filters(filters)).await;

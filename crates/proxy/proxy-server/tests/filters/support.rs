@@ -17,10 +17,9 @@ use parking_lot::Mutex;
 use proxy_server::ProxyOptions;
 use serde_json::Value;
 use testkit::eventually;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy};
+use crate::harness::{Backend, TIMEOUT, TestProxy, connect_tcp};
 
 /// How the client sends a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -198,7 +197,7 @@ impl Gateway {
         protocol: Protocol,
         mut request: http::Request<Body>,
     ) -> http::Response<Incoming> {
-        let stream = TokioIo::new(TcpStream::connect(self.address()).await.unwrap());
+        let stream = TokioIo::new(connect_tcp(self.address()).await);
         let default_host = "api.example.com".parse().unwrap();
         let host = request.headers_mut().remove("host").unwrap_or(default_host);
         if protocol == Protocol::Http1 {

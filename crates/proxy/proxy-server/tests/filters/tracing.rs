@@ -235,7 +235,7 @@ async fn a_failed_connect_is_an_attempt() {
     assert_eq!(message, Some("the upstream cannot be reached"));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_loser_of_a_hedge_is_cancelled() {
     let collector = collector().await;
     // Whichever endpoint is tried first never responds.
@@ -254,6 +254,8 @@ async fn the_loser_of_a_hedge_is_cancelled() {
     let gateway = Gateway::start_with(ProxyOptions::default(), upstream, &yaml).await;
     gateway.get(Protocol::Http1, "/", &[]).await.assert_ok();
 
+    // A paused clock would not wait for the exporter's thread.
+    tokio::time::resume();
     let (request, mut attempts) = request_and_attempts(drain(&gateway, &collector).await);
     assert_eq!((&request.error, attempts.len()), (&None, 2));
     attempts.sort_by_key(|span| span.attributes.contains_key("skein.cancelled"));

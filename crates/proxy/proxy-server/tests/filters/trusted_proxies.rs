@@ -52,7 +52,7 @@ fn with_settings(yaml: &str, defaults: &str, listener: &str) -> String {
     format!("{yaml}\n---\nkind: Defaults\naccess_log: json\n{defaults}\n")
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn every_reader_of_a_request_sees_the_same_client() {
     let (near, far) = (
         "trusted_proxies: [127.0.0.0/8]",

@@ -277,7 +277,7 @@ async fn a_client_disconnect_closes_the_upstream_connection() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn stalled_bodies_time_out() {
     let backend = Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();

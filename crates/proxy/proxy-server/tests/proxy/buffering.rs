@@ -160,7 +160,7 @@ async fn a_refused_post_is_resent_by_default() {
     proxy.wait_for_metric(BUFFERED, "", 0.0).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_reader_frees_the_upstream() {
     let backend = sized_backend().await;
     let to = |route| config(route, LITTLE_MEMORY, &[backend.address]);

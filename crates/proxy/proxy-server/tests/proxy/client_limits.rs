@@ -59,7 +59,7 @@ async fn open_from(proxy: &TestProxy, ip: &str) -> Option<Client> {
     client.try_response().await.map(|_| client)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn routes_and_open_tunnels_follow_the_trusted_client_address() {
     let backend = backend().await;
     let route = "match: { client_ips: [10.0.0.0/8, 'fd00::/8'] }";
@@ -148,7 +148,7 @@ async fn a_plain_tcp_listener_limits_its_peers() {
     assert!(proxy.connect().await.is_closed().await);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_request_counts_until_it_ends_in_any_way() {
     let backend = backend().await;
     let yaml = listener_config(
@@ -189,7 +189,7 @@ async fn a_request_counts_until_it_ends_in_any_way() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn plans_select_the_limit_and_headers_report_the_closest() {
     let keys = ["a", "b", "pro", "ops"].map(|it| format!("{it}: '{}'", KeyHash::of(it.as_bytes())));
     let filters = format!(

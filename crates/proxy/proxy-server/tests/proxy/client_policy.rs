@@ -96,7 +96,7 @@ impl KeptConnections {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn drains_clients_that_do_not_meet_the_new_requirements() {
     let (ca, next) = (Authority::new(), Authority::new());
     let own = ca.issue("own", &["a.example"]);
@@ -238,7 +238,7 @@ async fn a_client_that_ignores_goaway_is_refused_new_streams() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_tcp_connection_gets_the_drain_timeout() {
     let (ca, backend) = (Authority::new(), Backend::with_body("old").await);
     let own = ca.issue("own", &["a.example"]);

@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Backend, Client, TIMEOUT, TestProxy, config, fresh_address, ok, read_head,
+    Backend, Client, TIMEOUT, TestProxy, config, connect_tcp, fresh_address, ok, read_head,
     wait_for_backpressure,
 };
 use crate::http2::{ACK, DATA, Frame, GET, GOAWAY, PING, RST_STREAM, Raw, WINDOW_UPDATE};
@@ -25,11 +24,6 @@ const LONG_PAUSE: Duration = Duration::from_millis(3500);
 const REQUEST: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 /// A SETTINGS_INITIAL_WINDOW_SIZE large enough that flow control never blocks.
 const WIDE: [u8; 6] = [0, 4, 0x40, 0, 0, 0];
-
-async fn long_pause() {
-    testkit::machine::release();
-    sleep(LONG_PAUSE).await;
-}
 
 /// Starts a client that is limited only by its socket buffers.
 async fn open<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> Raw<S> {
@@ -93,11 +87,11 @@ async fn gated_large_response() -> (Backend, Arc<Semaphore>) {
     (backend.await, responses)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_client_receives_its_whole_response_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
-    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let stream = connect_tcp(proxy.address("edge")).await;
     let raw = open(stream).await;
     drain(proxy, raw, &responses).await;
 }
@@ -113,7 +107,7 @@ async fn tls_proxy(backend: &Backend) -> (TestProxy, impl AsyncRead + AsyncWrite
     (proxy, stream.unwrap())
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_tls_client_receives_its_whole_response_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let (proxy, stream) = tls_proxy(&backend).await;
@@ -121,14 +115,14 @@ async fn a_slow_tls_client_receives_its_whole_response_during_a_drain() {
     drain(proxy, raw, &responses).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_drain_waits_for_a_client_that_has_not_read_yet() {
     // More than the kernel buffers, in responses small enough for the proxy to read completely.
     const RESPONSES: u32 = 100;
     const SIZE: usize = 60_000;
     let backend = Backend::http(|_| ok(&"x".repeat(SIZE))).await;
     let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
-    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let stream = connect_tcp(proxy.address("edge")).await;
     let mut raw = open(stream).await;
     for n in 0..RESPONSES {
         raw.get(2 * n + 1, &GET).await;
@@ -148,7 +142,7 @@ async fn a_drain_waits_for_a_client_that_has_not_read_yet() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
     let sent = Arc::new(AtomicUsize::new(0));
     let count = sent.clone();
@@ -165,7 +159,7 @@ async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
     })
     .await;
     let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
-    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let stream = connect_tcp(proxy.address("edge")).await;
     let mut raw = open(stream).await;
     raw.get(1, &GET).await;
     wait_for_backpressure(&sent).await;
@@ -174,7 +168,7 @@ async fn a_drain_waits_even_if_only_one_frame_of_the_last_stream_is_unsent() {
         .wait_for_metric("http_downstream_rq_active", "", 0.0)
         .await;
     proxy.apply(NOTHING).await;
-    long_pause().await;
+    sleep(LONG_PAUSE).await;
     assert!(
         raw.until(GOAWAY).await.is_some(),
         "the connection was cut off"
@@ -192,7 +186,7 @@ async fn response_written(proxy: &TestProxy, responses: &Semaphore) {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_http2_client_may_pause_while_the_kernel_holds_its_response() {
     let (backend, responses) = gated_large_response().await;
     let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
@@ -200,19 +194,19 @@ async fn an_http2_client_may_pause_while_the_kernel_holds_its_response() {
     raw.get(1, &GET).await;
     response_written(&proxy, &responses).await;
     proxy.apply(NOTHING).await;
-    long_pause().await;
+    sleep(LONG_PAUSE).await;
     assert_eq!(read(&mut raw, Duration::ZERO).await, LARGE);
 }
 
 /// Pauses, sends a second request, and only then reads the first response.
 async fn pipeline_after_pause<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
-    long_pause().await;
+    sleep(LONG_PAUSE).await;
     client.send(REQUEST).await;
     assert_eq!(client.response().await.body.len(), LARGE);
     assert!(client.is_closed_cleanly().await);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_pipelined_request_does_not_truncate_a_response_sent_during_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
@@ -226,7 +220,7 @@ async fn a_pipelined_request_does_not_truncate_a_response_sent_during_a_drain() 
     pipeline_after_pause(client).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_pipelined_request_does_not_truncate_a_response_sent_before_a_drain() {
     let (backend, responses) = gated_large_response().await;
     let (mut proxy, stream) = tls_proxy(&backend).await;
@@ -237,7 +231,7 @@ async fn a_pipelined_request_does_not_truncate_a_response_sent_before_a_drain() 
     pipeline_after_pause(client).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_cannot_prolong_a_drain_by_sending_after_its_response() {
     let backend = Backend::with_body("ok").await;
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
@@ -255,7 +249,7 @@ async fn a_client_cannot_prolong_a_drain_by_sending_after_its_response() {
         .expect("the drain to finish although the client has not closed");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_cancelled_drain_does_not_truncate_a_response() {
     let (backend, responses) = gated_large_response().await;
     let yaml = config("", "", &[backend.address]);
@@ -270,7 +264,7 @@ async fn a_cancelled_drain_does_not_truncate_a_response() {
         .await;
     response_written(&proxy, &responses).await;
     // Longer than the connection would linger without a drain.
-    long_pause().await;
+    sleep(LONG_PAUSE).await;
     proxy.apply(&yaml).await;
     pipeline_after_pause(client).await;
 }

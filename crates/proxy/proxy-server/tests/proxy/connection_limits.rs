@@ -100,7 +100,7 @@ async fn rejects_requests_beyond_the_pending_limit_immediately() {
     assert_eq!(second.response().await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_pending_request_waits_at_most_the_connect_timeout() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
@@ -154,7 +154,7 @@ async fn overloaded_proxy(backend: &Backend) -> (TestProxy, Vec<Client>, u32) {
     (proxy, served, refused)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_overloaded_proxy_responds_503_immediately() {
     let backend = Backend::with_body("x").await;
     let (proxy, mut served, refused) = overloaded_proxy(&backend).await;
@@ -212,7 +212,7 @@ async fn rejected_clients_that_stay_connected_do_not_accumulate() {
     assert!(rejected.len() >= 128, "{}", rejected.len());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_parked_connection_is_evicted_for_a_new_one() {
     let backend = Backend::with_body("x").await;
     // One connection for each of the two workers.

@@ -43,7 +43,7 @@ async fn max_requests_per_connection_limits_reuse() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_expired_connection_is_closed_instead_of_reused() {
     let backend = Backend::with_body("hi").await;
     let limit = "connections: { max_connection_duration: 20ms }";
@@ -99,7 +99,7 @@ async fn max_requests_per_connection_limits_http2_streams() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_expired_http2_connection_is_closed_instead_of_reused() {
     let backend = connection_numbering_upstream().await;
     let limit = "http: h2\nconnections: { max_connection_duration: 20ms }";
@@ -116,7 +116,7 @@ async fn an_expired_http2_connection_is_closed_instead_of_reused() {
 const PINGS: &str =
     "http: h2\nconnections: { connection_keepalive: { interval: 5ms, timeout: 50ms } }";
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_upstream_that_acknowledges_pings_keeps_its_connection() {
     let backend = Backend::raw(|stream, _| async move {
         let mut raw = Raw::accept(stream).await;
@@ -136,7 +136,7 @@ async fn an_upstream_that_acknowledges_pings_keeps_its_connection() {
     assert_eq!(proxy.get("/").await.status, 204);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_upstream_that_ignores_pings_loses_its_connection() {
     let backend = Backend::raw(|stream, _| async move {
         let mut raw = Raw::accept(stream).await;
@@ -204,7 +204,7 @@ async fn responding_or_hanging(builder: server::Builder) -> Backend {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn at_the_limit_an_idle_connection_to_another_endpoint_is_closed() {
     let mut builder = server::Builder::new();
     builder.max_concurrent_streams(1);
@@ -225,7 +225,7 @@ async fn at_the_limit_an_idle_connection_to_another_endpoint_is_closed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_starved_worker_does_not_take_a_connection_that_is_in_use() {
     let backend = responding_or_hanging(server::Builder::new()).await;
     let limit = "http: h2\nlimits: { connections: 1 }\nconnect_timeout: 1m";

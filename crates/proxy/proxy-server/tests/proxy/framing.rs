@@ -150,7 +150,7 @@ async fn bad_chunks_end_both_connections() {
     assert!(backend.seen().is_empty(), "{:?}", backend.seen());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_partial_head_gets_408_and_an_idle_connection_is_closed() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
@@ -230,7 +230,7 @@ async fn bytes_after_a_response_never_reach_the_next_client() {
     assert!(client.buffer.is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_rest_of_an_unread_body_is_not_parsed_as_a_request() {
     // The upstream responds without reading the body. The rest of the body must not be taken for
     // the client's next request.

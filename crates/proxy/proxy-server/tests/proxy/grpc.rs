@@ -42,7 +42,7 @@ fn trailers_only(response: &FullResponse) -> (&str, &str) {
     )
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn forwards_a_call_with_its_status() {
     let backend = upstream(server::Builder::new(), echo).await;
     let proxy = start_proxy(&backend, "").await;
@@ -61,7 +61,7 @@ async fn forwards_a_call_with_its_status() {
     assert_eq!(proxy.log.lines()[0]["grpc_status"], 5);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_trailers_only_response_stays_trailers_only() {
     let backend = upstream(
         server::Builder::new(),
@@ -115,7 +115,7 @@ async fn retries_a_trailers_only_status_if_the_route_lists_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn never_retries_a_status_in_trailers() {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = count.clone();
@@ -138,7 +138,7 @@ async fn never_retries_a_status_in_trailers() {
     assert_eq!(count.load(Ordering::Relaxed), 1);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_local_reply_to_a_call_is_a_grpc_status() {
     let backend = Backend::with_body("x").await;
     let yaml = config("", "http: h2", &["127.0.0.1:1".parse().unwrap()]).replace("\"*\"", "a");
@@ -171,7 +171,7 @@ async fn a_local_reply_to_a_call_is_a_grpc_status() {
     assert_eq!(client.get("/").await.status.as_u16(), 503);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_direct_response_or_redirect_to_a_call_is_a_grpc_status() {
     let own = "headers: { content-type: application/grpc, grpc-status: '0' }";
     let yaml = format!(
@@ -209,7 +209,7 @@ async fn a_direct_response_or_redirect_to_a_call_is_a_grpc_status() {
     assert_eq!(proxy.log.lines()[0]["grpc_status"], 14);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn honours_grpc_timeout_up_to_the_route_limit() {
     let backend = upstream(server::Builder::new(), |call: Call, _| async move {
         let _open = call;
@@ -237,7 +237,7 @@ async fn honours_grpc_timeout_up_to_the_route_limit() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_call_without_grpc_timeout_uses_the_route_timeout() {
     let backend = upstream(server::Builder::new(), |call: Call, _| async move {
         let _open = call;
@@ -250,7 +250,7 @@ async fn a_call_without_grpc_timeout_uses_the_route_timeout() {
     assert_eq!(trailers_only(&late).0, "14");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_call_that_times_out_mid_response_ends_with_a_status() {
     const MESSAGE: &[u8] = b"\0\0\0\0\x01a";
     let backend = upstream(
@@ -284,8 +284,6 @@ async fn a_call_that_times_out_mid_response_ends_with_a_status() {
         ),
         ("idle_timeout: 1s", Some("1H"), "14", "the response stalled"),
     ];
-    // Each proxy's start blocks this thread while the deadlines of the other calls run.
-    testkit::machine::run_alone();
     let calls = ends.map(async |(route, timeout, code, message)| {
         let proxy = start_proxy(&backend, route).await;
         let client = Client::connect(proxy.address("edge")).await;

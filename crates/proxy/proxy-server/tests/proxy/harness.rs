@@ -1,12 +1,17 @@
 //! The test harness: a proxy, scripted upstreams, and a byte-level HTTP/1 client.
+//!
+//! In a test with `#[tokio::test(flavor = "local", start_paused = true)]`, the proxy runs on the
+//! test's runtime and follows its [paused clock](testkit::clock). HTTP/3, static files, log files,
+//! span export and certificate reloads need the real clock. A paused clock does not advance while
+//! the test is busy, so a loop that sends traffic until a timer fires must call [`settle`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -14,12 +19,13 @@ use model::{ConfigRevision, NodeName};
 use parking_lot::Mutex;
 use proxy_config::compiled::{CompiledConfig, TargetNode};
 use proxy_config::{Compiled, ConfigSet, compile, parse_documents};
-use proxy_server::{ListenerOutcome, ProxyOptions, ProxyServer};
-use testkit::eventually;
+use proxy_server::{Executor, ListenerOutcome, ProxyOptions, ProxyServer};
+use testkit::clock;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// An upper bound for any operation that succeeds.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,7 +55,13 @@ impl TestProxy {
 
     /// Like [`Self::start`], with custom options.
     pub(crate) async fn start_with(options: ProxyOptions, yaml: &str) -> Self {
-        if has_short_timeout(yaml) {
+        let executor = if clock::is_paused() {
+            clock::start_ticking();
+            Executor::Local
+        } else {
+            Executor::Threads
+        };
+        if executor == Executor::Threads && has_short_timeout(yaml) {
             testkit::machine::run_alone();
         } else {
             testkit::machine::share();
@@ -60,6 +72,7 @@ impl TestProxy {
                 0 => 2,
                 count => count,
             },
+            executor,
             access_log: Box::new(log.clone()),
             reload_interval: Duration::from_millis(10),
             ..options
@@ -136,7 +149,10 @@ impl TestProxy {
     /// The sum of a metric's series whose labels contain `labels`.
     pub(crate) fn metric(&self, name: &str, labels: &str) -> f64 {
         let text = self.metrics();
-        let of_name = |line: &&str| line.split(['{', ' ']).next() == Some(name);
+        let of_name = |line: &&str| {
+            line.strip_prefix(name)
+                .is_some_and(|rest| rest.starts_with(['{', ' ']))
+        };
         let lines = text.lines().filter(of_name);
         let values = lines.filter(|line| line.contains(labels)).map(|line| {
             let value = line.rsplit(' ').next().unwrap();
@@ -149,19 +165,40 @@ impl TestProxy {
 impl TestProxy {
     /// Waits until a metric has this value. A request is counted after its client has the response.
     pub(crate) async fn wait_for_metric(&self, name: &str, labels: &str, value: f64) {
-        let description = format!("{name} {labels} {value}");
-        eventually(&description, || self.metric(name, labels) == value).await;
+        let started = Instant::now();
+        while self.metric(name, labels) != value {
+            let elapsed = started.elapsed();
+            assert!(
+                elapsed < TIMEOUT,
+                "timed out waiting for: {name} {labels} {value}"
+            );
+            // Encoding the metrics is costly, so a long wait polls less often.
+            sleep(Duration::from_millis(2) + elapsed / 32).await;
+        }
     }
 }
 
 /// Stops the workers. Hundreds of idle proxies would otherwise slow down the tests that follow.
 impl Drop for TestProxy {
     fn drop(&mut self) {
-        // The first poll sends the command to every worker.
+        // The first poll makes every worker close its listeners.
         let drain = pin!(tokio::task::unconstrained(
             self.server.drain(Duration::ZERO)
         ));
         let _ = drain.poll(&mut Context::from_waker(Waker::noop()));
+        if !clock::is_paused() {
+            // The test's runtime may end before the workers have stopped.
+            static CLEANUP: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+            let server = self.server.clone();
+            CLEANUP.spawn(async move { server.drain(Duration::ZERO).await });
+        }
+    }
+}
+
+/// Advances a paused clock far enough for the cluster manager to process its input.
+pub(crate) async fn settle() {
+    if clock::is_paused() {
+        sleep(Duration::from_millis(2)).await;
     }
 }
 
@@ -301,6 +338,7 @@ impl Backend {
             let mut connections = tokio::task::JoinSet::new();
             for connection in 0.. {
                 let (stream, _) = listener.accept().await.unwrap();
+                stream.set_nodelay(true).unwrap();
                 connections.spawn(serve(stream, connection));
             }
         });
@@ -498,6 +536,13 @@ impl Response {
     }
 }
 
+/// Connects without Nagle's algorithm, whose delays do not follow a paused clock.
+pub(crate) async fn connect_tcp(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).await.unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream
+}
+
 /// An HTTP/1 client connection.
 pub(crate) struct Client<S = TcpStream> {
     pub(crate) stream: S,
@@ -506,10 +551,7 @@ pub(crate) struct Client<S = TcpStream> {
 
 impl Client {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
-        Self {
-            stream: TcpStream::connect(address).await.unwrap(),
-            buffer: Vec::new(),
-        }
+        Self::on(connect_tcp(address).await)
     }
 }
 
@@ -535,9 +577,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Reads a response, or returns `None` if the connection ends before it is complete.
     pub(crate) async fn try_response(&mut self) -> Option<Response> {
-        timeout(TIMEOUT, self.read_response())
-            .await
-            .expect("a response in time")
+        let response = timeout(TIMEOUT, self.read_response()).await;
+        settle().await;
+        response.expect("a response in time")
     }
 
     /// Reads the next head, but not what follows it.

@@ -66,7 +66,7 @@ fn hedged(more: &str) -> String {
     format!("retry: {{ when: [5xx], times: 1, per_try_timeout: 100ms, hedge: true{more} }}")
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_attempt_past_its_per_try_timeout_may_still_win() {
     let (first, a) = slow(400, ok("late")).await;
     let (second, b) = slow(400, ok("late")).await;
@@ -89,7 +89,7 @@ async fn an_attempt_past_its_per_try_timeout_may_still_win() {
     assert_eq!(proxy.get("/").await.status, 504);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_retriable_response_waits_for_the_other_attempt() {
     let (bad, _) = slow(200, status(503, "bad")).await;
     let (good, _) = slow(500, ok("good")).await;
@@ -113,7 +113,7 @@ async fn a_retriable_response_waits_for_the_other_attempt() {
     assert!(!response.text().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn hedges_only_requests_that_may_be_retried() {
     let (first, a) = slow(300, ok("late")).await;
     let (second, b) = slow(300, ok("late")).await;
@@ -173,7 +173,7 @@ impl ScriptedUpstreams {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_hedge_that_gets_no_connection_leaves_the_first_attempt_running() {
     let (first, _) = slow(400, ok("late")).await;
     let (second, _) = slow(400, ok("late")).await;
@@ -187,7 +187,7 @@ async fn a_hedge_that_gets_no_connection_leaves_the_first_attempt_running() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_response_head_is_relayed_before_the_request_body_ends() {
     let respond_first = |(request, mut respond): Call, _| async move {
         let mut reply = respond.send_response(Response::new(()), false).unwrap();
@@ -208,7 +208,7 @@ async fn a_response_head_is_relayed_before_the_request_body_ends() {
     assert_eq!(body, b"one, two");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn each_attempt_holds_one_retry_permit() {
     let route = hedged("").replace("times: 1", "times: 2");
     let one_retry = "limits: { retries: 1 }";
@@ -224,7 +224,7 @@ async fn each_attempt_holds_one_retry_permit() {
     assert_eq!(backends.requests().iter().sum::<usize>(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_request_counts_once_against_its_endpoint() {
     let backends = ScriptedUpstreams::new(2, &[(200, 503); 6]).await;
     let outlier = "outlier: { consecutive_5xx: 3 }";
@@ -240,7 +240,7 @@ async fn a_slow_request_counts_once_against_its_endpoint() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn attempts_avoid_endpoints_that_have_failed() {
     // The client's hash sends every attempt to the same endpoint, unless that one is avoided.
     let route = hedged("").replace("times: 1", "times: 3");
@@ -251,7 +251,7 @@ async fn attempts_avoid_endpoints_that_have_failed() {
     assert_eq!(backends.requests(), [1; 4]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_failed_hedge_is_replaced_by_a_third_attempt() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(3, &[(3_600_000, 200), (0, 503)]).await;
@@ -260,7 +260,7 @@ async fn a_failed_hedge_is_replaced_by_a_third_attempt() {
     assert_eq!(backends.requests(), [1; 3]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_hedge_is_hedged_after_the_first_attempt_fails() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(3, &[(150, 503), (3_600_000, 200)]).await;
@@ -269,7 +269,7 @@ async fn a_slow_hedge_is_hedged_after_the_first_attempt_fails() {
     assert_eq!(backends.requests(), [1; 3]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn waiting_at_the_connection_limit_counts_against_no_endpoint() {
     let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200)]).await;
     let narrow = "limits: { connections: 1 }\nconnect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
@@ -295,7 +295,7 @@ async fn waiting_at_the_connection_limit_counts_against_no_endpoint() {
     assert_eq!(proxy.metric(ENFORCED, ""), 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_next_hedge_honours_retry_after() {
     let received = Arc::new(AtomicUsize::new(0));
     let mut backends = Vec::new();
@@ -315,7 +315,7 @@ async fn the_next_hedge_honours_retry_after() {
     assert_eq!(received.load(Ordering::Relaxed), 2);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_hedge_retries_the_only_other_endpoint() {
     let route = hedged("").replace("times: 1", "times: 2") + "\n    timeout: 1h";
     let backends = ScriptedUpstreams::new(2, &[(3_600_000, 200), (0, 503)]).await;
@@ -326,7 +326,7 @@ async fn a_hedge_retries_the_only_other_endpoint() {
     assert_eq!(requests, [1, 2]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_hedge_lost_on_an_idle_connection_is_resent() {
     let (first, _) = slow(3_600_000, ok("never")).await;
     let second = Backend::raw(|mut stream, _| async move {

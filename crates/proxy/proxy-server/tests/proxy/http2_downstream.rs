@@ -4,7 +4,7 @@ mod uploads;
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::Reason;
@@ -30,7 +30,7 @@ async fn start_proxy(backend: &Backend) -> TestProxy {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn streams_share_a_connection_and_are_logged_as_http2() {
     let backend = Backend::http(|seen| ok(seen.head.split(' ').nth(1).unwrap())).await;
     let proxy = start_proxy(&backend).await;
@@ -241,7 +241,7 @@ async fn an_early_response_ends_the_upload_with_no_error() {
     assert_eq!(read_response(response).await.unwrap().status.as_u16(), 413);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_reset_cancels_the_upstream_request() {
     // Once before the response, and once in the middle of it.
     let ended = Arc::new(Semaphore::new(0));
@@ -289,7 +289,7 @@ async fn a_client_reset_cancels_the_upstream_request() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_truncated_upstream_response_resets_only_its_stream() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
@@ -335,7 +335,7 @@ async fn a_stalled_stream_does_not_block_the_others() {
     assert_eq!(client.get("/").await.text(), "xxxxx");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_drain_finishes_open_streams_and_refuses_new_ones() {
     let gate = Arc::new(Semaphore::new(0));
     let open = gate.clone();
@@ -389,15 +389,16 @@ async fn each_stream_uses_the_latest_config() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn direct_responses_reset_the_idle_timeout() {
     let yaml = "kind: Listener\nname: edge\nbind: \"EDGE\"\nprotocol: http\nhead_timeout: 2s\nidle_timeout: 2s\n---\n\
                 kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes:\n- respond: { status: 200, body: own }\n";
     let proxy = TestProxy::start(yaml).await;
     let client = Client::connect(proxy.address("edge")).await;
-    let started = Instant::now();
+    let started = tokio::time::Instant::now();
     while started.elapsed() < Duration::from_secs(3) {
         assert_eq!(client.get("/").await.text(), "own");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -451,7 +452,7 @@ async fn disconnect_and_check_log(
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn detects_a_client_disconnect_before_the_request_is_forwarded() {
     let backend = Backend::http(|_| {
         b"HTTP/1.1 503 Later\r\nretry-after: 60\r\ncontent-length: 0\r\n\r\n".into()

@@ -329,7 +329,7 @@ async fn silent() -> Backend {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_error_after_an_unread_body_is_logged_as_a_downstream_protocol_error() {
     let backend = silent().await;
     let cluster = "http: h2\nconnect_timeout: 1m";
@@ -354,7 +354,7 @@ async fn an_error_after_an_unread_body_is_logged_as_a_downstream_protocol_error(
 }
 
 /// The proxy ended these requests, so they must not be logged as client disconnects.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn requests_ended_by_a_client_error_are_logged_as_a_downstream_protocol_error() {
     let backend = silent().await;
     let proxy = TestProxy::start(&(config("", "", &[backend.address]) + LOGGED)).await;

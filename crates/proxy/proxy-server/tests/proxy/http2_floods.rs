@@ -315,7 +315,7 @@ async fn rejects_a_body_that_contradicts_its_content_length() {
     assert_eq!(proxy.metric("http_downstream_rq_refused_total", ""), 2.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_without_streams_times_out() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
@@ -331,7 +331,7 @@ async fn a_connection_without_streams_times_out() {
     expect_goaway(&mut raw, Reason::NO_ERROR).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_incomplete_later_head_ends_the_connection() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);
@@ -366,7 +366,7 @@ async fn an_incomplete_later_head_ends_the_connection() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_stalled_stream_times_out() {
     let backend = Backend::with_body("x").await;
     let config = config("", "", &[backend.address]);

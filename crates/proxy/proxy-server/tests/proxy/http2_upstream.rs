@@ -304,7 +304,7 @@ async fn retries_a_request_that_was_certainly_not_processed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn retries_a_request_that_may_have_been_processed_only_if_it_is_idempotent() {
     for (method, status) in [("GET", 200), ("POST", 502)] {
         let backend = once(vec![reset(2)]).await;
@@ -328,7 +328,7 @@ async fn a_refused_stream_without_retries_is_a_503() {
     assert_eq!(response.text(), "the upstream refused the request\n");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_upstream_reset_aborts_the_clients_response() {
     let half = vec![
         Frame::new(HEADERS, END_HEADERS, 1, &block(&[(":status", "200")])),

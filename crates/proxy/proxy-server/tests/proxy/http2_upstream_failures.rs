@@ -81,7 +81,7 @@ async fn an_endless_response_head_closes_its_connection() {
 }
 
 /// Each SETTINGS frame needs an acknowledgement, and the proxy stops reading while it cannot write.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_settings_flood_is_throttled() {
     let settings = Frame::new(SETTINGS, 0, 0, &[]);
     let (backend, sent) = flooding(settings.clone(), settings).await;
@@ -123,7 +123,7 @@ async fn a_request_that_may_have_been_processed_is_not_retried() {
     assert_eq!(received.load(Ordering::Relaxed), 5);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn requests_waiting_for_a_stalled_connection_move_to_another_endpoint() {
     let silent = Backend::raw(|stream, _| async move {
         let _open = stream;
@@ -168,7 +168,7 @@ async fn put(proxy: &TestProxy, length: usize) -> u16 {
     client.response().await.status
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_body_that_the_upstream_does_not_accept_times_out() {
     let backend = frozen().await;
     let per_try = "timeout: 1h\n    retry: { when: [reset], per_try_timeout: 100ms }";
@@ -189,7 +189,7 @@ async fn a_body_that_the_upstream_does_not_accept_times_out() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_route_timeout_bounds_the_retries_of_a_blocked_body() {
     let mut closed = server::Builder::new();
     closed.initial_window_size(0);

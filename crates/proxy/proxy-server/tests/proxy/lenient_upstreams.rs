@@ -178,7 +178,7 @@ async fn a_large_response_head_names_its_limit_is_not_retried_and_can_be_allowed
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_is_not_reused_past_its_idle_timeout_or_the_announced_one() {
     for (cluster, announced, pause, is_reused) in [
         ("idle_timeout: 20ms", "", 40, false),

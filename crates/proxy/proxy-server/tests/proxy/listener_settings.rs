@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use testkit::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::harness::{Backend, Client, TestProxy, config, fresh_address, ok, read_request};
+use crate::harness::{
+    Backend, Client, TestProxy, config, connect_tcp, fresh_address, ok, read_request,
+};
 use crate::http2::{self, Frame, Raw, WINDOW_UPDATE};
 
 /// Much shorter than any default timeout.
@@ -19,7 +20,7 @@ fn listener_config(settings: &str, backend: &Backend) -> String {
     config("", "", &[backend.address]).replace("protocol: http\n", &settings)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_listener_has_its_own_timeouts() {
     let backend = Backend::with_body("ok").await;
     let yaml = listener_config("idle_timeout: 100ms\nhead_timeout: 100ms", &backend);
@@ -37,12 +38,12 @@ async fn a_listener_has_its_own_timeouts() {
     assert_eq!(client.response().await.status, 408);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn closes_an_http2_connection_after_a_ping_timeout() {
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 200ms }";
     let proxy = TestProxy::start(&listener_config(keepalive, &backend)).await;
-    let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let stream = connect_tcp(proxy.address("edge")).await;
     let (send, mut connection) = h2::client::handshake(stream).await.unwrap();
     let _send: h2::client::SendRequest<Bytes> = send;
     let responding = timeout(Duration::from_millis(600), &mut connection);
@@ -57,9 +58,8 @@ async fn closes_an_http2_connection_after_a_ping_timeout() {
 
 /// On a slow link a PING waits behind a large response, while the client keeps sending
 /// WINDOW_UPDATE.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn any_http2_frame_postpones_the_ping_timeout() {
-    testkit::machine::run_alone();
     let backend = Backend::with_body("ok").await;
     let keepalive = "connection_keepalive: { interval: 20ms, timeout: 1s }";
     let proxy = TestProxy::start(&listener_config(keepalive, &backend)).await;
@@ -76,7 +76,7 @@ async fn any_http2_frame_postpones_the_ping_timeout() {
 }
 
 /// Occasional bytes defeat the idle timeout, so only `request_timeout` can end the request.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slowly_sent_request_times_out() {
     let backend = Backend::raw(|mut stream, connection| async move {
         let mut buffer = Vec::new();
@@ -126,7 +126,7 @@ async fn a_slowly_sent_request_times_out() {
 }
 
 /// The client would send more if it could, so the timeout is not its failure.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_upstream_that_stops_reading_causes_a_504_not_a_408() {
     let backend = Backend::raw(|stream, _| async move {
         sleep(SOON).await;
@@ -148,7 +148,7 @@ async fn an_upstream_that_stops_reading_causes_a_504_not_a_408() {
     sending.abort();
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_listener_has_its_own_trust_and_url_settings() {
     let backend = Backend::with_body("ok").await;
     let own = "trusted_hops: 1\nescaped_slashes: decode";

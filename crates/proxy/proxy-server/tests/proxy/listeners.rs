@@ -128,7 +128,7 @@ async fn a_removed_listener_closes_its_connections_gracefully() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_drain_closes_idle_connections() {
     let backend = Backend::with_body("hi").await;
     let gone = fresh_address();
@@ -138,7 +138,7 @@ async fn a_drain_closes_idle_connections() {
     assert!(idle.is_closed().await);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_drain_closes_stuck_connections_at_its_deadline() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
@@ -174,7 +174,7 @@ pub(crate) async fn endless() -> Backend {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn requests_terminated_by_a_drain_get_a_local_reply_or_a_log_line() {
     let backend = endless().await;
     let address = fresh_address();
@@ -203,7 +203,7 @@ async fn requests_terminated_by_a_drain_get_a_local_reply_or_a_log_line() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn requests_drain_when_their_cluster_is_removed() {
     let (backend, other) = (endless().await, Backend::with_body("other").await);
     let all = "timeout: 0s\n    idle_timeout: 0s";
@@ -509,7 +509,7 @@ async fn ipv6_on_both_sides() {
     assert_eq!(seen.header("x-forwarded-for"), ["::1"]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn restoring_a_listener_cancels_the_drain_of_its_requests() {
     let backend = endless().await;
     let (initial, moved_to) = (fresh_address(), fresh_address());
@@ -537,7 +537,7 @@ async fn restoring_a_listener_cancels_the_drain_of_its_requests() {
     assert_eq!(long.response().await.status, 503);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_sees_a_new_drain_after_a_cancelled_one() {
     let backend = Backend::with_body("hi").await;
     let (initial, moved_to) = (fresh_address(), fresh_address());

@@ -236,7 +236,7 @@ async fn only_the_keys_of_a_dead_endpoint_move() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn peak_ewma_avoids_a_slow_endpoint() {
     let fast = Backend::with_body("quick").await;
     let late = Backend::raw(|mut stream, connection| async move {

@@ -37,7 +37,7 @@ async fn events(done: watch::Receiver<bool>) -> Backend {
 }
 
 /// This waits out the real default of 15 s, so all cases share the wait.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
     let (finish, done) = watch::channel(false);
     let backend = events(done).await;
@@ -72,7 +72,6 @@ async fn the_default_timeout_limits_only_the_wait_for_the_response_head() {
         .await
         .0;
     let silent_call = client.start(call("/silent"), true).await.0;
-    testkit::machine::release();
     let late = async { (silent.await.unwrap(), silent_call.await.unwrap()) };
     let (silent, silent_call) = tokio::time::timeout(Duration::from_secs(60), late)
         .await

@@ -25,7 +25,7 @@ async fn wait_for_requests(backend: &Backend, count: usize) {
     eventually("the copies", || backend.seen().len() == count).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_mirrored_request_differs_only_in_its_host() {
     let (web, copies) = (
         Backend::with_body("ok").await,

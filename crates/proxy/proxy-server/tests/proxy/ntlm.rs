@@ -48,7 +48,7 @@ async fn get(client: &mut Client, path: &str, headers: &str) -> Response {
 
 const NTLM: &str = "authorization: NTLM TlRMTVNTUAAD\r\n";
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_authenticated_connection_serves_only_its_client_and_closes_with_it() {
     for credentials in [NTLM, "Authorization: negotiate YII=\r\n"] {
         let server = server().await;
@@ -86,7 +86,7 @@ async fn a_challenge_reserves_the_connection_even_if_the_config_removes_the_head
     assert_eq!(connections, [0, 1, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_stays_at_its_endpoint_despite_balancing_splits_and_hedging() {
     let servers = [server().await, server().await, server().await];
     let hedge = "retry: { when: [reset], times: 2, per_try_timeout: 1ms, hedge: true }";
@@ -161,7 +161,7 @@ async fn an_http2_client_keeps_its_connection_too() {
     assert_eq!(alice.get("/").await.text(), "alice");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_http2_upstream_connection_is_private_too() {
     let names_connection = |(_, respond): http2::Call, number: usize| async move {
         http2::send_text(respond, number.to_string())

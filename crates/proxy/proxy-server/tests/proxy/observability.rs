@@ -35,7 +35,7 @@ async fn the_page_has_every_metric() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_page_has_every_access_log_field() {
     let yaml = config("", "", &[fresh_address()]) + "---\nkind: Defaults\naccess_log: json\n";
     let proxy = TestProxy::start(&yaml).await;

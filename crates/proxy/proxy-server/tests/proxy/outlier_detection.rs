@@ -72,7 +72,7 @@ async fn consecutive_failures_count_across_workers_and_a_success_resets_them() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_ejected_endpoint_gets_no_traffic_until_it_returns() {
     let bad = Arc::new(AtomicBool::new(true));
     let is_bad = bad.clone();
@@ -160,7 +160,7 @@ async fn local_origin_failures_can_be_counted_separately() {
     assert_eq!(proxy.metric(ENFORCED, "consecutive_5xx"), 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn ejects_for_broken_connections_and_for_failure_percentage() {
     let broken = Backend::raw(|_, _| async {}).await;
     for (outlier, kind) in [
@@ -188,7 +188,7 @@ async fn ejects_for_broken_connections_and_for_failure_percentage() {
 }
 
 /// Otherwise any client could get healthy endpoints ejected.
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint() {
     let backend = Backend::with_body("ok").await;
     let cluster = "outlier: { consecutive_5xx: 1 }";
@@ -233,10 +233,8 @@ async fn a_slow_client_or_a_short_deadline_does_not_count_against_the_endpoint()
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_endpoint() {
-    // Otherwise the second proxy's start would wait for this, and block the first call meanwhile.
-    testkit::machine::run_alone();
     let silent = http2::upstream(server::Builder::new(), |call: Call, _| async move {
         std::future::pending::<()>().await;
         drop(call);
@@ -266,7 +264,7 @@ async fn a_body_that_ends_just_before_the_deadline_does_not_count_against_the_en
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_unreachable_endpoint_is_blamed_even_if_the_route_times_out_first() {
     let gone = Blackhole::new().await;
     let cluster = "connect_timeout: 1h\noutlier: { consecutive_5xx: 1 }";
@@ -285,7 +283,7 @@ async fn an_unreachable_endpoint_is_blamed_even_if_the_route_times_out_first() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_endpoint_is_not_blamed_for_the_time_that_another_took() {
     let silent = Backend::raw(|stream, _| async move {
         std::future::pending::<()>().await;
@@ -321,7 +319,7 @@ async fn stall_request(proxy: &TestProxy) -> u16 {
     client.response().await.status
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_withheld_body_does_not_count_against_the_endpoint() {
     // This upstream closes without a response if a request takes longer than a second.
     let impatient = Backend::raw(|mut stream, _| async move {

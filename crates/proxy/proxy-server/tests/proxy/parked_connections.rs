@@ -8,7 +8,7 @@ use crate::pki::{Authority, connect};
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const PARKED: &str = "http_downstream_cx_parked";
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_is_parked_between_requests_until_a_drain() {
     let backend = Backend::with_body("hi").await;
     let mut proxy = TestProxy::start(&config("", "", &[backend.address])).await;
@@ -36,7 +36,7 @@ async fn a_connection_is_parked_between_requests_until_a_drain() {
     assert!(client.is_closed().await && silent.is_closed().await);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_parked_tls_connection_sends_close_notify_at_its_idle_timeout() {
     let (ca, backend) = (Authority::new(), Backend::with_body("hi").await);
     let pair = ca.issue("a", &["a"]);
@@ -57,7 +57,7 @@ async fn a_parked_tls_connection_sends_close_notify_at_its_idle_timeout() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_crowded_worker_parks_connections_immediately() {
     const CLIENTS: usize = 400;
     let backend = Backend::with_body("hi").await;

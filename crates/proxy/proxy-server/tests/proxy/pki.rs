@@ -181,6 +181,7 @@ pub(crate) async fn try_connect(
     name: &str,
 ) -> std::io::Result<Tls> {
     let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let connect = TlsConnector::from(config.into()).connect(name, stream);
     timeout(TIMEOUT, connect)

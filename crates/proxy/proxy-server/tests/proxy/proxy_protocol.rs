@@ -1,11 +1,10 @@
 //! Accepting the PROXY protocol: which address a connection is attributed to.
 
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, TestProxy, config};
+use crate::harness::{Backend, Client, TestProxy, config, connect_tcp};
 use crate::pki::Authority;
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -17,7 +16,7 @@ fn listener(mode: &str, backend: &Backend) -> String {
     format!("{config}---\nkind: Defaults\nname: default\nhead_timeout: 50ms\n")
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_header_sets_the_client_address() {
     let backend = Backend::with_body("hi").await;
     let mut proxy = TestProxy::start(&listener("required", &backend)).await;
@@ -61,14 +60,14 @@ async fn the_header_sets_the_client_address() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tls_starts_after_the_header() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);
     let backend = Backend::with_body("hi").await;
     let tls = format!("required\ntls: {{ certificates: [{}] }}", own.yaml());
     let proxy = TestProxy::start(&listener(&tls, &backend)).await;
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     stream.write_all(V1.as_bytes()).await.unwrap();
     let connector = TlsConnector::from(std::sync::Arc::new(ca.client(None)));
     let name = ServerName::try_from("a.example").unwrap();
@@ -78,7 +77,7 @@ async fn tls_starts_after_the_header() {
     assert_eq!(backend.seen()[0].header("x-forwarded-for"), ["192.0.2.7"]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn only_trusted_sources_may_send_a_header() {
     let backend = Backend::with_body("hi").await;
     let from = |mode: &str, sources: &str| {
@@ -114,7 +113,7 @@ async fn only_trusted_sources_may_send_a_header() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn version_2_may_name_any_family_and_fill_its_length() {
     let backend = Backend::with_body("hi").await;
     let config = listener("required", &backend).replace("50ms", "10s");

@@ -60,7 +60,7 @@ async fn requests_are_counted_by_flow_and_failures_are_kept_without_their_query(
     assert_eq!(unrouted["edge"].client_errors, 1);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn connections_and_sessions_are_counted_when_they_open_or_fail() {
     let backend = Backend::with_body("hi").await;
     let (dead, closed, datagrams) = (fresh_address(), fresh_address(), fresh_address());
@@ -111,7 +111,7 @@ async fn connections_and_sessions_are_counted_when_they_open_or_fail() {
     wait_for_outcomes(&proxy, expected).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn unfinished_requests_are_reported_and_failures_name_their_cause() {
     let backend = Backend::raw(|mut stream, _| async move {
         let head = read_head(&mut stream, &mut Vec::new()).await.unwrap();

@@ -253,7 +253,7 @@ async fn sends_100_continue_and_forwards_early_hints() {
     assert_eq!(client.response().await.text(), "body");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn requests_are_logged_as_json() {
     let backend = Backend::with_body("hi").await;
     let yaml = config("", "", &[backend.address])
@@ -358,7 +358,7 @@ async fn routes_see_every_value_of_a_repeated_header() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn bytes_sent_counts_only_the_body() {
     let chunks = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
     let backend = Backend::http(|_| chunks.to_vec()).await;
@@ -379,7 +379,7 @@ async fn bytes_sent_counts_only_the_body() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn flags_a_stream_idle_timeout_on_a_silent_upstream() {
     let backend = Backend::raw(|stream, _| async move {
         let _open = stream;

@@ -57,7 +57,7 @@ async fn a_dead_endpoint_fails_no_request() {
     assert!(proxy.metric("cluster_upstream_rq_retry_success_total", "") >= 1.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_refusing_endpoint_is_not_preferred_for_being_idle() {
     let alive = Backend::raw(|mut stream, _| async move {
         let mut buffer = Vec::new();
@@ -101,7 +101,7 @@ async fn the_local_reply_reports_a_refused_connection() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn flags_a_request_that_exhausts_its_retries() {
     let busy = Backend::http(|_| b"HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n".to_vec()).await;
     for (address, flags) in [(busy.address, "URX"), (fresh_address(), "UF,URX")] {
@@ -224,7 +224,7 @@ async fn a_lost_request_is_resent_only_once_on_a_new_connection() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_clients_pauses_in_its_body_do_not_count_against_a_retry() {
     let (gave_up, mut given_up) = mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, connection| {
@@ -254,7 +254,7 @@ async fn a_clients_pauses_in_its_body_do_not_count_against_a_retry() {
     assert_eq!(client.response().await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_route_timeout_bounds_the_connect_of_a_request_with_a_body() {
     let gone = Blackhole::new().await;
     let patient = "connect_timeout: 1h";
@@ -369,7 +369,7 @@ async fn the_retry_budget_limits_retries() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_long_response_does_not_hold_its_retry_permit() {
     // Every other connection closes without a response.
     let backend = Backend::raw(|mut stream, number| async move {
@@ -393,7 +393,7 @@ async fn a_long_response_does_not_hold_its_retry_permit() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_slow_response_becomes_504_with_its_reason() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
@@ -414,7 +414,7 @@ async fn a_slow_response_becomes_504_with_its_reason() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_per_try_timeout_retries_on_another_endpoint() {
     let slow = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
@@ -431,7 +431,7 @@ async fn a_per_try_timeout_retries_on_another_endpoint() {
     assert!(proxy.metric("cluster_upstream_rq_per_try_timeout_total", "") >= 1.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_route_timeout_aborts_a_slow_response_body() {
     let backend = Backend::raw(|mut stream, _| async move {
         read_request(&mut stream, &mut Vec::new(), 0).await;
@@ -494,7 +494,7 @@ async fn reaches_a_standby_behind_many_refusing_endpoints() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_retry_backs_off_if_the_other_endpoints_are_outside_its_subset() {
     let endpoint = |version| {
         format!(
@@ -543,7 +543,7 @@ async fn a_lost_request_is_not_resent_on_another_idle_http2_connection() {
     assert_eq!(lost.load(Ordering::Relaxed), 1);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn buffering_a_body_for_hedging_does_not_count_against_the_connect() {
     let backend = Backend::with_body("ok").await;
     let route = "timeout: 1s\n    retry: { when: [5xx], hedge: true, per_try_timeout: 1100ms }";
@@ -559,7 +559,7 @@ async fn buffering_a_body_for_hedging_does_not_count_against_the_connect() {
     assert_eq!(client.response().await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_per_try_timeout_does_not_run_while_a_large_body_is_blocked() {
     const LENGTH: usize = 32 << 20;
     let backend = Backend::raw(|mut stream, _| async move {

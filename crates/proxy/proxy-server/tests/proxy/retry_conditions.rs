@@ -77,7 +77,7 @@ async fn retries_by_status_header_and_grpc_status() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn honours_retry_after_if_the_timeout_allows() {
     for (reply, is_retried) in [
         // The configured back-off would outlast the test.
@@ -99,7 +99,7 @@ async fn honours_retry_after_if_the_timeout_allows() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_route_has_its_own_stream_timeouts() {
     // This upstream sends at most the start of a response, and then stalls.
     let backend = Backend::raw(|mut stream, connection| async move {

@@ -14,7 +14,7 @@ fn routes(yaml: &str, backend: &Backend) -> String {
     )
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn redirects_never_reach_an_upstream() {
     let backend = Backend::with_body("ok").await;
     let yaml = "

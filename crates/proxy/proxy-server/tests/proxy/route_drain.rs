@@ -40,7 +40,7 @@ async fn start_request(proxy: &TestProxy, client: &mut Client, host: &str) {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_request_drains_when_its_route_or_cluster_is_removed_unless_it_is_restored() {
     let backend = endless().await;
     let removing_hosts = |kept, drain| config(backend.address, kept, BOTH, drain);
@@ -64,7 +64,7 @@ async fn a_request_drains_when_its_route_or_cluster_is_removed_unless_it_is_rest
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_request_started_in_a_cancelled_drain_still_drains_with_its_cluster() {
     let backend = endless().await;
     let initial = config(backend.address, BOTH, BOTH, "1h");
@@ -89,7 +89,7 @@ async fn a_request_started_in_a_cancelled_drain_still_drains_with_its_cluster() 
     assert_eq!(client.response().await.status, 503);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_request_waiting_for_a_connection_is_drained() {
     let silent = Blackhole::new().await;
     let yaml = |hosts| config(silent.address, hosts, BOTH, "20ms\nconnect_timeout: 1h");

@@ -202,7 +202,7 @@ async fn wait_for_goaway(client: &Client) {
     eventually("a GOAWAY", is_closing).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_instance_gets_the_verified_identity_and_no_imitation_of_it() {
     let (host, backend) = (Host::start("").await, Backend::with_body("hello").await);
     let _instance = host.add("api", backend.address).await;
@@ -261,7 +261,7 @@ async fn an_http2_instance_gets_no_identity_in_trailers() {
     assert_eq!(response.trailers, Some(fields(&[("checksum", "1")])));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn denied_calls_do_not_reach_the_instance_and_are_reported_with_their_rule() {
     let policy = "{ kind: Authorization, name: api, service: api, \
         allow: [{ from: [web], methods: [GET], path_prefix: /v1 }], \
@@ -334,7 +334,7 @@ async fn denied_calls_do_not_reach_the_instance_and_are_reported_with_their_rule
     assert_eq!(logged().unwrap()["filter"], "authorization");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tunnels_that_would_bypass_the_rules_are_refused_and_others_are_relayed() {
     let backend = Backend::raw(|mut stream, number| async move {
         let request = read_request(&mut stream, &mut Vec::new(), number)
@@ -366,7 +366,7 @@ async fn tunnels_that_would_bypass_the_rules_are_refused_and_others_are_relayed(
     assert_eq!(host.connect("web", "db").await.get("/").await.status, 403);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn only_a_revoked_permission_or_identity_ends_open_streams() {
     let allow = |from: &str, dry_run: bool| {
         format!(
@@ -404,7 +404,7 @@ async fn only_a_revoked_permission_or_identity_ends_open_streams() {
     eventually("no call in flight", || instance.in_flight() == 0).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_closed_instance_finishes_its_calls_and_gets_no_others() {
     let (host, backend) = (Host::start("").await, Backend::raw(echo_bytes).await);
     let instance = host.add("db", backend.address).await;
@@ -440,7 +440,7 @@ async fn only_an_undelivered_call_is_refused() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_needs_a_trusted_caller_and_a_local_instance_and_ends_before_expiry() {
     let (host, backend) = (Host::start("").await, Backend::with_body("hello").await);
     let _instance = host.add("api", backend.address).await;

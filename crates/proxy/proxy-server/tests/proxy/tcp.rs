@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address};
+use crate::harness::{Backend, TIMEOUT, TestProxy, connect_tcp, fresh_address};
 
 fn config(listener: &str, cluster: &str, endpoints: &[SocketAddr]) -> String {
     let endpoints: Vec<String> = endpoints.iter().map(|e| format!("\"{e}\"")).collect();
@@ -33,12 +33,12 @@ async fn reversing() -> Backend {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_half_close_leaves_the_other_direction_open() {
     let backend = reversing().await;
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let sent: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 251) as u8).collect();
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     stream.write_all(&sent).await.unwrap();
     stream.shutdown().await.unwrap();
     let mut received = Vec::new();
@@ -67,7 +67,7 @@ async fn the_upstream_may_close_first() {
     })
     .await;
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     let mut received = Vec::new();
     stream.read_to_end(&mut received).await.unwrap();
     assert_eq!(received, b"hello");
@@ -85,7 +85,7 @@ fn abort(stream: TcpStream) {
     linger.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_upstream() {
     let (sender, mut ends) = mpsc::channel(1);
     let backend = Backend::raw(move |mut stream, number| {
@@ -105,14 +105,14 @@ async fn a_reset_is_logged_for_its_side_and_forwarded_to_the_upstream() {
     .await;
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     let mut byte = [0];
-    let mut client = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut client = connect_tcp(proxy.address("edge")).await;
     client.write_all(b"x").await.unwrap();
     client.read_exact(&mut byte).await.unwrap();
     abort(client);
     assert!(ends.recv().await.unwrap(), "the upstream saw a clean close");
     eventually("a line", || proxy.log.lines().len() == 1).await;
 
-    let mut client = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut client = connect_tcp(proxy.address("edge")).await;
     client.write_all(b"x").await.unwrap();
     let mut received = Vec::new();
     let read = timeout(TIMEOUT, client.read_to_end(&mut received)).await;
@@ -140,7 +140,7 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
     .await;
     let proxy = TestProxy::start(&config("", "", &[backend.address])).await;
     for _ in 0..20 {
-        let stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+        let stream = connect_tcp(proxy.address("edge")).await;
         let (mut reader, mut writer) = stream.into_split();
         let sending = tokio::spawn(async move {
             let piece = vec![7; 64 * 1024];
@@ -154,12 +154,12 @@ async fn forwards_what_an_upstream_sends_before_it_stops_reading() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn logs_a_connection_that_a_drain_closes() {
     let backend = reversing().await;
     let text = config("", "", &[backend.address]);
     let mut proxy = TestProxy::start(&text).await;
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     stream.write_all(b"hi").await.unwrap();
     eventually("a connection", || {
         proxy.metric("cluster_upstream_cx_total", "") == 1.0
@@ -185,7 +185,7 @@ async fn skips_a_dead_endpoint() {
     let endpoints = [fresh_address(), backend.address, fresh_address()];
     let proxy = TestProxy::start(&config("", "balance: round_robin", &endpoints)).await;
     for _ in 0..6 {
-        let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+        let mut stream = connect_tcp(proxy.address("edge")).await;
         stream.write_all(b"abc").await.unwrap();
         stream.shutdown().await.unwrap();
         let mut received = String::new();
@@ -195,7 +195,7 @@ async fn skips_a_dead_endpoint() {
     assert!(proxy.metric("cluster_upstream_cx_connect_fail_total", "") >= 2.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn without_an_upstream_the_client_is_reset() {
     let dead = fresh_address();
     let proxy = TestProxy::start(&config("", "", &[dead])).await;
@@ -214,11 +214,11 @@ async fn without_an_upstream_the_client_is_reset() {
     assert_eq!(line["upstream"], dead.to_string());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_idle_timeout_closes_a_connection() {
     let backend = reversing().await;
     let proxy = TestProxy::start(&config("idle_timeout: 1s", "", &[backend.address])).await;
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     // The total exceeds the idle timeout but each pause is far shorter, so the connection stays
     // open.
     for _ in 0..12 {
@@ -232,7 +232,7 @@ async fn the_idle_timeout_closes_a_connection() {
     eventually("the flag", || silent() == 1.0).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_drains_when_its_listener_no_longer_routes_to_its_cluster() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut bytes = [0; 64];
@@ -243,7 +243,7 @@ async fn a_connection_drains_when_its_listener_no_longer_routes_to_its_cluster()
     .await;
     let before = config("", "", &[backend.address]);
     let mut proxy = TestProxy::start(&before).await;
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     let mut echoed = [0; 2];
     stream.write_all(b"hi").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
@@ -273,12 +273,12 @@ async fn a_connection_drains_when_its_listener_no_longer_routes_to_its_cluster()
     eventually("a line", || proxy.log.lines().len() == 1).await;
     assert_eq!(proxy.log.lines()[0]["flags"], "LC");
     // New connections follow the new config.
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     stream.write_all(b"hi").await.unwrap();
     stream.read_exact(&mut echoed).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn restoring_a_listener_cancels_the_drain_of_its_connections() {
     let backend = reversing().await;
     let at = |address: SocketAddr, drain: &str| {
@@ -288,13 +288,13 @@ async fn restoring_a_listener_cancels_the_drain_of_its_connections() {
     };
     let (initial, moved_to) = (fresh_address(), fresh_address());
     let mut proxy = TestProxy::start(&at(initial, "2s")).await;
-    let mut stream = TcpStream::connect(initial).await.unwrap();
+    let mut stream = connect_tcp(initial).await;
     stream.write_all(b"one").await.unwrap();
     proxy
         .wait_for_metric("cluster_upstream_rq_total", "", 1.0)
         .await;
     proxy.apply(&at(moved_to, "2s")).await;
-    let mut witness = TcpStream::connect(moved_to).await.unwrap();
+    let mut witness = connect_tcp(moved_to).await;
     proxy
         .wait_for_metric("cluster_upstream_rq_total", "", 2.0)
         .await;

@@ -281,7 +281,7 @@ async fn a_listener_with_invalid_files_keeps_its_previous_config() {
     connect(ca.client(None), edge, "a.example").await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn counts_failed_handshakes_by_reason() {
     let ca = Authority::new();
     let own = ca.issue("own", &["a.example"]);

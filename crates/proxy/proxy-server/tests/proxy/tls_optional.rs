@@ -1,11 +1,10 @@
 //! Listeners with optional TLS, which detect TLS and the HTTP version from the first bytes.
 
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, TestProxy, config, ok};
+use crate::harness::{Backend, Client, TestProxy, config, connect_tcp, ok};
 use crate::http2;
 use crate::pki::{Authority, connect, try_connect};
 
@@ -22,7 +21,7 @@ fn listener(ca: &Authority, settings: &str, backend: &Backend) -> String {
     config("", "", &[backend.address]).replace("protocol: http", &with)
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn one_port_serves_every_combination() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
@@ -59,7 +58,7 @@ async fn one_port_serves_every_combination() {
     assert_eq!(proxy.metric("listener_ssl_connection_error_total", ""), 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_connection_that_starts_like_tls_must_be_tls() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
@@ -89,7 +88,7 @@ async fn a_connection_that_starts_like_tls_must_be_tls() {
     proxy
         .wait_for_metric("listener_ssl_connection_error_total", "\"timeout\"", 2.0)
         .await;
-    drop(TcpStream::connect(edge).await.unwrap());
+    drop(connect_tcp(edge).await);
     let mut client = Client::connect(edge).await;
     client.send(GET).await;
     assert_eq!(client.response().await.text(), "hi");
@@ -98,7 +97,7 @@ async fn a_connection_that_starts_like_tls_must_be_tls() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_rejected_client_gets_an_alert() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
@@ -110,7 +109,7 @@ async fn a_rejected_client_gets_an_alert() {
     assert!(text.contains("NoApplicationProtocol"), "{text}");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tls_or_plaintext_may_follow_the_proxy_header() {
     let ca = Authority::new();
     let backend = Backend::with_body("hi").await;
@@ -121,7 +120,7 @@ async fn tls_or_plaintext_may_follow_the_proxy_header() {
     client.send(&format!("{V1}{GET}")).await;
     assert_eq!(client.response().await.text(), "hi");
     assert_eq!(seen().header("x-forwarded-for"), ["192.0.2.7"]);
-    let mut stream = TcpStream::connect(edge).await.unwrap();
+    let mut stream = connect_tcp(edge).await;
     stream.write_all(V1.as_bytes()).await.unwrap();
     let connector = TlsConnector::from(std::sync::Arc::new(ca.client(None)));
     let name = ServerName::try_from("a.example").unwrap();

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-use crate::harness::{Backend, Client, TIMEOUT, TestProxy};
+use crate::harness::{Backend, Client, TIMEOUT, TestProxy, connect_tcp};
 use crate::pki::{Authority, connect, try_connect};
 
 /// A passthrough listener with these routes (match, cluster) and settings.
@@ -80,7 +80,7 @@ async fn expect_bytes(client: &mut Client<crate::pki::Tls>, expected: &str) {
     assert_eq!(String::from_utf8(bytes).unwrap(), expected);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn routes_by_server_name_and_alpn() {
     let ca = Authority::new();
     let shop = server(&ca, "shop.example").await;
@@ -145,7 +145,7 @@ async fn routes_by_server_name_and_alpn() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn forwards_a_fragmented_client_hello_unchanged() {
     let ca = Authority::new();
     let (backend, kept) = recording_upstream().await;
@@ -158,7 +158,7 @@ async fn forwards_a_fragmented_client_hello_unchanged() {
     let record = |piece: &[u8]| [&[0x16, 3, 1, 0, piece.len() as u8][..], piece].concat();
     let mut sent: Vec<u8> = whole[5..].chunks(7).flat_map(record).collect();
     sent.extend_from_slice(b"\x17\x03\x03\x00\x05early");
-    let mut stream = TcpStream::connect(proxy.address("edge")).await.unwrap();
+    let mut stream = connect_tcp(proxy.address("edge")).await;
     stream.set_nodelay(true).unwrap();
     stream
         .write_all(b"PROXY TCP4 192.0.2.7 192.0.2.8 4711 443\r\n")
@@ -180,7 +180,7 @@ async fn forwards_a_fragmented_client_hello_unchanged() {
 const INSPECTIONS: &str = "listener_tls_inspector_total";
 const FLAGS: &str = "http_downstream_rq_flags_total";
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn closes_and_counts_unroutable_connections_by_reason() {
     let ca = Authority::new();
     let (backend, kept) = recording_upstream().await;
@@ -240,7 +240,7 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
     proxy.wait_for_metric(FLAGS, "\"RT\"", 1.0).await;
     // A bare connect is not a failure.
     let before = proxy.metric(INSPECTIONS, "");
-    drop(TcpStream::connect(edge).await.unwrap());
+    drop(connect_tcp(edge).await);
     proxy
         .wait_for_metric("http_downstream_cx_active", "", 0.0)
         .await;
@@ -253,7 +253,7 @@ async fn closes_and_counts_unroutable_connections_by_reason() {
     eventually("both", || kept.lock().len() == twice.len()).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn connections_outlive_their_route_and_drain_with_their_listener() {
     let ca = Authority::new();
     let first = server(&ca, "a.example").await;

@@ -216,7 +216,7 @@ async fn a_connection_is_not_reused_after_a_body_that_the_upstream_did_not_ask_f
     assert_eq!(client.response().await.text(), "GET /next HTTP/1.1");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_with_ports() {
     let yaml = config("", "", &[crate::harness::fresh_address()])
         .replace("to: web", "respond: { status: 200 }")
@@ -232,7 +232,7 @@ async fn the_access_log_has_values_that_are_not_utf8_and_forwarded_addresses_wit
     assert_eq!(line["client"], "2001:db8::1");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_disconnect_after_extra_bytes_cancels_the_request() {
     for extra in ["\r\n", "GET /next HTTP/1.1\r\nhost: a\r\n\r\n"] {
         let backend = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

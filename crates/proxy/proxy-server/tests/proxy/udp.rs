@@ -12,7 +12,7 @@ use tokio::net::UdpSocket;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok};
+use crate::harness::{Backend, TIMEOUT, TestProxy, fresh_address, ok, settle};
 
 /// A server that responds to each datagram with its name followed by the payload.
 struct Server {
@@ -132,7 +132,7 @@ async fn a_clients_datagrams_form_one_session() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_idle_session_ends_and_the_next_datagram_starts_another() {
     let server = Server::named("").await;
     let idle_after = |time| config(&format!("idle_timeout: {time}"), "", &[server.address]);
@@ -186,7 +186,7 @@ async fn the_connection_limit_applies_to_sessions() {
     assert_eq!(server.clients(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_unreachable_endpoint_ends_the_session() {
     let server = Server::named("").await;
     let endpoints = [fresh_address(), server.address];
@@ -235,7 +235,7 @@ async fn new_endpoints_apply_only_to_new_sessions() {
     assert_eq!(exchange(&other, "").await, "new");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_busy_session_drains_when_its_endpoint_or_route_is_removed() {
     let (old, new) = (Server::named("old").await, Server::named("new").await);
     let with = |cluster: &str, endpoint| {
@@ -254,6 +254,7 @@ async fn a_busy_session_drains_when_its_endpoint_or_route_is_removed() {
                 if received.is_ok_and(|count| &buffer[..count.unwrap()] == name.as_bytes()) {
                     break;
                 }
+                settle().await;
             }
         };
         timeout(TIMEOUT, exchanging).await.expect(name);
@@ -323,7 +324,7 @@ async fn a_client_address_hashes_to_the_same_endpoint() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_draining_listener_serves_only_existing_sessions() {
     let server = Server::named("").await;
     let text = config("", "", &[server.address]);

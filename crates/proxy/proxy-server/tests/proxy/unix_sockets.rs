@@ -82,7 +82,7 @@ fn config(path: &Path, settings: &str) -> String {
     )
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn forwards_requests_to_a_socket_and_reuses_the_connection() {
     let (_directory, path) = socket_directory();
     let server = Server::with_body(&path, "hi");

@@ -213,7 +213,7 @@ async fn exchange(client: Client, sent: Bytes) -> Vec<u8> {
     got
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tunnels_data_and_half_close_for_an_http1_client() {
     for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
         let proxy = start_proxy(&backend, WEBSOCKET, cluster).await;
@@ -252,7 +252,7 @@ async fn tunnels_data_and_half_close_for_an_http1_client() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tunnels_data_and_half_close_for_an_http2_client() {
     for (backend, cluster) in [(http1_echo().await, ""), (http2_echo().await, "http: h2")] {
         let proxy = start_proxy(&backend, WEBSOCKET, cluster).await;
@@ -283,7 +283,7 @@ async fn tunnels_data_and_half_close_for_an_http2_client() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_route_rejects_an_upgrade_that_it_does_not_list() {
     let backend = Backend::with_body("x").await;
     let plain = start_proxy(&backend, "", "").await;
@@ -498,7 +498,7 @@ async fn resetting_upstream() -> Backend {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_upstream_reset_is_forwarded_to_the_client() {
     let backend = resetting_upstream().await;
     let old = start_proxy(&backend, WEBSOCKET, "").await;
@@ -610,7 +610,7 @@ async fn forwards_what_an_upstream_sends_before_a_reset() {
     assert_eq!(tunnel.reset_reason().await, Reason::CANCEL);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_reset_closes_the_upstream() {
     let (sender, mut ends) = mpsc::channel(4);
     let backend = Backend::raw(move |mut stream, _| {
@@ -646,7 +646,7 @@ async fn a_client_reset_closes_the_upstream() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_tunnel_ends_at_its_idle_timeout_or_maximum_duration() {
     for limit in ["idle_timeout: 30ms", "max_stream_duration: 60ms"] {
         let backend = http1_echo().await;
@@ -670,7 +670,7 @@ async fn a_tunnel_ends_at_its_idle_timeout_or_maximum_duration() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn the_route_timeout_does_not_apply_after_the_upgrade() {
     let backend = http1_echo().await;
     let route = format!("{WEBSOCKET}\n    timeout: 50ms");
@@ -684,7 +684,7 @@ async fn the_route_timeout_does_not_apply_after_the_upgrade() {
     expect_bytes(&mut client, b"still").await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn tunnels_count_against_an_explicit_connection_limit() {
     let backend = http1_echo().await;
     let cluster = "limits: { connections: 1 }\nconnect_timeout: 20ms";
@@ -709,7 +709,7 @@ async fn tunnels_count_against_an_explicit_connection_limit() {
     assert!(second.head().await.unwrap().starts_with("HTTP/1.1 101 "));
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_tunnel_survives_config_changes_and_drains_with_its_route() {
     let backend = http1_echo().await;
     let mut proxy = start_proxy(&backend, WEBSOCKET, "").await;
@@ -743,7 +743,7 @@ async fn a_tunnel_survives_config_changes_and_drains_with_its_route() {
     assert_eq!(proxy.get("/").await.text(), "x");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_tunnel_ends_at_its_listeners_drain_deadline() {
     let backend = http1_echo().await;
     let mut proxy = start_proxy(&backend, WEBSOCKET, "").await;
@@ -775,7 +775,7 @@ async fn tcp_echo() -> Backend {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn connect_reaches_an_endpoint_whatever_its_authority() {
     // The cluster's HTTP version is irrelevant, because the tunnel is plain TCP.
     for cluster in ["", "http: h2"] {
@@ -866,7 +866,7 @@ async fn connect_reports_an_unreachable_endpoint() {
         .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_broken_connect_tunnel_is_reset_with_connect_error() {
     let backend = Backend::raw(|mut stream, _| async move {
         let mut die = [0; 3];

@@ -290,7 +290,7 @@ async fn a_truncated_response_is_not_forwarded_as_complete() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_pinned_certificate_is_trusted_without_a_ca_or_a_name() {
     let ca = Authority::new();
     let own = ca.issue_expired("own", &[]);
@@ -363,7 +363,7 @@ async fn an_unusable_file_is_reported_while_the_previous_settings_serve() {
     assert!(errors.borrow().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_http2_cluster_requires_h2_in_alpn() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
@@ -499,7 +499,7 @@ async fn a_tcp_health_check_needs_no_server_name_with_auto_sni() {
     wait_for_verdict(Verdict::Healthy, &cluster, &backend).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn closing_an_idle_connection_sends_close_notify() {
     let ca = Authority::new();
     let own = ca.issue("own", &["api.example"]);
@@ -683,7 +683,7 @@ async fn silent_on_unknown_sni(ca: &Authority, sender: mpsc::Sender<()>) -> Back
     .await
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_stalled_handshake_for_an_invented_host_does_not_count_against_the_endpoint() {
     let ca = Authority::new();
     let (sender, mut unknown_sni) = mpsc::channel(64);
@@ -710,7 +710,7 @@ async fn a_stalled_handshake_for_an_invented_host_does_not_count_against_the_end
     assert_eq!(proxy.metric(ejected, ""), 0.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn an_unreachable_endpoint_is_blamed_whatever_the_server_name() {
     let gone = Blackhole::new().await;
     let ca = Authority::new();

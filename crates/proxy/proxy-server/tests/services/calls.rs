@@ -145,7 +145,7 @@ async fn a_failed_call_is_charged_to_the_node_of_the_instance() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_tcp_service_keeps_half_close_and_drains_when_it_is_removed() {
     let (mut mesh, db) = (Mesh::start("").await, greeter().await);
     mesh.register("db", &[&db]).await;
@@ -174,7 +174,7 @@ async fn a_tcp_service_keeps_half_close_and_drains_when_it_is_removed() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_without_an_identity_reaches_nothing() {
     let (api, db) = (Backend::with_body("api").await, greeter().await);
     let mut mesh = Mesh::start("").await;

@@ -28,7 +28,7 @@ async fn calls_wait_for_an_instance_to_return() {
     assert_eq!(api.seen().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn new_calls_are_served_while_a_stream_delays_the_shutdown_of_both_nodes() {
     let (api, db) = (Backend::with_body("api").await, greeter().await);
     let mut mesh = Mesh::start("").await;

@@ -1,11 +1,11 @@
 //! The cluster manager's state for one cluster, from which it builds the endpoint set.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use mesh_health::{Health, HealthView};
 use proxy_balance::Availability;
 use proxy_config::compiled::Cluster;
+use tokio::time::Instant;
 
 use super::BuildGroups;
 use super::hold::Hold;
@@ -34,7 +34,8 @@ impl ManagedCluster {
         let before = self.detector.take();
         let had_detector = before.is_some();
         let workers = self.shared.workers.len();
-        self.detector = OutlierDetector::new(&self.cluster, before, workers, waker, Instant::now());
+        let now = Instant::now().into_std();
+        self.detector = OutlierDetector::new(&self.cluster, before, workers, waker, now);
         match &self.detector {
             Some(detector) => detector.publish(&self.cluster, &self.shared.ejections),
             None if had_detector => drop(self.shared.ejections.replace(Ejections::default())),
@@ -108,7 +109,8 @@ impl ManagedCluster {
     ) -> EndpointSet {
         let groups = build_groups(&self.cluster, &self.fitness(health), zone);
         let before = self.shared.endpoint_set.newest();
-        let since = eligible_since(&self.cluster, &groups, before.as_deref(), Instant::now());
+        let now = Instant::now().into_std();
+        let since = eligible_since(&self.cluster, &groups, before.as_deref(), now);
         EndpointSet {
             configured: self.configured.clone(),
             cluster: self.cluster.clone(),

@@ -172,7 +172,7 @@ async fn a_panic_affects_only_one_cluster() {
 #[test]
 fn the_thread_exits_with_the_last_worker() {
     let (sender, worker) = channel::channel(UpdateLog::default());
-    let manager = ClusterManager::start(sender).unwrap();
+    let manager = ClusterManager::start(sender, Executor::Threads).unwrap();
     let orders = Arc::downgrade(&manager.inbox);
     drop(worker);
     drop(manager);
@@ -198,7 +198,7 @@ fn verdict(config: &CompiledConfig, health: Health) -> Arc<HealthView> {
 #[tokio::test]
 async fn removing_the_health_check_discards_its_verdicts() {
     let (sender, _news) = channel::channel(UpdateLog::default());
-    let manager = ClusterManager::start(sender).unwrap();
+    let manager = ClusterManager::start(sender, Executor::Threads).unwrap();
     let probed = config(HASHED);
     let clusters = shared(&probed);
     manager.set_health(unhealthy(&probed, 0));
@@ -216,7 +216,7 @@ async fn removing_the_health_check_discards_its_verdicts() {
 #[tokio::test]
 async fn consecutive_failures_eject_until_health_checks_see_a_recovery() {
     let (sender, mut receiver) = channel::channel(UpdateLog::default());
-    let manager = ClusterManager::start(sender).unwrap();
+    let manager = ClusterManager::start(sender, Executor::Threads).unwrap();
     let config = config(&HASHED.replace("maglev", "maglev, outlier: {}"));
     let clusters = shared(&config);
     let applying = timeout(TIMEOUT, manager.apply(&config, &clusters));
@@ -226,7 +226,7 @@ async fn consecutive_failures_eject_until_health_checks_see_a_recovery() {
     receiver.borrow_and_update();
     for status in [503, 503, 503, 503, 200, 500, 500, 500, 500, 500] {
         assert_eq!(eligible(&upstream), [0, 1]);
-        upstream.record_response(0, status, tokio::time::Instant::now());
+        upstream.record_response(0, status, Instant::now());
     }
     timeout(TIMEOUT, receiver.changed()).await.unwrap().unwrap();
     assert_eq!(eligible(&upstream), [1]);
@@ -265,7 +265,7 @@ impl HoldingCluster {
         let (sender, _updates) = channel::channel(UpdateLog::default());
         let config = Self::config(&[1]);
         Self {
-            manager: ClusterManager::start(sender).unwrap(),
+            manager: ClusterManager::start(sender, Executor::Threads).unwrap(),
             clusters: shared(&config),
             config,
             _updates,

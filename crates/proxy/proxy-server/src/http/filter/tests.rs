@@ -3,14 +3,16 @@
 mod filters;
 mod setup;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use self::filters::{WAIT, dropped_waits};
 use self::setup::{Setup, eventually, for_each_pairing};
 
 pub(super) use self::filters::requested_filters;
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn request_hooks_run_in_order_and_response_hooks_in_reverse() {
     for_each_pairing(async |setup: Setup| {
         let response = setup.post("/", "tag-a tag-b", "").await;
@@ -21,7 +23,7 @@ async fn request_hooks_run_in_order_and_response_hooks_in_reverse() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn request_filters_run_once_for_all_retries_and_mirrors() {
     for_each_pairing(async |setup: Setup| {
         for (path, requests) in [("/retry", 2), ("/hedge", 4), ("/mirror", 6)] {
@@ -40,7 +42,7 @@ async fn request_filters_run_once_for_all_retries_and_mirrors() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn reply_stops_the_request_and_passes_through_the_response_filters() {
     for_each_pairing(async |setup: Setup| {
         for path in ["/", "/direct"] {
@@ -56,7 +58,7 @@ async fn reply_stops_the_request_and_passes_through_the_response_filters() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn reply_to_a_grpc_call_is_trailers_only() {
     let setup = Setup::start(true, true).await;
     let grpc = [("content-type", "application/grpc")];
@@ -66,7 +68,7 @@ async fn reply_to_a_grpc_call_is_trailers_only() {
     assert_eq!(response.values("grpc-message"), ["slow down"]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn filter_can_wait_and_then_continue_or_reply() {
     for_each_pairing(async |setup: Setup| {
         let started = Instant::now();
@@ -83,7 +85,7 @@ async fn filter_can_wait_and_then_continue_or_reply() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn route_timeout_ends_a_wait() {
     for_each_pairing(async |setup: Setup| {
         for filters in ["tag-a hang", "tag-a hang-on-response"] {
@@ -96,7 +98,7 @@ async fn route_timeout_ends_a_wait() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn disconnect_cancels_a_wait() {
     for_each_pairing(async |setup: Setup| {
         let before = dropped_waits();
@@ -109,7 +111,7 @@ async fn disconnect_cancels_a_wait() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn response_filter_can_replace_the_response() {
     for_each_pairing(async |setup: Setup| {
         let response = setup.post("/", "tag-a replace tag-b", "secret").await;
@@ -120,7 +122,7 @@ async fn response_filter_can_replace_the_response() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn request_body_transform_changes_the_framing() {
     for_each_pairing(async |setup: Setup| {
         let response = setup.post("/", "double-request", "abc").await;
@@ -142,7 +144,7 @@ async fn request_body_transform_changes_the_framing() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn response_body_transform_changes_the_framing() {
     for_each_pairing(async |setup: Setup| {
         let plain = setup.post("/", "", "abc").await;
@@ -157,7 +159,7 @@ async fn response_body_transform_changes_the_framing() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn large_bodies_stream_through_several_transforms() {
     for_each_pairing(async |setup: Setup| {
         let filters = "double-request double-response uppercase";
@@ -167,7 +169,7 @@ async fn large_bodies_stream_through_several_transforms() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn body_filter_can_buffer_wait_and_add_trailers() {
     for_each_pairing(async |setup: Setup| {
         let text = "abc".repeat(30_000);
@@ -181,7 +183,7 @@ async fn body_filter_can_buffer_wait_and_add_trailers() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn local_reply_body_is_transformed_and_gets_its_new_length() {
     for_each_pairing(async |setup: Setup| {
         let response = setup.post("/direct", "double-response", "").await;
@@ -191,7 +193,7 @@ async fn local_reply_body_is_transformed_and_gets_its_new_length() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn body_filter_rejection_is_a_reply_or_aborts_the_response() {
     for_each_pairing(async |setup: Setup| {
         let aborted = setup.try_send("/", "reject-response", &[], "abc").await;

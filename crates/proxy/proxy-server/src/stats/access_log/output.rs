@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::file;
+use crate::executor::{Executor, spawn_polling};
 
 /// The capacity of a writer's queue; further buffers are dropped. On a tick, every worker may
 /// submit one for each log.
@@ -92,20 +93,23 @@ impl LogOutputs {
     pub(crate) fn start(
         mut stdout: Box<dyn Write + Send>,
         data_dir: Option<PathBuf>,
+        executor: Executor,
     ) -> io::Result<Self> {
         let dropped = Arc::new(AtomicU64::new(0));
         let (output, messages) = Output::new(&dropped);
         let dropped_by_writer = dropped.clone();
-        spawn(move || {
-            for message in messages {
-                // A closed pipe or a full disk loses log lines but does not stop traffic.
-                if let Message::Lines(Buffer { text, lines }) = message
-                    && (stdout.write_all(text.as_bytes()).is_err() || stdout.flush().is_err())
-                {
-                    dropped_by_writer.fetch_add(lines, Ordering::Relaxed);
-                }
+        let mut write = move |message| {
+            // A closed pipe or a full disk loses log lines but does not stop traffic.
+            if let Message::Lines(Buffer { text, lines }) = message
+                && (stdout.write_all(text.as_bytes()).is_err() || stdout.flush().is_err())
+            {
+                dropped_by_writer.fetch_add(lines, Ordering::Relaxed);
             }
-        })?;
+        };
+        match executor {
+            Executor::Threads => spawn(move || messages.iter().for_each(write))?,
+            Executor::Local => spawn_polling(move || messages.try_iter().for_each(&mut write)),
+        }
         Ok(Self(Arc::new(Shared {
             stdout: output,
             files: Mutex::default(),
@@ -338,7 +342,8 @@ mod tests {
     #[tokio::test]
     async fn a_slow_output_drops_and_counts_its_lines_and_delays_no_other() {
         let (unblock, wait) = channel();
-        let outputs = LogOutputs::start(Box::new(BlockedOutput(wait)), None).unwrap();
+        let outputs =
+            LogOutputs::start(Box::new(BlockedOutput(wait)), None, Executor::Threads).unwrap();
         for _ in 0..QUEUE_BUFFERS + 10 {
             outputs.get(None).submit(one_line());
         }

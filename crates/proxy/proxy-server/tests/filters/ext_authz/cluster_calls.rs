@@ -71,7 +71,7 @@ async fn a_pooled_connection_that_closes_does_not_fail_the_call() {
     assert_eq!(attempts, 5.0);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_call_moves_on_from_an_endpoint_that_refuses_connections() {
     let not_listening = TcpSocket::new_v4().unwrap();
     not_listening.bind(([127, 0, 0, 1], 0).into()).unwrap();

@@ -94,9 +94,7 @@ async fn an_upload_may_be_finished_after_a_local_reply() {
 async fn curl_shows_a_local_reply_to_a_large_upload() {
     let version = Command::new("curl").arg("--version").output().await;
     if !version.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("HTTP2")) {
-        let is_ci = std::env::var("CI").as_deref() == Ok("true");
-        assert!(!is_ci, "install a curl with HTTP/2");
-        println!("skipped: there is no curl with HTTP/2 in PATH");
+        testkit::skip("there is no curl with HTTP/2 in PATH");
         return;
     }
     let ca = Authority::new();

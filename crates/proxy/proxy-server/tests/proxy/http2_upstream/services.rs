@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::harness::{
-    Backend, Client, Response, TIMEOUT, TestProxy, fresh_address, read_request,
+    Backend, Client, Response, TIMEOUT, TestProxy, connect_tcp, fresh_address, read_request,
     wait_for_backpressure,
 };
 
@@ -152,7 +152,7 @@ impl Nodes {
     }
 
     async fn connect_to_db(&self) -> TcpStream {
-        TcpStream::connect(self.caller.address("db")).await.unwrap()
+        connect_tcp(self.caller.address("db")).await
     }
 
     async fn wait_for_error(&self, text: &str) {
@@ -208,7 +208,7 @@ impl Relay {
             let (connections, is_silent) = state.clone();
             async move {
                 connections.fetch_add(1, Ordering::Relaxed);
-                let mut far = TcpStream::connect(port).await.unwrap();
+                let mut far = connect_tcp(port).await;
                 near.set_nodelay(true)
                     .and_then(|()| far.set_nodelay(true))
                     .unwrap();
@@ -273,7 +273,7 @@ async fn assert_is_reset(mut stream: TcpStream) {
     assert_eq!(end.unwrap_err().kind(), ErrorKind::ConnectionReset);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn calls_share_a_connection_until_a_certificate_is_renewed() {
     let (mut nodes, backend) = (Nodes::start().await, Backend::with_body("done").await);
     let relay = Relay::to(nodes.service_port).await;
@@ -358,7 +358,7 @@ async fn a_delivered_call_is_repeated_only_if_it_is_idempotent() {
     assert_eq!(received.load(Ordering::Relaxed), 3);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_silent_node_loses_a_waiting_get_and_keeps_a_started_response() {
     let (mut nodes, backend) = (Nodes::start().await, Backend::with_body("done").await);
     let (stalling, mut accepted) = accepting().await;
@@ -455,7 +455,7 @@ async fn tcp_keeps_half_closes_resets_and_back_pressure() {
     assert_eq!(relay.connections(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_denied_connection_is_reset_and_a_revoked_node_loses_open_ones() {
     let (mut nodes, (db, mut accepted)) = (Nodes::start().await, accepting().await);
     let backend = Backend::with_body("done").await;

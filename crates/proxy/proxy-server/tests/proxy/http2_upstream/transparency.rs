@@ -12,7 +12,7 @@ use crate::harness::{Backend, TestProxy, config, read_head};
 use crate::http2::{Call, Client, fields, read_response, request_to, upstream};
 use crate::pki::Authority;
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_length_of_zero_is_forwarded_wherever_the_stream_ends() {
     let serve = |(request, mut respond): Call, _| async move {
         let seen = request.headers().get("content-length");

@@ -21,7 +21,7 @@ use proxy_config::{compile, parse_documents};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::{ProxyOptions, ProxyServer};
+use crate::{Executor, ProxyOptions, ProxyServer};
 
 const CONFIG: &str = "
 kind: Defaults
@@ -125,6 +125,7 @@ pub(super) async fn eventually(is_done: impl Fn() -> bool) {
 
 impl Setup {
     pub(super) async fn start(is_http2_client: bool, is_http2_upstream: bool) -> Self {
+        testkit::clock::start_ticking();
         let (address, requests, log) = (unused_address(), Requests::default(), Log::default());
         let yaml = CONFIG
             .replace("LISTEN", &address.to_string())
@@ -143,6 +144,7 @@ impl Setup {
         let config = compile(&resources, &target, None, ConfigRevision(1)).config;
         let options = ProxyOptions {
             workers: 1,
+            executor: Executor::Local,
             access_log: Box::new(log.clone()),
             ..ProxyOptions::default()
         };
@@ -199,7 +201,9 @@ impl Setup {
         }
         let body = Full::new(Bytes::from(body.to_owned()));
         let request = request.body(body).unwrap();
-        let io = TokioIo::new(TcpStream::connect(self.address).await.unwrap());
+        let stream = TcpStream::connect(self.address).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        let io = TokioIo::new(stream);
         let mut tasks = JoinSet::new();
         let response = if self.is_http2_client {
             let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io).await?;
@@ -229,6 +233,7 @@ async fn start_upstream(requests: &Requests) -> SocketAddr {
     let (address, requests) = (listener.local_addr().unwrap(), requests.clone());
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
+            stream.set_nodelay(true).unwrap();
             let requests = requests.clone();
             let service = service_fn(move |request| echo(request, requests.clone()));
             tokio::spawn(async move {
