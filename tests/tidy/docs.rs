@@ -19,9 +19,11 @@ fn every_test_named_in_the_guarantees_exists() {
         .into_iter()
         .map(|file| file.text)
         .collect();
+    let functions = code.split("fn ").filter_map(|rest| rest.split('(').next());
+    let functions: BTreeSet<&str> = functions.collect();
     let missing: Vec<_> = names
         .iter()
-        .filter(|name| !code.contains(&format!("fn {name}(")))
+        .filter(|name| !functions.contains(*name))
         .collect();
     assert!(missing.is_empty(), "no such tests: {missing:?}");
 }

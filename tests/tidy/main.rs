@@ -4,17 +4,30 @@
 // Test helpers also fail by panicking.
 #![allow(clippy::unwrap_used)]
 
+mod builds;
 mod crates;
 mod docs;
 mod files;
 mod modules;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The root of the repository.
 fn root() -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     root.canonicalize().expect("the root exists")
+}
+
+fn cargo(arguments: &str) -> String {
+    let output = Command::new(env!("CARGO"))
+        .args(arguments.split(' '))
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Every file with this extension below `dir`, except build output and generated code.

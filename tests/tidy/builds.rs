@@ -1,0 +1,60 @@
+//! What each of the usual Cargo commands compiles.
+
+use std::collections::BTreeSet;
+
+use super::{assert_none, cargo};
+
+/// The packages that a build selects, each with its features.
+fn packages(selection: &str) -> BTreeSet<String> {
+    let tree = cargo(&format!(
+        "tree --locked --prefix=none --format={{p}}:{{f}} {selection}"
+    ));
+    tree.lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn the_demo_and_the_tests_of_single_crates_share_the_build_of_the_workspace() {
+    let (workspace, mut violations) = (packages("--workspace"), Vec::new());
+    // The first is the demo's. Checking every crate would take half a minute.
+    for selection in [
+        "-e no-dev",
+        "-p skein",
+        "-p proxy-server",
+        "-p proxy-config",
+        "-p store-raft",
+    ] {
+        let selected = packages(selection);
+        assert!(selected.len() > 100, "{selected:?}");
+        for package in selected.difference(&workspace) {
+            let (name, _) = package.rsplit_once(':').unwrap();
+            let wanted = workspace.iter().filter(|it| it.starts_with(name));
+            violations.push(format!(
+                "`cargo tree {selection}` has {package}; add {:?} to shared-features",
+                Vec::from_iter(wanted)
+            ));
+        }
+    }
+    assert_none(&violations);
+}
+
+#[track_caller]
+fn assert_absent(selection: &str, names: &[&str]) {
+    let is_listed = |package: &String| package.split([' ', ':', ',']).any(|it| names.contains(&it));
+    assert_none(&Vec::from_iter(
+        packages(selection).into_iter().filter(is_listed),
+    ));
+}
+
+#[test]
+fn the_installed_binary_has_no_test_support() {
+    assert_absent(
+        "-e no-dev -p skein",
+        &["shared-features", "testkit", "test-util"],
+    );
+}
+
+#[test]
+fn the_client_crates_bring_no_part_of_the_store_or_the_proxy() {
+    let clients = "-e no-dev -p store-client -p store-api -p control-api";
+    assert_absent(clients, &["store-mvcc", "store-disk", "proxy-config"]);
+}
