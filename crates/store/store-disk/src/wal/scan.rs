@@ -138,6 +138,9 @@ pub(super) fn inspect_tail(segment: &Segment, from: u64, batch: u64) -> io::Resu
         }
         for start in (0..window.len().min(READ_BYTES)).step_by(ALIGNMENT) {
             let rest = &window[start..];
+            if rest.starts_with(&[0; HEADER_BYTES]) {
+                continue;
+            }
             if rest.iter().take(ALIGNMENT).any(|byte| *byte != 0) {
                 tail.dirty_to = (at + (start + ALIGNMENT) as u64).min(segment.length);
             }
