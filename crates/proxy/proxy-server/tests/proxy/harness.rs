@@ -238,8 +238,9 @@ pub(crate) async fn wait_for_backpressure(sent: &AtomicUsize) -> usize {
     let still = async {
         let (mut before, mut stable_polls) = (0, 0);
         while stable_polls < 10 {
-            // Let the upstream run.
-            sleep(Duration::from_millis(20)).await;
+            // Let the upstream run. The kernel's timers need real time, even if the clock is paused.
+            let pause = || std::thread::sleep(Duration::from_millis(20));
+            tokio::task::spawn_blocking(pause).await.unwrap();
             let now = sent.load(Ordering::Relaxed);
             stable_polls = if now > 0 && now == before {
                 stable_polls + 1

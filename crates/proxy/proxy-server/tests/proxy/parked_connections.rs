@@ -57,7 +57,7 @@ async fn a_parked_tls_connection_sends_close_notify_at_its_idle_timeout() {
     .await;
 }
 
-#[tokio::test(flavor = "local", start_paused = true)]
+#[tokio::test]
 async fn a_crowded_worker_parks_connections_immediately() {
     const CLIENTS: usize = 400;
     let backend = Backend::with_body("hi").await;
