@@ -4,6 +4,7 @@
 # summary: The commands of the README, the quick starts and the Envoy and Istio guides, with the output that they show
 # needs: ip unshare curl openssl etcd etcdctl pebble pebble-challtestsrv
 # takes: 1m
+# alone: the pages expect the founder to stay the leader, and a slow response counts as a gap
 """Follows each page in namespaces of its own, so that its addresses and ports need no replacement.
 
 Give the path of a page to follow only that one. container_engines.py follows the Compose quick start.
