@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{CommandOutput, Mesh, Node, skein, until};
+use crate::harness::{CommandOutput, Mesh, Node, real_timeouts, skein, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: web\nendpoints: [\"127.0.0.1:1\"]\n";
 
@@ -99,12 +99,9 @@ fn restores_a_three_node_mesh_from_a_snapshot() {
     assert_eq!(put["revision"], first + 1);
     let lost = mesh.skein(&["get", "k/0", "--rev", &(last + 1_000_000).to_string()]);
     assert!(lost.stderr.contains("compacted"), "{}", lost.stderr);
-    let downgrade = mesh.skein(&["downgrade", "validate", "0.3"]);
-    assert!(
-        downgrade.stderr.contains("from before a restore"),
-        "{}",
-        downgrade.stderr
-    );
+    // The previous release can read a history with a gap.
+    let previous = model::Version::CURRENT.previous().unwrap().to_string();
+    mesh.skein(&["downgrade", "validate", &previous]).ok();
     let past = mesh.skein(&["get", "k/0", "--rev", "2"]).ok();
     assert_eq!(past.stdout, "0\n");
     mesh.skein(&["config", "get", "Cluster", "web"]).ok();
@@ -149,6 +146,7 @@ fn flip(node: &Node, directory: &str, every: usize) {
 
 #[test]
 fn a_member_with_a_damaged_disk_recovers_automatically() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     fill(&mesh);
     let damaged = (mesh.leader() + 1) % 3;
@@ -189,6 +187,7 @@ fn assert_rejoins(mesh: &mut Mesh, damaged: usize) {
 
 #[test]
 fn a_member_with_a_purged_log_and_damaged_state_rejoins_as_a_new_member() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(3).with(&["--wal-segment-size", "16KiB"]);
     mesh.nodes.iter_mut().for_each(Node::start);
     mesh.wait_formed();
@@ -212,6 +211,7 @@ fn a_member_with_a_purged_log_and_damaged_state_rejoins_as_a_new_member() {
 
 #[test]
 fn a_single_node_with_a_damaged_log_recovers_its_applied_state() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     fill(&mesh);
     let before = rows(&mesh.nodes[0]);
@@ -237,6 +237,7 @@ fn a_single_node_with_a_damaged_log_recovers_its_applied_state() {
 
 #[test]
 fn a_mesh_that_lost_its_quorum_is_recovered_from_one_disk() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     fill(&mesh);
     let leader = mesh.leader();
@@ -305,11 +306,7 @@ fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
     script.args(["--quiet", "--return", "--command", &command, "/dev/null"]);
     let child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let Ok(mut child) = child else {
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "`script` is not in PATH"
-        );
-        println!("skipped: `script` is not in PATH");
+        testkit::skip("`script` is not in PATH");
         return None;
     };
     let mut typed = child.stdin.take().expect("piped");
@@ -323,6 +320,7 @@ fn recover_at_a_terminal(node: &Node, reply: &str) -> Option<CommandOutput> {
 
 #[test]
 fn recover_asks_for_confirmation_on_a_terminal() {
+    real_timeouts();
     let mut mesh = Mesh::start(2);
     mesh.skein(&["put", "a", "1"]).ok();
     for node in &mut mesh.nodes {
@@ -360,6 +358,7 @@ fn recover_asks_for_confirmation_on_a_terminal() {
 
 #[test]
 fn a_backend_older_than_the_log_is_rebuilt_and_logged() {
+    real_timeouts();
     const MESSAGE: &str = "the backend is behind the log";
     let mut mesh = Mesh::start(1);
     fill(&mesh);

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 use super::secure_mesh::{PASSPHRASE, config, destroy, serves_secret};
 use crate::etcd::etcdctl::is_missing;
-use crate::harness::{CommandOutput, Mesh, Node, SecureMesh, skein, skein_with_input, until};
+use crate::harness::{
+    CommandOutput, Mesh, Node, SecureMesh, real_timeouts, skein, skein_with_input, until,
+};
 
 fn path(mesh: &Mesh, name: &str) -> String {
     mesh.dir.path().join(name).to_str().unwrap().to_owned()
@@ -37,6 +39,7 @@ fn assert_reports(output: &CommandOutput, text: &str) {
 
 #[test]
 fn one_key_restores_snapshots_from_any_moment_of_a_removal() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(2);
     mesh.add_agent(&[]);
     mesh.apply(&config(&mesh, &mesh.nodes[0]));
@@ -91,6 +94,7 @@ fn one_key_restores_snapshots_from_any_moment_of_a_removal() {
 
 #[test]
 fn every_kind_of_snapshot_uses_the_key_without_the_built_in_ca() {
+    real_timeouts();
     let mesh = Mesh::prepare(1);
     let [key, file, dir] = ["key", "snapshot", "scheduled"].map(|name| path(&mesh, name));
     let mut mesh = mesh.with(&["--snapshot-dir", &dir]);
@@ -184,6 +188,7 @@ fn a_key_is_set_only_with_access_to_the_data_keys_and_never_by_accident() {
 
 #[test]
 fn a_new_ca_restores_all_that_is_not_secret() {
+    real_timeouts();
     const INTERNAL: &str = "\
 {kind: Listener, name: internal, protocol: http, bind: ':8444', tls: internal}
 ---

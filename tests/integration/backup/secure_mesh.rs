@@ -2,7 +2,9 @@
 
 use serde_json::json;
 
-use crate::harness::{Authority, Mesh, Node, SecureMesh, get, skein, skein_with_input, until};
+use crate::harness::{
+    Authority, Mesh, Node, SecureMesh, get, real_timeouts, skein, skein_with_input, until,
+};
 
 const HOST: &str = "shop.example";
 pub(super) const PASSPHRASE: &[u8] = b"correct horse battery\n";
@@ -52,6 +54,7 @@ pub(super) fn destroy(node: &mut Node) {
 
 #[test]
 fn one_file_restores_the_ca_the_secrets_the_agents_and_the_logins() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(2);
     let agent = mesh.add_agent(&[]);
     let (admin, viewer) = (mesh.login("admin"), mesh.login("viewer"));
@@ -114,6 +117,7 @@ fn one_file_restores_the_ca_the_secrets_the_agents_and_the_logins() {
 
 #[test]
 fn a_recovered_server_keeps_its_identity_and_locks_out_the_others() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(2);
     mesh.skein(&["put", "a", "kept"]).ok();
     mesh.nodes[1].kill();
@@ -141,6 +145,7 @@ fn probe_second(mesh: &Mesh, flags: &[String]) -> String {
 
 #[test]
 fn recover_identifies_a_member_with_the_built_in_ca() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(2);
     mesh.nodes[0].kill();
     // An empty certificate is treated like an expired one.
@@ -154,6 +159,7 @@ fn recover_identifies_a_member_with_the_built_in_ca() {
 
 #[test]
 fn recover_identifies_a_member_with_certificate_files() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(2);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let flags = ca.issue("root", &[]).arguments(&ca);

@@ -1,6 +1,6 @@
 //! Manual and scheduled snapshots of a running mesh.
 
-use crate::harness::{Mesh, until};
+use crate::harness::{Mesh, real_timeouts, until};
 
 /// Lists the file names in a directory.
 fn names(dir: &std::path::Path) -> Vec<String> {
@@ -13,6 +13,7 @@ fn names(dir: &std::path::Path) -> Vec<String> {
 
 #[test]
 fn a_snapshot_is_saved_from_any_live_node() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     for (key, value) in [("a", "1"), ("a", "2"), ("b", "3")] {
         mesh.skein(&["put", key, value]).ok();
@@ -48,6 +49,7 @@ fn a_snapshot_is_saved_from_any_live_node() {
 
 #[test]
 fn scheduled_snapshots_are_saved_and_pruned() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(1);
     let directory = mesh.dir.path().join("backup");
     let text = directory.to_str().expect("UTF-8").to_owned();
@@ -100,6 +102,7 @@ fn scheduled_snapshots_are_saved_and_pruned() {
 
 #[test]
 fn a_failed_scheduled_snapshot_is_reported_and_harmless() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(1);
     let blocked = mesh.dir.path().join("file");
     std::fs::write(&blocked, "").expect("written");

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::harness::{CommandOutput, Mesh, command};
+use crate::harness::{CommandOutput, Mesh, command, real_timeouts};
 
 fn cluster(name: &str) -> String {
     format!("---\nkind: Cluster\nname: {name}\nendpoints: [\"127.0.0.1:81\"]\n")
@@ -50,6 +50,7 @@ fn an_edit_keeps_the_owner_and_a_concurrent_change_and_can_be_rolled_back() {
 
 #[test]
 fn progress_continues_when_the_only_endpoint_was_the_leader_and_dies() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     mesh.apply("kind: RolloutPolicy\nbake: 2s\nmin_requests: 0\n");
     let (leader, file) = (mesh.leader(), mesh.dir.path().join("cluster.yaml"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Mesh, Node, SecureMesh, get, until, until_some};
+use crate::harness::{Mesh, Node, SecureMesh, get, real_timeouts, until, until_some};
 
 const LISTENER: &str = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
 /// The pause between two rounds of requests during a roll-out.
@@ -37,6 +37,7 @@ fn dry_run(mesh: &Mesh, change: &str, flags: &[&str], total: u64) -> Value {
 
 #[test]
 fn a_change_that_fails_an_agents_traffic_is_staged_only_if_that_is_accepted() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&[]);
     let (server, agent) = (&mesh.nodes[0], &mesh.nodes[agent]);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Mesh, SecureMesh, Upstream, get, until, until_some};
+use crate::harness::{Mesh, SecureMesh, Upstream, get, real_timeouts, until, until_some};
 
 fn database(mesh: &Mesh, port: u16) -> String {
     let ip = mesh.subnet.ip(101);
@@ -73,6 +73,7 @@ fn the_affected_agent_checks_a_change_and_counts_no_traffic() {
 
 #[test]
 fn a_dead_endpoint_is_found_across_a_restart_and_a_leader_change() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let _upstream = Upstream::start("db", (mesh.subnet.ip(101), 8000));
     let staged = (mesh.leader() + 2) % 3;

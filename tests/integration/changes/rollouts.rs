@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Mesh, Node, SecureMesh, Upstream, get, until, until_some};
+use crate::harness::{Mesh, Node, SecureMesh, Upstream, get, real_timeouts, until, until_some};
 
 const LISTENER: &str = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
 const HOST_KEY: &str = "/skein/config/default/VirtualHost/shop";
@@ -186,6 +186,7 @@ fn bad_changes_stop_at_one_node_and_revert_themselves() {
 
 #[test]
 fn a_rollout_by_policy_survives_restarts_and_the_loss_of_its_leader() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let policy = "{kind: RolloutPolicy, stage_by_default: true, bake: 2s, min_requests: 5, \
                   stages: [{count: 1, bake: 1h}]}";
@@ -273,6 +274,7 @@ fn an_idle_change_completes_and_says_how_it_was_judged() {
 
 #[test]
 fn an_unconfirmed_change_is_reverted_by_the_next_leader() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     mesh.apply(&documents(&[LISTENER, &responding("blue")]));
     mesh.try_apply(&responding("green"), &["--confirm-within", "1h"])
@@ -306,6 +308,7 @@ fn an_unconfirmed_change_is_reverted_by_the_next_leader() {
 
 #[test]
 fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let [staged, waiting] = [(); 2].map(|()| mesh.add_agent(&[]));
     let policy = "{kind: RolloutPolicy, bake: 500ms, min_requests: 20, traffic_timeout: 1s, \
@@ -372,6 +375,7 @@ fn agents_wait_for_their_stage_and_an_idle_stage_waits_for_an_operator() {
 
 #[test]
 fn the_next_leader_reverts_a_move_to_an_upstream_that_fails_late() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let blue = Upstream::start("blue", (mesh.subnet.ip(101), 8000));
     let green = Upstream::start("green", (mesh.subnet.ip(102), 8000));

@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::harness::{CommandOutput, Mesh, Node, Upstream, get, skein, until, until_some};
+use crate::harness::{
+    CommandOutput, Mesh, Node, Upstream, get, real_timeouts, skein, until, until_some,
+};
 
 /// Runs `skein config ...` on the node's data directory alone.
 fn local(node: &Node, arguments: &[&str]) -> CommandOutput {
@@ -44,6 +46,7 @@ fn wait_until_refusing(node: &Node, reason: &str) -> Value {
 
 #[test]
 fn a_node_that_dies_twice_after_a_version_starts_from_the_one_before() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let (old, new) = (route_to(&mesh, "old"), route_to(&mesh, "new"));
     let node = &mut mesh.nodes[0];
@@ -74,6 +77,7 @@ fn a_node_that_dies_twice_after_a_version_starts_from_the_one_before() {
 #[cfg(debug_assertions)]
 #[test]
 fn a_version_that_breaks_the_workers_is_quarantined_until_the_next() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let upstream = route_to(&mesh, "web");
     for (fault, cause) in [
@@ -151,6 +155,7 @@ fn a_worker_that_crashes_outside_a_probation_is_restarted_each_time() {
 
 #[test]
 fn the_local_administrator_rolls_back_and_pins_without_a_quorum() {
+    real_timeouts();
     let mut mesh = Mesh::start(2);
     let (old, new) = (route_to(&mesh, "old"), route_to(&mesh, "new"));
     mesh.nodes[1].kill();

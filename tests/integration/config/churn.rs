@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use store_client::{Client, ClientOptions};
 
-use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream};
+use crate::harness::{Authority, Connection, Mesh, Pair, Traffic, Upstream, real_timeouts};
 use certificate::wait_for_certificate;
 use listener_move::Mover;
 
@@ -36,6 +36,7 @@ const MOVES: [u16; 2] = [8081, 8082];
 
 #[test]
 fn no_request_fails_under_config_churn() {
+    real_timeouts();
     let requested = std::env::var("SKEIN_CHANGE_SECONDS").ok();
     let requested = requested.map(|text| text.parse().expect("SKEIN_CHANGE_SECONDS is a number"));
     let seconds = requested.unwrap_or(SECONDS);

@@ -10,7 +10,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::harness::{CommandOutput, Lines, Mesh, Node, Upstream, get, until, until_some};
+use crate::harness::{
+    CommandOutput, Lines, Mesh, Node, Upstream, get, real_timeouts, until, until_some,
+};
 
 const LISTENER: &str =
     r#"{"schema":1,"kind":"Listener","name":"edge","bind":":8080","protocol":"http"}"#;
@@ -19,16 +21,8 @@ const HOST: &str =
 
 /// Whether etcdctl is not installed. With `CI=true`, that fails the test.
 pub(crate) fn is_missing() -> bool {
-    let found = Command::new("etcdctl").arg("version").output();
-    if found.is_ok_and(|output| output.status.success()) {
-        return false;
-    }
-    assert!(
-        std::env::var("CI").as_deref() != Ok("true"),
-        "etcdctl is not in PATH; install it (Debian: etcd-client)"
-    );
-    println!("skipped: etcdctl is not in PATH");
-    true
+    let reason = "etcdctl is not in PATH (Debian: etcd-client)";
+    testkit::cannot_run(Command::new("etcdctl").arg("version"), reason)
 }
 
 fn command(mesh: &Mesh, arguments: &[&str]) -> Command {
@@ -178,6 +172,7 @@ fn compacted_revisions_return_errors() {
 
 #[test]
 fn watches_replay_history_and_survive_a_node_failure() {
+    real_timeouts();
     if is_missing() {
         return;
     }
@@ -217,7 +212,7 @@ fn lists_members_and_endpoint_status() {
     if is_missing() {
         return;
     }
-    let mesh = Mesh::start(3);
+    let mesh = Mesh::shared();
     let leader = mesh.leader();
     let members = etcdctl(&mesh, &["member", "list", "-w", "json"])
         .ok()
@@ -311,6 +306,7 @@ fn adds_promotes_and_updates_a_member() {
 
 #[test]
 fn transfers_leadership_and_removes_the_leader() {
+    real_timeouts();
     if is_missing() {
         return;
     }
@@ -514,7 +510,7 @@ fn a_lock_passes_to_the_next_waiter_when_its_holder_dies() {
     if is_missing() {
         return;
     }
-    let mesh = Mesh::start(3);
+    let mesh = Mesh::shared();
     let lock = || {
         let arguments = ["lock", "door", "--ttl", "3"];
         Lines::spawn(command(&mesh, &arguments).stdin(Stdio::null()))
@@ -536,7 +532,7 @@ fn an_election_is_won_and_observed() {
     if is_missing() {
         return;
     }
-    let mesh = Mesh::start(3);
+    let mesh = Mesh::shared();
     let elect = |arguments: &[&str]| {
         let arguments = [&["elect", "chair"], arguments].concat();
         Lines::spawn(command(&mesh, &arguments).stdin(Stdio::null()))

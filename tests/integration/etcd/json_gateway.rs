@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{self, Mesh, Node, Response, until};
+use crate::harness::{self, Mesh, Node, Response, real_timeouts, until};
 
 fn post(node: &Node, path: &str, body: &Value) -> Response {
     let body = body.to_string();
@@ -111,6 +111,7 @@ fn a_follower_serves_keys_and_watches_in_json() {
 
 #[test]
 fn serves_health_and_metrics_and_survives_garbage() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     for node in &mesh.nodes {
         let metrics = harness::get(node.address(2379), "x", "/metrics").expect("metrics");

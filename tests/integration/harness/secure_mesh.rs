@@ -6,7 +6,8 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::mesh::{Mesh, Node};
+use super::mesh::Mesh;
+use super::node::Node;
 use super::skein::{self, CommandOutput};
 use super::{Subnet, until, until_some};
 
@@ -64,6 +65,7 @@ impl SecureMesh {
     }
 
     fn start_in(mesh: Mesh, servers: usize, init_flags: &[&str], node_flags: &[&str]) -> Self {
+        testkit::machine::admit(servers);
         let mut mesh = Self::unfounded(mesh, node_flags);
         let founder = mesh.prepare(&[&["init"], init_flags].concat());
         mesh.add(founder);
@@ -99,6 +101,7 @@ impl SecureMesh {
     /// Configures the next node to run `subcommand`, without starting or adding it.
     pub(crate) fn prepare(&mut self, subcommand: &[&str]) -> Node {
         self.prepared += 1;
+        testkit::machine::admit(self.prepared.into());
         let (name, ip) = (format!("n{}", self.prepared), self.subnet.ip(self.prepared));
         let flags: Vec<&str> = self.node_flags.iter().map(String::as_str).collect();
         let node = Node::new(&name, ip.into(), self.dir.path());
@@ -205,7 +208,7 @@ impl DerefMut for SecureMesh {
 impl Login {
     /// A machine without any context.
     pub(crate) fn empty() -> Self {
-        let config = tempfile::tempdir().expect("a temporary directory");
+        let config = testkit::scratch_dir();
         Self { config }
     }
 

@@ -11,7 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use socket2::{Domain, Socket, Type};
 
 use super::http::{Connection, Response};
-use super::mesh::{Mesh, Node};
+use super::mesh::Mesh;
+use super::node::Node;
 use super::{WAIT_TIMEOUT, skein, until, until_some};
 
 const PROXY_PORT: u16 = 949;

@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Authority, CommandOutput, Login, Mesh, Node, Traffic, Upstream, Writers, get, skein, until,
+    Authority, CommandOutput, Login, Mesh, Node, Traffic, Upstream, Writers, get, real_timeouts,
+    skein, until,
 };
 
 /// Runs `skein` as a client from before the adoption does.
@@ -46,6 +47,7 @@ fn apply_secrets(mesh: &Mesh, name: &str) {
 
 #[test]
 fn a_plaintext_mesh_adopts_the_ca_under_writes_and_then_admits_only_identities() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = Upstream::start("shop", (mesh.subnet.ip(100), 8000));
     mesh.apply(&upstream.config());
@@ -111,6 +113,7 @@ fn a_plaintext_mesh_adopts_the_ca_under_writes_and_then_admits_only_identities()
 
 #[test]
 fn a_mesh_with_certificate_files_keeps_its_clients_and_locks_out_the_old_peer_ca() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(2);
     let ca = Authority::new(mesh.dir.path(), "company");
     let root = ca.issue("root", &[]).arguments(&ca);

@@ -10,7 +10,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status, Streaming};
 
 use crate::harness::{
-    Authority, Node, SecureMesh, Traffic, Upstream, get, https_get, skein, until,
+    Authority, Node, SecureMesh, Traffic, Upstream, get, https_get, real_timeouts, skein, until,
 };
 
 const PLUGIN: &str = "../../config-examples/plugins/showcase/showcase.wasm";
@@ -57,6 +57,7 @@ fn assert_metrics_are_documented(server: &Node, agent: &Node) {
 
 #[test]
 fn an_agent_follows_any_server_and_restarts_without_them() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(3);
     let agent = mesh.add_agent(&[]);
     let [blue, green] = [("blue", 101), ("green", 102)].map(|(name, last)| {
@@ -271,6 +272,7 @@ async fn an_agents_credentials_and_disk_yield_only_its_own_config() {
 
 #[test]
 fn an_agent_follows_a_restored_mesh_back_to_an_older_config() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&[]);
     let config = |body: &str| {

@@ -1,9 +1,10 @@
 //! The trust anchor of applications, and their ways to reach the servers.
 
-use crate::harness::{Authority, Login, SecureMesh, skein, until};
+use crate::harness::{Authority, Login, SecureMesh, real_timeouts, skein, until};
 
 #[test]
 fn an_application_with_its_own_ca_uses_a_shared_address_and_the_exported_anchor() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let (dir, shared) = (mesh.dir.path().to_owned(), mesh.subnet.ip(200).to_string());
     let (clients, endpoint) = (Authority::new(&dir, "clients"), format!("{shared}:2379"));

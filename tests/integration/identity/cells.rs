@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Connection, Node, SecureMesh, Upstream, until};
+use crate::harness::{Connection, Node, SecureMesh, Upstream, real_timeouts, until};
 
 const SMALL_CELLS: &[&str] = &["--gossip-cell-size", "2"];
 const SERVICES: &str = "kind: Service\nname: web\n---\n\
@@ -42,6 +42,7 @@ fn state(server: &Node, name: &str) -> Value {
 
 #[test]
 fn cells_form_by_zone_and_dissolve_when_the_size_is_raised() {
+    real_timeouts();
     let mut mesh = SecureMesh::start_with(1, &[], SMALL_CELLS);
     let [a, b, c] = add_agents(&mut mesh, ["west", "west", "east"]);
     let cells = [a, b, c].map(|it| cell_of(&mesh.nodes[it]));
@@ -99,6 +100,7 @@ fn cells_form_by_zone_and_dissolve_when_the_size_is_raised() {
 
 #[test]
 fn health_crosses_cells_through_any_server_and_by_queries_without_one() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services_with(2, &[], SMALL_CELLS);
     let [host, near, far] = add_agents(&mut mesh, ["west", "west", "east"]);
     mesh.apply(SERVICES);
@@ -148,6 +150,7 @@ fn health_crosses_cells_through_any_server_and_by_queries_without_one() {
 
 #[test]
 fn callers_in_another_cell_avoid_a_node_that_is_down() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services_with(1, &[], SMALL_CELLS);
     let [west, east] = add_agents(&mut mesh, ["west", "east"]);
     mesh.apply(SERVICES);
@@ -175,6 +178,7 @@ fn callers_in_another_cell_avoid_a_node_that_is_down() {
 
 #[test]
 fn without_servers_another_cell_notices_a_failing_instance_and_a_silent_machine() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services_with(1, &[], SMALL_CELLS);
     let [host, silent, caller] = add_agents(&mut mesh, ["west", "west", "east"]);
     mesh.apply(SERVICES);
@@ -248,6 +252,7 @@ fn a_mesh_wide_rate_limit_counts_every_cell_once() {
 
 #[test]
 fn an_agent_cannot_report_in_the_name_of_another_node() {
+    real_timeouts();
     let mut mesh = SecureMesh::start_with(1, &[], SMALL_CELLS);
     let [stolen, _] = add_agents(&mut mesh, ["west", "east"]);
     mesh.nodes[stolen].kill();

@@ -6,7 +6,7 @@ use control_api::identity::identity_client::IdentityClient;
 use control_api::identity::{CreateXdsIdentityRequest, RemoveIdentityRequest};
 use mesh_identity::{CredentialsDir, KeyPair};
 
-use crate::harness::{Node, SecureMesh, Upstream, get, https_get, skein, until};
+use crate::harness::{Node, SecureMesh, Upstream, get, https_get, real_timeouts, skein, until};
 
 fn page(status: u16) -> String {
     format!(
@@ -23,6 +23,7 @@ fn wait_for_page(node: &Node, status: u16) {
 
 #[test]
 fn an_agent_leaves_and_rejoins_and_only_a_dead_one_is_removed() {
+    real_timeouts();
     let mut mesh = SecureMesh::start_with(1, &["--remove-dead-agents-after", "10s"], &[]);
     let (leaving, dying) = (mesh.add_agent(&[]), mesh.add_agent(&[]));
     mesh.apply(&page(201));
@@ -55,6 +56,7 @@ fn an_agent_leaves_and_rejoins_and_only_a_dead_one_is_removed() {
 
 #[test]
 fn a_name_is_taken_only_from_a_dead_node_and_only_with_a_token_for_that() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&["--label", "tier=edge"]);
     let original = mesh.identity_of("n2");
@@ -92,6 +94,7 @@ fn a_name_is_taken_only_from_a_dead_node_and_only_with_a_token_for_that() {
 
 #[test]
 fn a_running_agent_follows_a_restore_that_predates_its_keys_but_never_a_copy() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&[]);
     mesh.apply(&page(201));
@@ -230,6 +233,7 @@ fn a_removed_node_and_login_stay_locked_out_after_a_thousand_more_removals() {
 
 #[test]
 fn a_lone_server_that_founds_a_second_mesh_is_not_ready_while_its_agent_looks_for_it() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     mesh.add_agent(&[]);
     let server = &mut mesh.nodes[0];

@@ -6,7 +6,7 @@ use mesh_gossip::{Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMeta
 use mesh_identity::CredentialsDir;
 use serde_json::json;
 
-use crate::harness::{Node, SecureMesh, until};
+use crate::harness::{Node, SecureMesh, real_timeouts, until};
 
 /// Gossips in the name of `victim`, with a false peer address.
 fn impersonate(victim: &Node, seed: &Node, peer_addr: SocketAddr) -> Gossip {
@@ -32,6 +32,7 @@ fn impersonate(victim: &Node, seed: &Node, peer_addr: SocketAddr) -> Gossip {
 
 #[test]
 fn a_gossiped_address_is_used_only_for_a_server_that_has_moved() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(2);
     let leader = mesh.leader();
     let (leader, follower) = (&mesh.nodes[leader], &mesh.nodes[1 - leader]);

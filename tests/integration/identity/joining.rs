@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use mesh_identity::Token;
 use serde_json::Value;
 
-use crate::harness::{Mesh, Node, SecureMesh, until};
+use crate::harness::{Mesh, Node, SecureMesh, real_timeouts, until};
 
 /// Runs a `join` that must fail with one line, without leaving a data directory.
 #[track_caller]
@@ -89,6 +89,7 @@ fn every_failure_to_join_is_one_line_and_leaves_nothing_behind() {
 
 #[test]
 fn a_node_that_is_set_up_restarts_with_its_name_and_address_and_without_a_token() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let file = mesh.dir.path().join("token");
     std::fs::write(&file, format!("{}\n", mesh.init_token())).unwrap();
@@ -121,6 +122,7 @@ fn a_node_that_is_set_up_restarts_with_its_name_and_address_and_without_a_token(
 
 #[test]
 fn a_join_that_ended_before_it_saved_its_credentials_resumes_with_the_used_token() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let index = mesh.add_agent(&[]);
     let mut node = mesh.nodes.remove(index);
@@ -143,6 +145,7 @@ fn a_join_that_ended_before_it_saved_its_credentials_resumes_with_the_used_token
 
 #[test]
 fn init_and_join_refuse_the_data_directory_of_a_mesh_without_the_built_in_ca() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let node = &mut mesh.nodes[0];
     node.skein(&["put", "kept", "yes"]).ok();

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use rustix::process::Signal;
 
-use crate::harness::{Node, SecureMesh, Upstream, until, until_some};
+use crate::harness::{Node, SecureMesh, Upstream, real_timeouts, until, until_some};
 
 const SERVERS: usize = 3;
 const KEY: &str = "/skein/keys/default/shop/a";
@@ -64,6 +64,7 @@ fn start() -> SecureMesh {
 
 #[test]
 fn calls_and_stalled_servers_cause_no_new_connection() {
+    real_timeouts();
     let mesh = start();
     let (servers, agent) = (&mesh.nodes[..SERVERS], &mesh.nodes[SERVERS]);
     let known = settled(agent);
@@ -84,6 +85,7 @@ fn calls_and_stalled_servers_cause_no_new_connection() {
 
 #[test]
 fn a_stopped_server_loses_its_streams_and_a_killed_one_its_connection() {
+    real_timeouts();
     let mut mesh = start();
     let (servers, agent) = (&mesh.nodes[..SERVERS], &mesh.nodes[SERVERS]);
     let known = settled(agent);

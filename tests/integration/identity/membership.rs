@@ -5,7 +5,7 @@ use node_base::options::addresses::{Addresses, PortAddresses};
 use node_trust::identity::founding::{FoundingOptions, found_mesh};
 use serde_json::Value;
 
-use crate::harness::{Lines, Node, SecureMesh, https_get, until};
+use crate::harness::{Lines, Node, SecureMesh, https_get, real_timeouts, until};
 
 fn members(node: &Node) -> Vec<Value> {
     let listed = node.skein(&["members", "-o", "json"]);
@@ -21,6 +21,7 @@ fn read(node: &Node, file: &str) -> String {
 
 #[test]
 fn a_removed_server_is_locked_out_and_its_keys_are_rotated() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(3);
     let leader = mesh.leader();
     let (removed, last) = (&mesh.nodes[leader], (leader + 1) % 3);
@@ -113,6 +114,7 @@ fn revoking_a_login_ends_its_streams() {
 
 #[test]
 fn a_server_that_the_autopilot_removed_returns_to_a_leader_that_it_does_not_know() {
+    real_timeouts();
     let mut mesh = SecureMesh::start_with(3, &[], &["--remove-dead-after", "1s"]);
     mesh.skein(&["put", "a", "1"]).ok();
     let id_of_n3 = |mesh: &SecureMesh| {
@@ -138,6 +140,7 @@ fn a_server_that_the_autopilot_removed_returns_to_a_leader_that_it_does_not_know
 
 #[test]
 fn an_interrupted_init_is_finished_by_the_next_start() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let founder = &mut mesh.nodes[0];
     founder.kill();

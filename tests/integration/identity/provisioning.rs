@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::harness::{Login, Mesh, SecureMesh, skein, until};
+use crate::harness::{Login, Mesh, SecureMesh, real_timeouts, skein, until};
 
 /// Returns a mesh without nodes, and the directory with its secrets.
 fn provision(servers: u8, flags: &[&str]) -> (SecureMesh, PathBuf) {
@@ -35,6 +35,7 @@ fn start(mesh: &mut SecureMesh, token: PathBuf) {
 
 #[test]
 fn all_machines_start_at_once_and_a_server_that_lost_its_disk_only_joins() {
+    real_timeouts();
     let (mut mesh, out) = provision(3, &[]);
     // As an editor on Windows would save it.
     let token = std::fs::read_to_string(out.join("server.token")).unwrap();
@@ -105,6 +106,7 @@ fn a_token_founds_no_mesh_after_its_time() {
 
 #[test]
 fn a_single_server_that_lost_its_disk_founds_no_mesh_while_its_agent_runs() {
+    real_timeouts();
     let (mut mesh, out) = provision(1, &[]);
     start(&mut mesh, out.join("server.token"));
     start(&mut mesh, out.join("agent.token"));

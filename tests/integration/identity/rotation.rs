@@ -4,7 +4,7 @@ use std::path::Path;
 
 use mesh_identity::{Credentials, CredentialsDir, Fingerprint, unix_now};
 
-use crate::harness::{Node, SecureMesh, Traffic, Upstream, https_get, until};
+use crate::harness::{Node, SecureMesh, Traffic, Upstream, https_get, real_timeouts, until};
 
 const METRICS_PAGE: &str = include_str!("../../../docs/reference/metrics.md");
 
@@ -53,6 +53,7 @@ fn assert_exports_the_documented_metrics(node: &Node) {
 
 #[test]
 fn keys_rotate_under_traffic_although_the_leader_is_killed() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(3);
     let agent = mesh.add_agent(&[]);
     let upstream = Upstream::start("web", (mesh.subnet.ip(99), 0));
@@ -99,6 +100,7 @@ fn keys_rotate_under_traffic_although_the_leader_is_killed() {
 
 #[test]
 fn certificates_renew_and_a_mesh_returns_after_all_have_expired() {
+    real_timeouts();
     let mut mesh = SecureMesh::start_with(3, &["--certificate-ttl", "10s"], &[]);
     let agent = mesh.add_agent(&[]);
     let login = mesh.login("admin");

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Mesh, Upstream, get, until, until_some};
+use crate::harness::{Mesh, Upstream, get, real_timeouts, until, until_some};
 
 /// The events whose subject and message contain these texts.
 fn events(mesh: &Mesh, subject: &str, message: &str) -> Vec<Value> {
@@ -29,6 +29,7 @@ fn finding<'a>(doctor: &'a Value, check: &str) -> &'a Value {
 
 #[test]
 fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let mut checked = Upstream::start("checked", (mesh.subnet.ip(100), 0));
     let (alive, dead) = (checked.address, format!("{}:1", mesh.subnet.ip(101)));

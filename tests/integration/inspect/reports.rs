@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Mesh, SecureMesh, Upstream, get, request, until, until_some};
+use crate::harness::{Mesh, SecureMesh, Upstream, get, real_timeouts, request, until, until_some};
 
 /// A route to `upstream`, which is health-checked, and one to a port that nothing listens on.
 fn site(upstream: &Upstream) -> String {
@@ -32,6 +32,7 @@ fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
 
 #[test]
 fn any_node_shows_the_traffic_and_failures_of_all_even_without_a_quorum() {
+    real_timeouts();
     let mut mesh = Mesh::start(2);
     let upstream = Upstream::start("app", (mesh.subnet.ip(101), 8000));
     mesh.apply(&site(&upstream));

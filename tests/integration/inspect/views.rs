@@ -9,7 +9,8 @@ use mesh_report::view::{
 use serde::de::DeserializeOwned;
 
 use crate::harness::{
-    Authority, Connection, Mesh, Node, Response, SecureMesh, Upstream, get, until, until_some,
+    Authority, Connection, Mesh, Node, Response, SecureMesh, Upstream, get, real_timeouts, until,
+    until_some,
 };
 
 /// Without credentials, the dashboard is served only for a host that DNS cannot rebind.
@@ -63,6 +64,7 @@ fn shop(mesh: &Mesh, well: &Upstream, sick: &Upstream) -> String {
 
 #[test]
 fn one_node_shows_the_whole_mesh_even_without_a_quorum() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let well = Upstream::start("well", (mesh.subnet.ip(100), 0));
     let sick = Upstream::start("sick", (mesh.subnet.ip(101), 0));
@@ -234,6 +236,7 @@ fn only_readers_of_the_whole_config_may_query(mesh: &Mesh) {
 
 #[test]
 fn a_viewer_sees_an_agent_that_itself_sees_nothing() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&[]);
     let upstream = Upstream::start("all", (mesh.subnet.ip(100), 0));

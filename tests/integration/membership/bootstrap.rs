@@ -1,6 +1,6 @@
 //! A mesh bootstraps exactly once, whichever nodes restart or lose their data.
 
-use crate::harness::{Mesh, Node, until, until_some};
+use crate::harness::{Mesh, Node, real_timeouts, until, until_some};
 
 fn mesh_ids(mesh: &Mesh) -> Vec<String> {
     let id = |node: &Node| node.status().expect("a status")["mesh_id"].to_string();
@@ -11,6 +11,7 @@ fn mesh_ids(mesh: &Mesh) -> Vec<String> {
 
 #[test]
 fn three_nodes_form_one_mesh_that_survives_a_full_restart() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let before = mesh_ids(&mesh);
     assert_eq!(before.len(), 1, "{before:?}");
@@ -28,6 +29,7 @@ fn three_nodes_form_one_mesh_that_survives_a_full_restart() {
 
 #[test]
 fn a_node_with_an_empty_disk_rejoins_and_replaces_its_old_member() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let before = mesh_ids(&mesh);
     mesh.skein(&["put", "kept", "yes"]).ok();
@@ -62,6 +64,7 @@ fn a_node_with_an_empty_disk_rejoins_and_replaces_its_old_member() {
 
 #[test]
 fn a_node_joins_with_only_a_seed() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let seed = format!("{}:7946", mesh.nodes[0].ip);
     let ip = mesh.subnet.ip(2).into();
@@ -77,6 +80,7 @@ fn a_node_joins_with_only_a_seed() {
 
 #[test]
 fn a_node_without_seeds_reconnects_to_known_peers() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let key = mesh.dir.path().join("gossip.key");
     let arguments = ["--gossip-key-file", key.to_str().expect("UTF-8")];
@@ -105,6 +109,7 @@ fn a_node_without_seeds_reconnects_to_known_peers() {
 
 #[test]
 fn a_wiped_first_node_without_seeds_never_bootstraps_a_second_mesh() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let key = mesh.dir.path().join("gossip.key");
     let key = key.to_str().expect("UTF-8").to_owned();
@@ -141,6 +146,7 @@ fn a_wiped_first_node_without_seeds_never_bootstraps_a_second_mesh() {
 
 #[test]
 fn a_node_that_only_joins_does_not_delay_the_bootstrap() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(3);
     let key = mesh.dir.path().join("gossip.key");
     let key = key.to_str().expect("UTF-8").to_owned();
@@ -195,6 +201,7 @@ fn start_moved(mesh: &mut Mesh, index: usize, port: u16) {
 
 #[test]
 fn a_member_that_moved_is_updated_and_still_votes() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     mesh.skein(&["put", "kept", "yes"]).ok();
     let moved = (mesh.leader() + 1) % 3;
@@ -215,6 +222,7 @@ fn a_member_that_moved_is_updated_and_still_votes() {
 
 #[test]
 fn a_mesh_of_one_records_its_own_move() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     mesh.skein(&["put", "kept", "yes"]).ok();
     move_to(&mut mesh, 0, 2390);
@@ -227,6 +235,7 @@ fn a_mesh_of_one_records_its_own_move() {
 
 #[test]
 fn members_that_all_moved_at_once_find_each_other_by_gossip() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let before = mesh_ids(&mesh);
     mesh.skein(&["put", "kept", "yes"]).ok();
@@ -250,6 +259,7 @@ fn members_that_all_moved_at_once_find_each_other_by_gossip() {
 
 #[test]
 fn a_replaced_member_that_returns_reports_it_and_stays_out() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     // The commit index is persisted with the next write.
     for key in ["kept", "next"] {

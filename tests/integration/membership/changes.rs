@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::{Mesh, Node, Writers, until};
+use crate::harness::{Mesh, Node, Writers, real_timeouts, until};
 
 /// The number of members that the node knows.
 fn members(node: &Node) -> usize {
@@ -13,6 +13,7 @@ fn members(node: &Node) -> usize {
 
 #[test]
 fn transfers_leadership_and_removes_members_by_name() {
+    real_timeouts();
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let (next, stays) = (&mesh.nodes[(leader + 1) % 3], &mesh.nodes[leader]);
@@ -56,6 +57,7 @@ fn transfers_leadership_and_removes_members_by_name() {
 
 #[test]
 fn a_removal_that_would_lose_the_quorum_is_refused() {
+    real_timeouts();
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let (silent, live) = (&mesh.nodes[(leader + 1) % 3], &mesh.nodes[(leader + 2) % 3]);
@@ -76,6 +78,7 @@ fn a_removal_that_would_lose_the_quorum_is_refused() {
 
 #[test]
 fn no_write_fails_while_the_leader_is_stopped() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     let writers = Writers::start(&mesh);
@@ -91,6 +94,7 @@ fn no_write_fails_while_the_leader_is_stopped() {
 /// its port. Writes must wait for the next leader.
 #[test]
 fn no_write_fails_when_the_leadership_transfer_is_slow() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];

@@ -8,7 +8,9 @@ use std::process::Command;
 
 use model::Version;
 
-use crate::harness::{Authority, Mesh, Node, Traffic, Upstream, Writers, get, until};
+use crate::harness::{
+    Authority, Mesh, Node, Traffic, Upstream, Writers, get, real_timeouts, until,
+};
 
 const NOW: Version = Version::CURRENT;
 const NEXT: Version = Version {
@@ -69,6 +71,7 @@ fn starts_as(binary: &Path) -> impl Fn(&mut Node) {
 #[test]
 #[ignore = "needs a second build: tests/compat/two-versions makes it and runs this"]
 fn a_rolling_upgrade_and_downgrade_lose_no_write() {
+    real_timeouts();
     let next = std::env::var_os("SKEIN_NEXT").expect("SKEIN_NEXT names the next build");
     let (now, next) = (NOW.to_string(), PathBuf::from(next));
     let mut mesh = Mesh::start(3);
@@ -160,6 +163,7 @@ fn apply_probed(mesh: &Mesh, upstreams: &[Upstream; 2], round: usize) {
 #[test]
 #[ignore = "needs the releases: tests/compat/upgrade-from-0.1.sh builds them and runs this"]
 fn a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic() {
+    real_timeouts();
     let releases = std::env::var_os("SKEIN_RELEASES");
     let releases = releases.expect("SKEIN_RELEASES lists a binary of each release, oldest first");
     let mut builds: Vec<PathBuf> = std::env::split_paths(&releases).collect();

@@ -12,7 +12,7 @@ use store_client::{Client, ClientOptions, WatchError};
 use tokio::runtime::Runtime;
 
 use crate::harness::{
-    CommandOutput, Lines, Mesh, SecureMesh, WAIT_TIMEOUT, command, get, skein, until,
+    CommandOutput, Lines, Mesh, SecureMesh, WAIT_TIMEOUT, command, get, real_timeouts, skein, until,
 };
 
 const CLUSTER: &str = "{ kind: Cluster, name: web, endpoints: ['127.0.0.1:1'] }";
@@ -186,6 +186,7 @@ fn keys_leases_and_users_arrive_and_watches_resume() {
 
 #[test]
 fn following_survives_interruptions_until_another_run_cuts_over() {
+    real_timeouts();
     let (mut source, mut target) = (Store::start(), Store::start());
     source.put(b"app/a", b"1", 0);
     source.put(b"app/b", b"1", 0);
@@ -220,6 +221,7 @@ fn following_survives_interruptions_until_another_run_cuts_over() {
 
 #[test]
 fn a_secure_mesh_keeps_serving_and_loses_its_leader_during_an_import() {
+    real_timeouts();
     let site = |body: &str| {
         format!(
             "{{ kind: Listener, name: edge, bind: ':8080', protocol: http }}\n---\n\

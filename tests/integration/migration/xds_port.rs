@@ -13,8 +13,8 @@ use xds_resources::ResourceType::{Listener, Route, Secret};
 
 use super::xds_client::{POISON, XdsClient};
 use crate::harness::{
-    Authority, DnsServer, Mesh, Node, SecureMesh, Upstream, get, https_get, skein, until,
-    until_some,
+    Authority, DnsServer, Mesh, Node, SecureMesh, Upstream, get, https_get, real_timeouts, skein,
+    until, until_some,
 };
 
 const PORT: u16 = 18000;
@@ -87,6 +87,7 @@ fn xds_status(mesh: &Mesh, what: &str, condition: impl Fn(&Value) -> bool) -> Va
 
 #[test]
 fn clients_follow_selectors_discovery_and_health_also_without_a_quorum() {
+    real_timeouts();
     let dns = DnsServer::start(1);
     let mut mesh = start(2, &["--dns-servers", &dns.address.to_string()]);
     let [blue, green] = [101, 102].map(|last| Upstream::start("web", (mesh.subnet.ip(last), 8000)));
@@ -147,6 +148,7 @@ fn clients_follow_selectors_discovery_and_health_also_without_a_quorum() {
 
 #[test]
 fn a_restarted_server_repeats_a_removed_cluster_that_a_client_still_routes_to() {
+    real_timeouts();
     let mut mesh = start(1, &[]);
     let route_to = |mesh: &Mesh, name: &str| {
         let config = format!(
@@ -295,6 +297,7 @@ fn for_grpc_only_the_dialed_hosts_count_in_rollouts_and_doctor() {
 
 #[test]
 fn an_identity_gets_only_its_own_secrets_and_nothing_but_xds_until_it_is_revoked() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     mesh.skein(&["xds", "bootstrap"]).exits(4);
     mesh.nodes[0].stop();

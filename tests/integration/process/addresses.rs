@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use rcgen::SanType;
 
-use crate::harness::{Authority, Mesh, Node, get, skein, until};
+use crate::harness::{Authority, Mesh, Node, get, real_timeouts, skein, until};
 
 fn free_port() -> u16 {
     let free = TcpListener::bind("0.0.0.0:0").unwrap();
@@ -18,6 +18,7 @@ fn start(node: Node, mesh: &mut Mesh) {
 
 #[test]
 fn a_port_listens_on_several_addresses_and_advertises_another() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(1);
     let node = mesh.nodes.remove(0);
     let second = format!("{}:2379", mesh.subnet.ip(2));

@@ -5,10 +5,11 @@ use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 
-use crate::harness::{Mesh, SecureMesh, WAIT_TIMEOUT, until};
+use crate::harness::{Mesh, SecureMesh, WAIT_TIMEOUT, real_timeouts, until};
 
 #[test]
 fn reload_signals_do_not_stop_the_node_and_sigquit_drains() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let node = &mut mesh.nodes[0];
     for (signal, name) in [
@@ -26,6 +27,7 @@ fn reload_signals_do_not_stop_the_node_and_sigquit_drains() {
 
 #[test]
 fn sigusr1_and_sighup_reopen_the_access_log_file() {
+    real_timeouts();
     let mesh = Mesh::start(1);
     let (node, path) = (&mesh.nodes[0], mesh.dir.path().join("rotated.log"));
     let config = mesh.dir.path().join("defaults.yaml");
@@ -42,6 +44,7 @@ fn sigusr1_and_sighup_reopen_the_access_log_file() {
 
 #[test]
 fn notifies_the_service_manager_of_ready_watchdog_status_and_stopping() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(1);
     let path = mesh.dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).unwrap();
@@ -74,6 +77,7 @@ fn notifies_the_service_manager_of_ready_watchdog_status_and_stopping() {
 
 #[test]
 fn a_blocked_log_does_not_stall_the_node() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(1);
     let pipe = mesh.dir.path().join("stderr");
     // Opened for reading too, so that the pipe fills up instead of breaking.
@@ -105,6 +109,7 @@ fn unit_setting(prefix: &str) -> &'static str {
 
 #[test]
 fn under_the_packaged_unit_the_group_reads_access_logs_and_the_journal_gets_priorities() {
+    real_timeouts();
     let mut mesh = Mesh::prepare(1);
     let journal = "export JOURNAL_STREAM=$(stat -L -c %d:%i /proc/self/fd/2)";
     mesh.nodes[0].start_after(&format!("umask {}; {journal}", unit_setting("UMask=")));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::Signal;
 
-use crate::harness::{Mesh, Node, Traffic, Upstream, get, send_raw, skein, until};
+use crate::harness::{Mesh, Node, Traffic, Upstream, get, real_timeouts, send_raw, skein, until};
 
 fn upstream(mesh: &Mesh) -> Upstream {
     Upstream::start("up", (mesh.subnet.ip(100), 8000))
@@ -62,6 +62,7 @@ fn missing(node: &Node, acknowledged: &[String]) -> Vec<String> {
 
 #[test]
 fn killing_the_leader_loses_no_request_and_no_acknowledged_write() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -101,6 +102,7 @@ fn killing_the_leader_loses_no_request_and_no_acknowledged_write() {
 
 #[test]
 fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -148,6 +150,7 @@ fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
 
 #[test]
 fn losing_the_quorum_is_reported_and_does_not_disturb_traffic() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -174,6 +177,7 @@ fn losing_the_quorum_is_reported_and_does_not_disturb_traffic() {
 
 #[test]
 fn killing_all_nodes_under_writes_loses_no_acknowledged_write() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -204,6 +208,7 @@ fn killing_all_nodes_under_writes_loses_no_acknowledged_write() {
 /// With no quorum and a damaged file, the node still has the config in its local store.
 #[test]
 fn without_quorum_a_damaged_last_known_good_file_falls_back_to_the_local_store() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -221,6 +226,7 @@ fn without_quorum_a_damaged_last_known_good_file_falls_back_to_the_local_store()
 
 #[test]
 fn a_damaged_last_known_good_file_is_logged_and_rewritten_from_the_store() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -328,6 +334,7 @@ fn garbage_on_any_port_closes_only_that_connection() {
 
 #[test]
 fn a_frozen_node_is_reported_down_and_catches_up_when_resumed() {
+    real_timeouts();
     let mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());

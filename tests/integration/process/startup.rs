@@ -11,7 +11,9 @@ use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::Signal;
 
 use crate::harness::skein::{command, command_of};
-use crate::harness::{CommandOutput, Connection, Mesh, Node, Subnet, skein, until, until_some};
+use crate::harness::{
+    CommandOutput, Connection, Mesh, Node, Subnet, real_timeouts, skein, until, until_some,
+};
 
 /// Configures a standalone node without starting it.
 fn lone(name: &str, subnet: &Subnet, last: u8, dir: &Path) -> Node {
@@ -240,6 +242,7 @@ fn flags_override_the_config_file() {
 
 #[test]
 fn a_stopped_node_leaves_gracefully_and_resumes_after_a_restart() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     mesh.skein(&["put", "a", "1"]).ok();
@@ -277,6 +280,7 @@ fn a_stopped_node_leaves_gracefully_and_resumes_after_a_restart() {
 
 #[test]
 fn a_stopping_node_keeps_serving_during_the_drain_delay() {
+    real_timeouts();
     const WEB: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
         kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ respond: { status: 200 } }]\n";
     let mut mesh = Mesh::prepare(1);
@@ -319,6 +323,7 @@ fn a_stopping_node_keeps_serving_during_the_drain_delay() {
 
 #[test]
 fn a_signal_during_the_start_is_graceful_and_a_second_one_is_not() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let node = &mut mesh.nodes[0];
     assert!(node.stop().success());
@@ -346,6 +351,7 @@ fn a_signal_during_the_start_is_graceful_and_a_second_one_is_not() {
 
 #[test]
 fn requests_in_flight_get_the_drain_time_on_shutdown() {
+    real_timeouts();
     const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
         kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: slow }]\n---\n\
         kind: Cluster\nname: slow\nendpoints: [\"UPSTREAM\"]\n";

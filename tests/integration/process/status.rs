@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::net::{TcpListener, TcpStream};
 
-use crate::harness::{Authority, Mesh, Node, Writers, until};
+use crate::harness::{Authority, Mesh, Node, Writers, real_timeouts, until};
 
 fn ready(node: &Node) -> Option<u16> {
     node.admin("/ready").map(|response| response.status)
@@ -35,6 +35,7 @@ fn a_listener_that_never_opened_fails_readiness_and_opens_while_the_store_is_bus
 
 #[test]
 fn listeners_that_fail_on_every_node_leave_them_ready_also_after_a_restart() {
+    real_timeouts();
     let mut mesh = Mesh::start(2);
     // Each node can open only the listener that the other cannot.
     let listeners = mesh.nodes.iter().map(|node| {

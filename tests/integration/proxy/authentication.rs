@@ -7,7 +7,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
-use crate::harness::{Mesh, request, skein, skein_with_input, until};
+use crate::harness::{Mesh, real_timeouts, request, skein, skein_with_input, until};
 
 fn config(filters: &str) -> String {
     format!(
@@ -73,6 +73,7 @@ fn the_filters_accept_what_skein_hash_prints() {
 
 #[test]
 fn tokens_are_verified_after_a_restart_while_the_key_server_is_down() {
+    real_timeouts();
     let pair = Ed25519KeyPair::generate().expect("a key");
     let public = URL_SAFE_NO_PAD.encode(pair.public_key());
     let keys = format!(r#"{{"keys":[{{"kty":"OKP","crv":"Ed25519","x":"{public}"}}]}}"#);

@@ -1,6 +1,8 @@
 //! DNS discovery: endpoints are resolved by name, and kept through DNS failures and restarts.
 
-use crate::harness::{DnsBehavior, DnsServer, Mesh, Node, Upstream, get, until, until_some};
+use crate::harness::{
+    DnsBehavior, DnsServer, Mesh, Node, Upstream, get, real_timeouts, until, until_some,
+};
 
 const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
      kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: shop }]\n---\n\
@@ -21,6 +23,7 @@ fn start(count: usize, dns: &DnsServer) -> Mesh {
 
 #[test]
 fn a_dns_endpoint_serves_immediately_and_survives_a_dns_outage() {
+    real_timeouts();
     let dns = DnsServer::start(1);
     let mut mesh = start(1, &dns);
     let [blue, green] = [("blue", 101), ("green", 102)]

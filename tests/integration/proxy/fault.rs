@@ -1,6 +1,6 @@
 //! The expiry of injected faults, across writes of their resource and restarts.
 
-use crate::harness::{Mesh, get, until};
+use crate::harness::{Mesh, get, real_timeouts, until};
 
 const LISTENER: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n";
 const KEY: &str = "/skein/config/default/VirtualHost/api";
@@ -38,6 +38,7 @@ fn status(mesh: &Mesh, path: &str) -> Option<u16> {
 
 #[test]
 fn a_fault_expires_once_and_only_new_settings_start_it_again() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let yaml = host(&[("/long", "1h"), ("/short", "1s")]);
     mesh.apply(&format!("{LISTENER}---\n{yaml}"));

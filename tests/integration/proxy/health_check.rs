@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use crate::harness::{Mesh, Upstream, get, until, until_some};
+use crate::harness::{Mesh, Upstream, get, real_timeouts, until, until_some};
 
 /// Routes everything to these endpoints, with frequent health checks. Retries are off, so responses
 /// show which endpoints are in rotation.
@@ -95,6 +95,7 @@ fn probes(mesh: &Mesh, index: usize) -> f64 {
 /// them dies.
 #[test]
 fn a_node_takes_over_health_checks_when_a_checker_dies() {
+    real_timeouts();
     let mut mesh = Mesh::start(4);
     // With only one endpoint, one node has nothing to check.
     let mut dies = Upstream::start("dies", (mesh.subnet.ip(102), 8000));
@@ -176,6 +177,7 @@ fn panic_mode_uses_all_endpoints_when_all_are_unhealthy() {
 
 #[test]
 fn a_killed_node_is_down_and_a_stopped_node_has_left() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     mesh.nodes[2].kill();
     let down = |mesh: &Mesh, on: usize, name: &str| {

@@ -10,7 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::Value;
 use tls::{ClientContext, ClientSettings, PemSource, Version};
 
-use crate::harness::{Authority, Mesh, Node, SecureMesh, WAIT_TIMEOUT, until, until_some};
+use crate::harness::{
+    Authority, Mesh, Node, SecureMesh, WAIT_TIMEOUT, real_timeouts, until, until_some,
+};
 use mock_ca::{MockCa, Reply};
 
 const HTTP: u16 = 8080;
@@ -81,6 +83,7 @@ fn wait_state(mesh: &Mesh, host: &str, state: &str) -> Value {
 
 #[test]
 fn a_new_leader_finishes_the_orders_and_nodes_restart_without_the_store() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let ca = MockCa::start(mesh.addresses(HTTP));
     ca.state().stalls = [("a.test", "pending"), ("b.test", "processing")].into();
@@ -273,6 +276,7 @@ fn internal_certificates_follow_their_root_and_survive_a_new_data_key() {
 
 #[test]
 fn every_agent_has_the_challenge_and_only_those_that_serve_the_host_get_its_key() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let edge = mesh.add_agent(&["--label", "tier=edge"]);
     let other = mesh.add_agent(&[]);

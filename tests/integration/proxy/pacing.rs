@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use rustix::process::Signal;
 
-use crate::harness::{Connection, Mesh, Node, until};
+use crate::harness::{Connection, Mesh, Node, real_timeouts, until};
 
 /// More requests than a worker starts between two polls of its sockets.
 const BURST: usize = 40;
@@ -20,6 +20,7 @@ fn is_frozen(node: &Node) -> bool {
 
 #[test]
 fn after_a_stall_a_response_does_not_queue_behind_all_new_requests() {
+    real_timeouts();
     let mesh = Mesh::start(1);
     let node = &mesh.nodes[0];
     let upstream = TcpListener::bind((mesh.subnet.ip(101), 8000)).unwrap();

@@ -4,7 +4,9 @@ use proxy_config::{MODULE_BYTES_MAX, ModuleDigest};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::harness::{CommandOutput, Mesh, Node, Traffic, Upstream, get, skein, until};
+use crate::harness::{
+    CommandOutput, Mesh, Node, Traffic, Upstream, get, real_timeouts, skein, until,
+};
 
 const SHOWCASE: &[u8] = include_bytes!("../../../config-examples/plugins/showcase/showcase.wasm");
 const TEAPOT: &str = "I'm a teapot\n";
@@ -70,6 +72,7 @@ fn assert_refused(output: CommandOutput, cause: &str) {
 
 #[test]
 fn a_plugin_is_distributed_updated_under_load_and_served_without_the_store() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     add(&mesh, SHOWCASE, &["tour"]).ok();

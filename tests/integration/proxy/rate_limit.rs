@@ -1,6 +1,6 @@
 //! A mesh-wide rate limit on three real nodes. `tests/system/run rate-limit-accuracy` measures its accuracy.
 
-use crate::harness::{Connection, Mesh, Node, until};
+use crate::harness::{Connection, Mesh, Node, real_timeouts, until};
 
 /// No token is added while the test runs.
 const LIMIT: usize = 900;
@@ -42,6 +42,7 @@ fn admitted_until_rejected(node: &Node) -> usize {
 
 #[test]
 fn three_nodes_share_a_limit_and_a_restarted_node_catches_up() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     until("the cluster version allows filters", || {
         let status = mesh.nodes[0].status();

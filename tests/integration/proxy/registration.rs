@@ -1,7 +1,7 @@
 //! Registered endpoints: every node uses them while their lease is alive, and across a restart.
 
 use crate::harness::skein::command;
-use crate::harness::{Lines, Mesh, Upstream, get, until};
+use crate::harness::{Lines, Mesh, Upstream, get, real_timeouts, until};
 
 const CONFIG: &str = "kind: Listener\nname: web\nbind: \":8080\"\nprotocol: http\n---\n\
      kind: VirtualHost\nname: all\ndomains: [\"*\"]\nroutes: [{ to: shop, retry: { times: 0 } }]\n---\n\
@@ -23,6 +23,7 @@ fn wait_all_respond(mesh: &Mesh, expected: &str) {
 
 #[test]
 fn a_registered_endpoint_serves_on_every_node_until_it_deregisters() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let [blue, green] = [("blue", 101), ("green", 102)]
         .map(|(name, last)| Upstream::start(name, (mesh.subnet.ip(last), 8000)));

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Login, Mesh, SecureMesh, skein, until};
+use crate::harness::{Login, Mesh, SecureMesh, real_timeouts, skein, until};
 use crate::identity::access::{Client, words};
 
 /// Puts `b` and, in a nested transaction, deletes `c` to `d`. The branches that put `x` do not run.
@@ -46,6 +46,7 @@ impl Log {
 
 #[test]
 fn each_change_has_one_line_with_its_author_and_without_secrets() {
+    real_timeouts();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     // Both servers append to it, so a forwarded call would appear twice.
@@ -116,6 +117,7 @@ fn each_change_has_one_line_with_its_author_and_without_secrets() {
 
 #[test]
 fn denials_are_recorded_on_both_ports() {
+    real_timeouts();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     let mut mesh = SecureMesh::start_with(1, &[], &["--audit-log", path.to_str().unwrap()]);
@@ -146,6 +148,7 @@ fn denials_are_recorded_on_both_ports() {
 
 #[test]
 fn etcd_users_are_recorded_without_the_built_in_ca_even_if_the_file_fails_at_first() {
+    real_timeouts();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("missing/audit.log");
     let mut mesh = Mesh::prepare(1).with(&["--audit-log", path.to_str().unwrap()]);

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use serde_json::{Value, json};
 
 use crate::etcd::etcdctl::{etcdctl, is_missing};
-use crate::harness::{self, CommandOutput, Lines, Mesh, Node, Response, until};
+use crate::harness::{self, CommandOutput, Lines, Mesh, Node, Response, real_timeouts, until};
 
 const CLUSTER: &str = "kind: Cluster\nname: api\nendpoints: [\"127.0.0.1:9\"]\n";
 
@@ -132,6 +132,7 @@ fn add_ann(mesh: &Mesh) -> String {
 
 #[test]
 fn config_keys_need_permissions_and_auth_survives_a_leader_failure() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     enable(&mesh);
     let root = |mesh: &Mesh, arguments: &[&str]| run_as(mesh, "root:r00t", arguments);
@@ -180,6 +181,7 @@ fn config_keys_need_permissions_and_auth_survives_a_leader_failure() {
 
 #[test]
 fn users_survive_a_crash_of_all_nodes() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     enable(&mesh);
     run_as(&mesh, "root:r00t", &["put", "a", "1"]).ok();
@@ -195,6 +197,7 @@ fn users_survive_a_crash_of_all_nodes() {
 
 #[test]
 fn a_joining_node_rejects_clients_until_it_has_replicated_the_users() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     enable(&mesh);
     run_as(&mesh, "root:r00t", &["put", "a", "1"]).ok();

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::Value;
 
 use crate::harness::{
-    Authority, CommandOutput, Mesh, Node, Pair, Subnet, Upstream, get, send_raw, skein, until,
+    Authority, CommandOutput, Mesh, Node, Pair, Subnet, Upstream, get, real_timeouts, send_raw,
+    skein, until,
 };
 
 /// A mesh whose client ports require client certificates, with the CA and one such certificate.
@@ -88,11 +89,7 @@ fn etcdctl(mesh: &Mesh, arguments: &[&str], tls: &[String]) -> Option<CommandOut
     ]);
     let result = command.args(["--dial-timeout", "5s"]).output();
     if result.is_err() {
-        assert!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "etcdctl is not in PATH"
-        );
-        println!("skipped in part: etcdctl is not in PATH");
+        testkit::skip("etcdctl is not in PATH");
     }
     result.ok().map(CommandOutput::from)
 }
@@ -347,6 +344,7 @@ fn valid_certificate_files_are_reloaded_and_invalid_ones_ignored() {
 /// The members have `https://` addresses, and `recover` has no certificate for them.
 #[test]
 fn recover_detects_live_members_that_require_tls() {
+    real_timeouts();
     let mut secured = TlsMesh::start(3);
     secured.mesh.skein(&["put", "a", "one"]).ok();
     secured.mesh.nodes[0].stop();
@@ -361,6 +359,7 @@ fn recover_detects_live_members_that_require_tls() {
 
 #[test]
 fn a_node_that_starts_with_an_expired_certificate_still_proxies() {
+    real_timeouts();
     let mut secured = TlsMesh::start(1);
     let upstream = Upstream::start("up", (secured.mesh.subnet.ip(100), 8000));
     secured.mesh.apply(&upstream.config());

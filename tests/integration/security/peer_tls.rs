@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use rcgen::ExtendedKeyUsagePurpose;
 
-use crate::harness::{Authority, Mesh, Node, Pair, Subnet, send_raw, skein, until};
+use crate::harness::{Authority, Mesh, Node, Pair, Subnet, real_timeouts, send_raw, skein, until};
 
 fn peer_flags<'a>(pair: &'a Pair, ca: &'a Authority) -> [&'a str; 6] {
     [
@@ -114,6 +114,7 @@ fn nodes_replicate_and_forward_over_tls_and_reject_untrusted_peers() {
 
 #[test]
 fn a_new_leader_is_elected_over_tls() {
+    real_timeouts();
     let (mut mesh, _, _) = start();
     let leader = mesh.leader();
     mesh.nodes[leader].kill();
@@ -129,6 +130,7 @@ fn a_new_leader_is_elected_over_tls() {
 
 #[test]
 fn nodes_migrate_to_a_new_ca_without_a_restart() {
+    real_timeouts();
     let (mut mesh, ca, pairs) = start();
     mesh.skein(&["put", "a", "one"]).ok();
     let new = Authority::new(mesh.dir.path(), "new-ca");

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Authority, Mesh, Pair, get, request, run_alone, skein, until};
+use crate::harness::{Authority, Mesh, Pair, get, real_timeouts, request, skein, until};
 
 const SECURE: u16 = 8443;
 const PLAIN: u16 = 8080;
@@ -149,8 +149,6 @@ fn channels_mentioning_secret(mesh: &Mesh, file: &str, renewed: &str) -> Vec<Cha
 
 #[test]
 fn a_private_key_never_leaks() {
-    // With trace logs, nodes that get only a part of a core miss their election timeouts.
-    run_alone();
     let mut mesh = Mesh::prepare(3);
     for node in &mut mesh.nodes {
         node.start_after("export SKEIN_LOG=trace");
@@ -306,6 +304,7 @@ fn a_sealed_key_is_accepted_only_under_its_own_name() {
 
 #[test]
 fn a_node_that_lost_its_data_keys_gets_them_again() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let (_, secret) = issue(&ca, "one");
@@ -350,6 +349,7 @@ fn a_node_that_lost_its_data_keys_gets_them_again() {
 
 #[test]
 fn a_key_rotation_completes_despite_node_failures() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let (_, secret) = issue(&ca, "one");
@@ -412,6 +412,7 @@ fn a_pin_restores_a_deleted_secret(mesh: &mut Mesh, index: usize) {
 
 #[test]
 fn a_node_without_quorum_never_deletes_a_data_key() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let paths = [0, 1, 2].map(|index: usize| mesh.nodes[index].data.join("data-keys"));
     until("all have a key", || paths.iter().all(|path| path.exists()));
@@ -438,6 +439,7 @@ fn a_node_without_quorum_never_deletes_a_data_key() {
 
 #[test]
 fn a_snapshot_needs_the_data_keys_of_its_mesh() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let ca = Authority::new(mesh.dir.path(), "ca");
     let (_, secret) = issue(&ca, "one");

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use crate::harness::{Lines, SecureMesh, until};
+use crate::harness::{Lines, SecureMesh, real_timeouts, until};
 
 /// Writes its mode and release to the file `$0`, and exits with 0 once `$0.exit` appears. It
 /// records a stop only for SIGUSR2.
@@ -77,6 +77,7 @@ fn wait_listed(mesh: &SecureMesh, text: &str) {
 
 #[test]
 fn a_late_exit_falls_back_also_after_a_reboot_without_the_store() {
+    real_timeouts();
     let (mut mesh, agent) = mesh_with_agent();
     let worker = Worker::start(
         &mesh,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Lines, Login, Run, SecureMesh, WAIT_TIMEOUT, until};
+use crate::harness::{Lines, Login, Run, SecureMesh, WAIT_TIMEOUT, real_timeouts, until};
 
 const SERVICES: &str = "\
 {kind: Defaults, authorization: {default: deny}}
@@ -68,6 +68,7 @@ fn assert_reset(mut stream: TcpStream) {
 
 #[test]
 fn an_admin_reaches_any_port_through_any_server() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(3);
     let (_instances, admin) = (instances(&mesh), mesh.login("admin"));
     admin.skein(&["forward", "none", "0:80"]).exits(4);

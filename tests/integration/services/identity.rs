@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
-use crate::harness::{Caller, SecureMesh, Upstream, until};
+use crate::harness::{Caller, SecureMesh, Upstream, real_timeouts, until};
 
 const CONFIG: &str = "\
 kind: Service\nname: api\n---\nkind: Service\nname: web\nnodes: { tier: front }\n";
@@ -12,6 +12,7 @@ const RENEWALS: &str = "skein_service_certificate_renewals_total";
 
 #[test]
 fn an_agents_certificate_is_rotated_saved_and_revoked() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(1);
     let index = mesh.add_agent(&["--label", "tier=front"]);
     mesh.apply(CONFIG);
@@ -57,6 +58,7 @@ fn an_agents_certificate_is_rotated_saved_and_revoked() {
 
 #[test]
 fn calls_fail_once_the_certificate_expires_and_resume_with_a_server() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services_with(1, &["--certificate-ttl", "10s"], &[]);
     let index = mesh.add_agent(&["--label", "tier=front"]);
     mesh.apply(CONFIG);

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::discovery::instances;
-use crate::harness::{Node, SecureMesh, Upstream, until};
+use crate::harness::{Node, SecureMesh, Upstream, real_timeouts, until};
 
 const CONFIG: &str = "kind: Service\nname: web\n---\n\
                       kind: Service\nname: api\nprobe: { http: /healthz, every: 100ms }\n";
@@ -16,6 +16,7 @@ fn has_saved(node: &Node, upstream: &Upstream) -> bool {
 
 #[test]
 fn calls_health_and_restarts_work_without_the_store() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(1);
     let (near, far) = (mesh.add_agent(&[]), mesh.add_agent(&[]));
     mesh.apply(CONFIG);

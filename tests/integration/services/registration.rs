@@ -6,7 +6,7 @@ use mesh_identity::CredentialsDir;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Node, SecureMesh, until};
+use crate::harness::{Node, SecureMesh, real_timeouts, until};
 
 /// Calls only `server`, because the node itself would fail over to the leader.
 #[tokio::main(flavor = "current_thread")]
@@ -37,6 +37,7 @@ async fn register(node: &Node, server: &Node, addresses: &[&str]) -> Result<(), 
 
 #[test]
 fn every_server_registers_replaces_and_deregisters_instances() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(3);
     let agent = mesh.add_agent(&[]);
     mesh.apply("{kind: Service, name: shop}");

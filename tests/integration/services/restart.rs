@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use tempfile::NamedTempFile;
 
-use crate::harness::{Lines, SecureMesh, until};
+use crate::harness::{Lines, SecureMesh, real_timeouts, until};
 
 /// It ignores SIGTERM, and records each start in the file `$0`.
 const WORKER: &str = r#"trap '' TERM; echo "$MODE" >> "$0"; exec sleep 600"#;
@@ -24,6 +24,7 @@ fn settings(mode: &str) -> String {
 
 #[test]
 fn a_team_restarts_its_workers_and_learns_of_forced_kills() {
+    real_timeouts();
     let [audit, starts] = [(); 2].map(|()| NamedTempFile::new().unwrap());
     let flags = ["--audit-log", audit.path().to_str().unwrap()];
     let mut mesh = SecureMesh::for_services_with(1, &[], &flags);

@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::harness::{Caller, CommandOutput, Run, SecureMesh, Upstream, get, until};
+use crate::harness::{Caller, CommandOutput, Run, SecureMesh, Upstream, get, real_timeouts, until};
 
 const CONFIG: &str = "\
 kind: Service\nname: api\n---\nkind: Service\nname: web\n---\nkind: Service\nname: batch\n---\n\
@@ -19,6 +19,7 @@ fn status(caller: &Caller) -> u16 {
 
 #[test]
 fn each_process_has_the_identity_of_its_own_run() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(1);
     mesh.apply(CONFIG);
     let upstream = Upstream::start("api", (Ipv4Addr::LOCALHOST, 0));

@@ -8,7 +8,7 @@ use store_api::etcdserverpb::kv_client::KvClient;
 use tonic::transport::Endpoint;
 
 use super::discovery::address_of;
-use crate::harness::{Node, SecureMesh, Upstream, until};
+use crate::harness::{Node, SecureMesh, Upstream, real_timeouts, until};
 
 const SAMPLED: &str = "skein_agent_sampled_services";
 const SERVICES: [&str; 4] = ["called", "resolved", "hosted", "unused"];
@@ -43,6 +43,7 @@ fn known(node: &Node) -> [f64; 4] {
 
 #[test]
 fn an_agent_receives_the_instances_that_it_uses_and_a_sample_of_the_others() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services(1);
     let (agent, _host) = (mesh.add_agent(&[]), mesh.add_agent(&[]));
     let upstreams =
@@ -51,7 +52,11 @@ fn an_agent_receives_the_instances_that_it_uses_and_a_sample_of_the_others() {
     for (name, upstreams) in SERVICES.iter().zip(&upstreams) {
         let instance = |it: &Upstream| format!("{{address: '{}', node: n3}}", it.address);
         let instances = Vec::from_iter(upstreams.iter().map(instance)).join(", ");
-        config += &format!("\n---\n{{kind: Service, name: {name}, instances: [{instances}]}}");
+        // A look-up opens the port, and only root may open port 80.
+        let port = if *name == "resolved" { 8080 } else { 80 };
+        config += &format!(
+            "\n---\n{{kind: Service, name: {name}, ports: [{port}], instances: [{instances}]}}"
+        );
     }
     mesh.apply(&config);
     until("a small mesh sends everything", || {

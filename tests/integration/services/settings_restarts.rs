@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use crate::harness::{CommandOutput, Lines, Node, SecureMesh, until};
+use crate::harness::{CommandOutput, Lines, Node, SecureMesh, real_timeouts, until};
 
 const CONFIG: &str = "kind: Service\nname: web\n---\n\
     kind: Service\nname: api\nnodes: { tier: app }\nprobe: { http: /healthz, every: 200ms, timeout: 10s }\n---\n\
@@ -114,6 +114,7 @@ fn saved_config(node: &Node) -> String {
 
 #[test]
 fn instances_restart_one_at_a_time_through_crashes_and_outages() {
+    real_timeouts();
     let mut mesh = SecureMesh::for_services_with(3, &[], &["--label", "tier=app"]);
     let (agent, outsider) = (
         mesh.add_agent(&["--label", "tier=app"]),

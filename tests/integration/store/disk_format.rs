@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::{Mesh, until};
+use crate::harness::{Mesh, real_timeouts, until};
 
 #[test]
 fn opens_data_directories_of_every_earlier_format() {
@@ -49,6 +49,7 @@ fn opens_data_directories_of_every_earlier_format() {
 
 #[test]
 fn a_newer_log_format_is_refused_and_left_unchanged() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     mesh.skein(&["put", "k", "v"]).ok();
     let node = &mut mesh.nodes[0];

@@ -2,10 +2,11 @@
 
 use std::net::TcpListener;
 
-use crate::harness::{Authority, Mesh, skein, until};
+use crate::harness::{Authority, Mesh, real_timeouts, skein, until};
 
 #[test]
 fn commands_prefer_a_node_with_quorum_and_name_it() {
+    real_timeouts();
     // To a client, the remaining node looks like the minority side of a partition.
     let mut minority = Mesh::start(3);
     for node in &mut minority.nodes[1..] {

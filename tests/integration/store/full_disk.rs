@@ -7,7 +7,14 @@ use std::io::{ErrorKind, Write};
 
 use rustix::process::Signal;
 
-use crate::harness::{Mesh, Node, Traffic, Upstream, get, skein, until, until_some};
+use crate::harness::{Mesh, Node, Traffic, Upstream, get, real_timeouts, skein, until, until_some};
+
+/// Whether this user cannot create such a tmpfs, as in most containers.
+fn cannot_mount() -> bool {
+    let mut mount = Node::mount_namespace();
+    mount.args(["mount", "-t", "tmpfs", "small", "/tmp"]);
+    testkit::cannot_run(&mut mount, "this user cannot mount a tmpfs with `unshare`")
+}
 
 /// Starts three serving nodes with small log segments, so that a full disk is noticed quickly.
 fn mesh() -> (Mesh, Upstream) {
@@ -49,6 +56,10 @@ fn serves(node: &Node) -> bool {
 
 #[test]
 fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
+    if cannot_mount() {
+        return;
+    }
+    real_timeouts();
     let (mut mesh, _upstream) = mesh();
     let full = mesh.leader();
     mesh.nodes[full].stop();
@@ -108,6 +119,10 @@ fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
 /// frozen.
 #[test]
 fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
+    if cannot_mount() {
+        return;
+    }
+    real_timeouts();
     let (mut mesh, _upstream) = mesh();
     let full = (mesh.leader() + 1) % 3;
     mesh.nodes[full].stop();
@@ -152,6 +167,10 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
 
 #[test]
 fn a_node_started_on_a_full_disk_serves_and_recovers_when_space_is_freed() {
+    if cannot_mount() {
+        return;
+    }
+    real_timeouts();
     let (mut mesh, _upstream) = mesh();
     mesh.nodes[2].stop();
     mesh.skein(&["put", "k", "v"]).ok();
@@ -172,16 +191,21 @@ fn a_node_started_on_a_full_disk_serves_and_recovers_when_space_is_freed() {
 
 #[test]
 fn a_node_on_a_read_only_disk_serves_and_recovers_when_it_is_writable() {
+    if cannot_mount() {
+        return;
+    }
+    real_timeouts();
     let (mut mesh, _upstream) = mesh();
     mesh.nodes[2].stop();
-    // File systems are remounted read-only after an error.
-    mesh.nodes[2].start_on_small_disk("mount -o remount,ro .");
+    // File systems are remounted read-only after an error. In a user namespace, the kernel refuses
+    // the old options that `mount` would repeat.
+    mesh.nodes[2].start_on_small_disk("mount --options-mode ignore -o remount,ro .");
     let damaged = &mesh.nodes[2];
     until("the node serves traffic", || serves(damaged));
     until("the cause is logged", || {
         damaged.log().contains("is not writable")
     });
-    damaged.run_on_disk("mount -o remount,rw .");
+    damaged.run_on_disk("mount --options-mode ignore -o remount,rw .");
     mesh.wait_synced();
     assert!(serves(damaged));
     assert!(mesh.nodes[2].stop().success(), "the node stops cleanly");
@@ -189,6 +213,10 @@ fn a_node_on_a_read_only_disk_serves_and_recovers_when_it_is_writable() {
 
 #[test]
 fn the_backend_gives_its_space_to_the_log_and_returns_later() {
+    if cannot_mount() {
+        return;
+    }
+    real_timeouts();
     let mut mesh = Mesh::prepare(1).with(&["--wal-segment-size", "256KiB"]);
     std::fs::create_dir(&mesh.nodes[0].data).unwrap();
     mesh.nodes[0].start_on_small_disk("true");

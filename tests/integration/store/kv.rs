@@ -12,7 +12,7 @@ use store_api::etcdserverpb as pb;
 use store_client::{Client, ClientError, ClientOptions};
 
 use crate::harness::skein::command;
-use crate::harness::{CommandOutput, Lines, Mesh, Node, skein, until};
+use crate::harness::{CommandOutput, Lines, Mesh, Node, real_timeouts, skein, until};
 
 /// The names of an object's fields, in order.
 fn fields(value: &Value) -> Vec<&str> {
@@ -112,7 +112,7 @@ fn the_leader_and_followers_serve_every_command() {
 
 #[test]
 fn a_read_on_any_node_sees_writes_acknowledged_by_another() {
-    let mesh = Mesh::start(3);
+    let mesh = Mesh::shared();
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
         let nodes: Vec<Client> = mesh
@@ -289,7 +289,7 @@ fn reading_compacted_history_is_a_clear_error() {
 
 #[test]
 fn an_oversized_value_is_a_clear_error() {
-    let mesh = Mesh::start(3);
+    let mesh = Mesh::shared();
     let write = |bytes: usize, node: &Node| {
         let value = vec![b'x'; bytes];
         let endpoints = ["--endpoints", &node.client(), "-o", "json"];
@@ -310,6 +310,7 @@ fn an_oversized_value_is_a_clear_error() {
 
 #[test]
 fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     // Watch through a follower, so that killing it does not interrupt the writes.
@@ -360,6 +361,7 @@ fn a_watch_loses_and_repeats_nothing_when_its_node_is_killed() {
 
 #[test]
 fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
+    real_timeouts();
     // With the longest timeout, the followers keep a stopped leader until the test restarts them.
     let mut mesh = Mesh::prepare(3).with(&["--election-timeout", "50s"]);
     mesh.nodes.iter_mut().for_each(Node::start);
@@ -409,6 +411,7 @@ fn a_write_fails_over_only_if_it_was_certainly_not_proposed() {
 
 #[test]
 fn a_node_without_a_leader_fails_writes_with_a_definite_error() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     mesh.skein(&["put", "a", "1"]).ok();
     // The next write tells all members that the previous one is committed.
@@ -446,6 +449,7 @@ fn a_node_without_a_leader_fails_writes_with_a_definite_error() {
 
 #[test]
 fn a_write_waits_for_briefly_stalled_followers() {
+    real_timeouts();
     let mesh = Mesh::start(3);
     let leader = mesh.leader();
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -544,6 +548,7 @@ async fn write(
 
 #[test]
 fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let mut acknowledged = BTreeMap::new();
     for round in 0..2 {
@@ -581,6 +586,7 @@ fn nothing_acknowledged_is_lost_when_all_nodes_are_killed_at_once() {
 #[test]
 #[ignore = "writes 10,500 log entries one by one"]
 fn a_node_far_behind_catches_up_by_a_snapshot() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let leader = mesh.leader();
     let late = (leader + 1) % 3;

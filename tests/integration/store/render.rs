@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::harness::{CommandOutput, Lines, Login, SecureMesh, Upstream, until};
+use crate::harness::{CommandOutput, Lines, Login, SecureMesh, Upstream, real_timeouts, until};
 
 struct Fixture {
     mesh: SecureMesh,
@@ -50,6 +50,7 @@ impl Fixture {
 
 #[test]
 fn a_file_follows_keys_and_endpoints_and_survives_errors() {
+    real_timeouts();
     let mesh = SecureMesh::for_services(1);
     let login = mesh.login("viewer");
     let mut it = Fixture { mesh, login };

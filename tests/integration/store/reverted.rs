@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Mesh, Node, skein, until};
+use crate::harness::{Mesh, Node, real_timeouts, skein, until};
 
 const REVERTED: &str = "was reverted or cloned";
 
@@ -58,6 +58,7 @@ fn revert_after_write(mesh: &mut Mesh) {
 
 #[test]
 fn a_reverted_member_elects_no_leader_that_lacks_its_writes() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     copy(&mut mesh.nodes[1]);
     wait_healthy(&mesh);
@@ -77,11 +78,13 @@ fn a_reverted_member_elects_no_leader_that_lacks_its_writes() {
 
 #[test]
 fn writes_that_an_unnoticed_revert_loses_are_kept_and_reported() {
+    real_timeouts();
     lose_a_write(0);
 }
 
 #[test]
 fn a_member_with_lost_writes_and_a_higher_term_does_not_stop_the_others() {
+    real_timeouts();
     lose_a_write(6);
 }
 
@@ -121,6 +124,7 @@ fn lose_a_write(elections: usize) {
 
 #[test]
 fn servers_that_are_all_reverted_continue_from_the_newest_copy() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     for index in 0..3 {
         put(&mesh.nodes[index], &index.to_string());

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::harness::{Connection, Mesh, Node, Traffic, Upstream, get, skein, until};
+use crate::harness::{Connection, Mesh, Node, Traffic, Upstream, get, real_timeouts, skein, until};
 
 fn upstream(mesh: &Mesh) -> Upstream {
     Upstream::start("up", (mesh.subnet.ip(100), 8000))
@@ -35,6 +35,7 @@ fn errors_with(node: &Node, part: &str) -> usize {
 
 #[test]
 fn a_damaged_log_disables_the_store_of_one_node_but_no_traffic() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -87,6 +88,7 @@ fn a_damaged_log_disables_the_store_of_one_node_but_no_traffic() {
 
 #[test]
 fn a_node_with_a_damaged_log_rejoins_as_a_new_member_without_losing_traffic() {
+    real_timeouts();
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -143,6 +145,7 @@ fn a_node_with_a_damaged_log_rejoins_as_a_new_member_without_losing_traffic() {
 
 #[test]
 fn a_node_with_a_damaged_log_and_no_config_exits() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     mesh.skein(&["put", "k", "v"]).ok();
     assert!(mesh.nodes[0].stop().success());
@@ -159,6 +162,7 @@ fn a_node_with_a_damaged_log_and_no_config_exits() {
 /// A FIFO in place of a snapshot blocks the store from opening until the test opens it for writing.
 #[test]
 fn ports_and_traffic_are_served_while_the_store_opens() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
@@ -190,6 +194,7 @@ fn ports_and_traffic_are_served_while_the_store_opens() {
 
 #[test]
 fn a_node_can_be_stopped_while_its_store_opens() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     assert!(mesh.nodes[0].stop().success());
     let pipe = mesh.nodes[0].data.join("snapshots").join("slow.snap");
@@ -206,6 +211,7 @@ fn a_node_can_be_stopped_while_its_store_opens() {
 /// An older version does not read the separate changes file.
 #[test]
 fn a_stopping_node_merges_its_last_known_good_config_into_one_file() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());

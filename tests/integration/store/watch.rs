@@ -5,10 +5,11 @@ use std::fs;
 use store_api::etcdserverpb::CompactionRequest;
 use store_client::{Client, ClientOptions};
 
-use crate::harness::{CommandOutput, Lines, Mesh, WAIT_TIMEOUT, command};
+use crate::harness::{CommandOutput, Lines, Mesh, WAIT_TIMEOUT, command, real_timeouts};
 
 #[test]
 fn initial_values_and_changes_reach_a_command_once_and_in_order() {
+    real_timeouts();
     let mut mesh = Mesh::start(1);
     a_key_may_follow_the_separator(&mesh);
     a_command_gets_the_exact_value_and_its_failure_ends_the_watch(&mesh);

@@ -2,10 +2,11 @@
 
 use rustix::process::Signal;
 
-use crate::harness::{Mesh, Node, run_alone, until};
+use crate::harness::{Mesh, Node, real_timeouts, run_alone, until};
 
 #[test]
 fn failures_are_logged_with_names_and_counted_in_the_status() {
+    real_timeouts();
     // An election of its own would change the names in the log.
     run_alone();
     let mut mesh = Mesh::start(3);

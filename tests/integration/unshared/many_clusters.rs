@@ -4,7 +4,7 @@
 
 use std::fmt::Write;
 
-use crate::harness::{Mesh, Node, Upstream, run_alone, until};
+use crate::harness::{Mesh, Node, Upstream, real_timeouts, run_alone, until};
 
 const CLUSTERS: usize = 300;
 
@@ -41,6 +41,7 @@ fn wait_for_reports(mesh: &Mesh, count: usize) {
 
 #[test]
 fn many_probed_clusters_converge_without_an_election() {
+    real_timeouts();
     run_alone();
     let count = cluster_count();
     let mesh = Mesh::start(NODES);

@@ -10,11 +10,13 @@
 mod ca;
 pub mod clock;
 pub mod machine;
+mod scratch;
 mod seeds;
 mod skip;
 mod wait;
 
 pub use ca::{Ca, Issued, expire};
+pub use scratch::scratch_dir;
 pub use seeds::replay_seeds;
 pub use skip::{cannot_run, report_skipped, skip};
 pub use wait::{Wait, eventually, until};

@@ -254,5 +254,7 @@ fn recorded_logs_get_their_expected_verdicts() {
 
     if let Some(named) = std::env::var_os(DIR_VARIABLE) {
         assert_eq!(check_dir(Path::new(&named)), Ok(()), "{DIR_VARIABLE}");
+    } else {
+        testkit::report_skipped(&format!("{DIR_VARIABLE} names no public histories"));
     }
 }

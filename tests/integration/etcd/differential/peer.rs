@@ -28,16 +28,8 @@ const ALL_KEYS: [&str; 6] = ["a", "aa", "b", "c", "ca", "d"];
 
 /// Whether etcd is not installed. With `CI=true`, that fails the test.
 pub(super) fn is_missing() -> bool {
-    let found = Command::new("etcd").arg("--version").output();
-    if found.is_ok_and(|output| output.status.success()) {
-        return false;
-    }
-    assert!(
-        std::env::var("CI").as_deref() != Ok("true"),
-        "etcd is not in PATH; install it (Debian: etcd-server)"
-    );
-    println!("skipped: etcd is not in PATH");
-    true
+    let reason = "etcd is not in PATH (Debian: etcd-server)";
+    testkit::cannot_run(Command::new("etcd").arg("--version"), reason)
 }
 
 /// A single-member etcd, killed when dropped.

@@ -2,7 +2,7 @@
 
 use super::mock_ca::{MockCa, Reply};
 use super::{HTTP, listeners, site, wait_served, wait_state};
-use crate::harness::{Mesh, until};
+use crate::harness::{Mesh, real_timeouts, until};
 
 fn start(servers: usize) -> (Mesh, MockCa) {
     let mesh = Mesh::start(servers);
@@ -28,6 +28,7 @@ fn assert_fails_with(mesh: &Mesh, host: &str, expected: &str) {
 
 #[test]
 fn an_issued_certificate_survives_failed_requests_and_the_loss_of_the_store() {
+    real_timeouts();
     let (mut mesh, ca) = start(3);
     ca.state().lagging = vec![
         "authorization",
@@ -60,6 +61,7 @@ fn an_issued_certificate_survives_failed_requests_and_the_loss_of_the_store() {
 
 #[test]
 fn an_account_survives_a_lost_registration_a_new_leader_and_refusals() {
+    real_timeouts();
     let (mut mesh, ca) = start(3);
     let key_file = mesh.dir.path().join("eab.key");
     std::fs::write(&key_file, "c2VjcmV0\n").unwrap();
@@ -91,6 +93,7 @@ fn an_account_survives_a_lost_registration_a_new_leader_and_refusals() {
 
 #[test]
 fn a_limit_on_the_account_pauses_all_hosts_and_one_on_a_host_does_not() {
+    real_timeouts();
     let (mut mesh, ca) = start(1);
     ca.state().errors = [("new-account", Reply::limit("slow down"))].into();
     mesh.apply(&(listeners(&ca, "") + &site(&(hosts(10) + ", a.test, b.test"))));

@@ -1,7 +1,7 @@
 //! Resetting a lost root password from a data directory or from a snapshot.
 
 use super::{CLUSTER, add_ann, enable, run_as};
-use crate::harness::{Mesh, skein, until};
+use crate::harness::{Mesh, real_timeouts, skein, until};
 
 /// Starts a mesh with a key, config, auth and the user `ann`, and writes a new root password file.
 fn start(count: usize) -> (Mesh, String) {
@@ -36,6 +36,7 @@ fn assert_reset(mesh: &Mesh, index: usize) {
 
 #[test]
 fn recover_resets_the_password_once_every_node_is_stopped() {
+    real_timeouts();
     let (mut mesh, password) = start(3);
     // A linearizable read brings the first node up to date.
     mesh.nodes[0]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{PLAIN, files, forms, holds};
-use crate::harness::{Mesh, SecureMesh, get, until};
+use crate::harness::{Mesh, SecureMesh, get, real_timeouts, until};
 
 const FIRST: &str = "first-4f6c1d0b9a7e";
 const SECOND: &str = "second-83be52c7a1d9";
@@ -64,6 +64,7 @@ fn wait_until_sent(mesh: &Mesh, token: &str) {
 
 #[test]
 fn values_are_used_changed_resealed_and_restored_without_a_leak() {
+    real_timeouts();
     let mut mesh = SecureMesh::start(1);
     let agent = mesh.add_agent(&[]);
     let (upstream, requests) = recorder();

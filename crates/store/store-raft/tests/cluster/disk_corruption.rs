@@ -60,7 +60,7 @@ impl History {
             fs::remove_dir_all(&backend).unwrap();
             fs::rename(&aside, &backend).unwrap();
         }
-        let dir = temp_dir();
+        let dir = testkit::scratch_dir();
         copy(mesh.dir(0), dir.path());
         Self {
             dir,
@@ -96,12 +96,6 @@ async fn stop(mesh: &mut Mesh) {
         DataDir::open(mesh.dir(0)).ok()
     })
     .await;
-}
-
-/// In memory if possible, because each case opens its own store.
-fn temp_dir() -> TempDir {
-    let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    dir.expect("a temporary directory")
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -167,7 +161,7 @@ struct TruncatedLog {
 
 impl TruncatedLog {
     fn new(past: &History) -> Self {
-        let dir = temp_dir();
+        let dir = testkit::scratch_dir();
         copy(past.dir.path(), dir.path());
         let last = files(&dir.path().join("wal")).pop().expect("a log");
         let whole = fs::read(&last).unwrap();
@@ -476,7 +470,7 @@ async fn flipped_bits_are_repaired_or_rejected_and_never_served() {
     let mut refused = 0;
     for seed in first..first + extent().0 {
         let mut random = StdRng::seed_from_u64(seed);
-        let dir = temp_dir();
+        let dir = testkit::scratch_dir();
         copy(past.dir.path(), dir.path());
         let areas = match random.random_range(0..=AREAS.len()) {
             all if all == AREAS.len() => &AREAS[..],

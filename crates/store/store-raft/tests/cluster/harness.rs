@@ -21,7 +21,7 @@ use crate::files::Files;
 /// Tests that a stall would fail, and whose own meshes are too idle to cause one.
 pub(crate) const IDLE: testkit::machine::Group = testkit::machine::Group {
     name: "idle",
-    limit: 3,
+    limit: 5,
 };
 
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
@@ -194,6 +194,7 @@ impl Mesh {
 
     /// Starts `size` nodes without forming a cluster.
     pub(crate) async fn unformed(size: usize, options: Options) -> Self {
+        testkit::machine::admit(size);
         let mut mesh = Self {
             nodes: vec![],
             files: vec![],
@@ -209,7 +210,8 @@ impl Mesh {
 
     /// Starts a node that is not a member yet. Returns its index.
     pub(crate) async fn add(&mut self) -> usize {
-        let dir = tempfile::tempdir().unwrap();
+        testkit::machine::admit(self.nodes.len() + 1);
+        let dir = testkit::scratch_dir();
         let node = Node::start(dir.path(), None, &self.options).await;
         self.addrs.push(node.addr);
         self.files.push(Files(dir.path().to_owned()));

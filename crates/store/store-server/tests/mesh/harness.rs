@@ -362,6 +362,7 @@ impl Mesh {
     }
 
     pub(crate) async fn form_with_settings(size: usize, settings: NodeSettings) -> Self {
+        testkit::machine::admit(size);
         let mut mesh = Self {
             nodes: vec![],
             names: vec![],
@@ -394,7 +395,7 @@ impl Mesh {
     }
 
     pub(crate) async fn add_with_version(&mut self, name: &str, version: Version) -> usize {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = testkit::scratch_dir();
         let settings = NodeSettings {
             version,
             ..self.settings.clone()
