@@ -4,6 +4,7 @@
 
 pub(crate) mod append;
 pub(crate) mod config;
+pub(crate) mod counter;
 pub(crate) mod lease;
 pub(crate) mod linearizable;
 pub(crate) mod local_reads;

@@ -12,6 +12,7 @@ use crate::builds;
 use crate::cluster::setup::Setup;
 use crate::liveness;
 use crate::nemesis::schedule::FaultKind;
+use crate::simulation;
 use crate::sweep;
 use crate::workload::Workload;
 
@@ -100,13 +101,15 @@ pub(crate) enum Mode {
     FailingDisk(sweep::failing_disk::Options),
     /// Runs sequences of faults and operator actions, heals only a majority, and checks that it works
     Liveness(liveness::Options),
+    /// Runs the store in virtual time, with the workloads and faults that each seed draws
+    Simulate(simulation::Options),
 }
 
 impl Arguments {
     /// The binary under test, and the output directory if one was given.
     pub(crate) fn paths(&self) -> (&PathBuf, &Option<PathBuf>) {
         match &self.command {
-            None => (&self.program, &self.out),
+            None | Some(Mode::Simulate(_)) => (&self.program, &self.out),
             Some(Mode::CrashPoints(it)) => (&it.sweep.program, &it.sweep.out),
             Some(Mode::FailingDisk(it)) => (&it.sweep.program, &it.sweep.out),
             Some(Mode::Liveness(it)) => (&it.program, &it.out),

@@ -1,5 +1,6 @@
 //! A store client that classifies each outcome as ok, failed or unknown, and records revisions and
-//! acknowledged writes in a ledger shared by all workloads. It never retries.
+//! acknowledged writes in a ledger shared by all workloads. It adds no retries to those of
+//! the client.
 
 use std::path::Path;
 use std::sync::Arc;

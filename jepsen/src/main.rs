@@ -20,8 +20,11 @@ mod liveness;
 mod nemesis;
 mod network;
 mod planted_bugs;
+mod preload;
 mod report;
+mod results;
 mod run;
+mod simulation;
 mod sweep;
 mod timeline;
 mod verdict;
@@ -45,9 +48,10 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let ended = match std::env::var_os(ISOLATED) {
-        None => run_on_host(&arguments),
-        Some(_) => run_isolated(arguments),
+    let ended = match (&arguments.command, std::env::var_os(ISOLATED)) {
+        (Some(Mode::Simulate(options)), _) => simulation::run(options),
+        (_, None) => run_on_host(&arguments),
+        (_, Some(_)) => run_isolated(arguments),
     };
     ended.unwrap_or_else(|error| {
         console::print_line(&format!("error: {error:#}"));
@@ -102,9 +106,12 @@ async fn run_isolated(arguments: Arguments) -> anyhow::Result<ExitCode> {
     let dir = arguments.output_dir()?;
     let run = async {
         match &arguments.command {
-            Some(Mode::CrashPoints(options)) => sweep::crash_points::run(options, &dir).await,
+            Some(Mode::CrashPoints(options)) => {
+                Box::pin(sweep::crash_points::run(options, &dir)).await
+            }
             Some(Mode::FailingDisk(options)) => sweep::failing_disk::run(options, &dir).await,
             Some(Mode::Liveness(options)) => Box::pin(liveness::replay(options, &dir)).await,
+            Some(Mode::Simulate(_)) => unreachable!("a simulation needs no namespaces"),
             None => run::run(&arguments, &dir).await,
         }
     };

@@ -29,6 +29,10 @@ const fn scenario(bug: Bug) -> (&'static str, &'static str) {
         Bug::LostEvent => ("none", "watch"),
         Bug::ShortLease => ("members", "lease"),
         Bug::HalfConfig => ("none", "config"),
+        Bug::LostReceipt => ("kill", "counter"),
+        Bug::ReusedLogIds | Bug::ForgottenRenewal => {
+            panic!("only the simulation has the faults for this bug")
+        }
     }
 }
 

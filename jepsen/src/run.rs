@@ -1,7 +1,6 @@
 //! One test run: bootstrap the cluster, run the workloads and the nemesis together, heal, and
 //! check.
 
-use std::iter;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,11 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout_at};
 
 use crate::builds::Builds;
-use crate::checker::{Anomaly, revisions, tolerance};
+use crate::checker::{Anomaly, tolerance};
 use crate::cli::Arguments;
 use crate::client::{Ledger, lock};
 use crate::clock::Clock;
@@ -24,17 +21,15 @@ use crate::disk::Library;
 use crate::nemesis::schedule::{FaultKind, generate};
 use crate::nemesis::{self, FaultRecord};
 use crate::network::Network;
-use crate::verdict::{Counts, Verdict, WorkloadResult};
-use crate::workload::{NodeInfo, TestContext, Workload};
+use crate::results::{check_histories, join_workloads};
+use crate::verdict::{Counts, Verdict};
+use crate::workload::{NodeInfo, TestContext};
 use crate::{console, elections, report};
 
 /// How long the nodes may take to bootstrap.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long they may take to become healthy after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long workloads may take to finish after that. They finish even without a quorum; if one
-/// hangs, the others are still checked.
-const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Runs the test and returns whether all guarantees held.
 pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<bool> {
@@ -58,6 +53,7 @@ pub(crate) async fn run(arguments: &Arguments, dir: &Path) -> anyhow::Result<boo
         spare: cluster.spare.as_ref().map(node_info),
         has_grown: Arc::clone(&cluster.has_grown),
         until: arguments.time,
+        slowdown: 1,
         ledger: Arc::clone(&ledger),
         compacted: Arc::clone(&cluster.compacted),
         healed,
@@ -143,27 +139,6 @@ async fn bootstrap(
 /// The error message, if any.
 fn error_text(done: anyhow::Result<()>) -> Option<String> {
     done.err().map(|error| format!("{error:#}"))
-}
-
-/// Waits for the workloads, and returns their results and the errors of those that failed.
-async fn join_workloads(
-    workloads: Vec<(Workload, JoinHandle<anyhow::Result<WorkloadResult>>)>,
-) -> (Vec<WorkloadResult>, Vec<String>) {
-    let (mut finished, mut errors) = (Vec::new(), Vec::new());
-    let deadline = Instant::now() + WORKLOAD_TIMEOUT;
-    for (workload, task) in workloads {
-        let ended = match timeout_at(deadline, task).await {
-            Ok(joined) => joined.unwrap_or_else(|panic| Err(panic.into())),
-            Err(_elapsed) => Err(anyhow::anyhow!(
-                "it did not finish within {WORKLOAD_TIMEOUT:?}"
-            )),
-        };
-        match ended {
-            Ok(done) => finished.push(done),
-            Err(error) => errors.push(format!("{workload:?}: {error:#}")),
-        }
-    }
-    (finished, errors)
 }
 
 /// The selected fault kinds that are available on this machine.
@@ -314,16 +289,6 @@ fn alarms(log: &str) -> Vec<&str> {
     alarms
 }
 
-fn check_histories(finished: Vec<WorkloadResult>, ledger: &Ledger) -> Vec<Verdict> {
-    let revisions = Verdict {
-        name: "revisions",
-        anomaly: revisions::check(&ledger.revisions).err(),
-        ..Verdict::default()
-    };
-    let workloads = finished.into_iter().map(|result| result.check(ledger));
-    iter::once(revisions).chain(workloads).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -331,6 +296,8 @@ mod tests {
     use super::*;
     use crate::checker::linearizable::{RegisterOp, RegisterResult};
     use crate::history::Call;
+    use crate::verdict::WorkloadResult;
+    use crate::workload::Workload;
 
     #[test]
     fn a_selected_fault_that_was_never_injected_leaves_the_run_undecided() {

@@ -6,6 +6,7 @@
 
 mod append;
 mod config;
+mod counter;
 mod lease;
 mod lock;
 mod register;
@@ -64,6 +65,8 @@ pub(crate) enum Workload {
     Serializable,
     /// Staged and confirmed config changes, of which the bad ones must revert
     Rollout,
+    /// Increments, each of which must count exactly once
+    Counter,
 }
 
 /// What clients know about a node.
@@ -90,6 +93,8 @@ pub(crate) struct TestContext {
     pub(crate) has_grown: Arc<AtomicBool>,
     /// No new operations start after this time.
     pub(crate) until: Duration,
+    /// Multiplies the pauses between a client's operations.
+    pub(crate) slowdown: u64,
     pub(crate) ledger: Arc<Mutex<Ledger>>,
     /// The highest revision that may have been compacted.
     pub(crate) compacted: Arc<AtomicI64>,
@@ -106,6 +111,7 @@ pub(crate) struct Process<I, O> {
     /// A separate generator for pauses, whose number depends on timing and must not affect the
     /// operations.
     pace: SmallRng,
+    slowdown: u64,
     /// Its index among the clients of its workload.
     pub(crate) client: u32,
     /// The number of clients in its workload.
@@ -128,6 +134,7 @@ impl Workload {
             Self::Lock => lock::run(context).await,
             Self::Config => config::run(context).await,
             Self::Serializable => serializable::run(context).await,
+            Self::Counter => counter::run(context).await,
             Self::Rollout => rollout::run(context).await,
         }
     }
@@ -194,6 +201,7 @@ impl TestContext {
                 any_node: self.store(&self.nodes)?,
                 rng: self.rng(workload, client),
                 pace: self.rng(workload, 500 + client),
+                slowdown: self.slowdown,
                 client: number,
                 count: u32::try_from(count)?,
                 number,
@@ -240,7 +248,7 @@ impl<I, O> Process<I, O> {
 
     /// Sleeps for a random time with this mean, in milliseconds.
     pub(crate) async fn pause(&mut self, millis: u64) {
-        pause(&mut self.pace, millis).await;
+        pause(&mut self.pace, millis * self.slowdown).await;
     }
 
     /// This client's history.
@@ -284,6 +292,7 @@ impl TestContext {
             spare: None,
             has_grown: Arc::default(),
             until: Duration::ZERO,
+            slowdown: 1,
             ledger: Arc::default(),
             compacted: Arc::default(),
             healed: sync::watch::channel(Some(false)).1,

@@ -2,4 +2,5 @@
 
 mod bootstrap;
 mod changes;
+mod copies;
 mod upgrade;

@@ -1,8 +1,11 @@
 //! The key-value store: reads, writes, disk failures and resource limits.
 
+mod client;
 mod disk_format;
 mod endpoints;
+mod exactly_once;
 mod full_disk;
+mod key_history;
 mod kv;
 mod lock;
 mod render;

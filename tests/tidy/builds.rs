@@ -49,7 +49,7 @@ fn assert_absent(selection: &str, names: &[&str]) {
 fn the_installed_binary_has_no_test_support() {
     assert_absent(
         "-e no-dev -p skein",
-        &["shared-features", "testkit", "test-util"],
+        &["shared-features", "testkit", "test-util", "simulation"],
     );
 }
 

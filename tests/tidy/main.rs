@@ -55,9 +55,7 @@ struct SourceFile {
 
 impl SourceFile {
     fn all() -> Vec<Self> {
-        let dirs = [
-            "bench", "crates", "fuzz", "jepsen", "patches", "tests", "tools",
-        ];
+        let dirs = ["bench", "crates", "fuzz", "jepsen", "tests", "tools"];
         let paths = dirs
             .iter()
             .flat_map(|dir| files_below(&root().join(dir), "rs"));

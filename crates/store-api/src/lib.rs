@@ -5,6 +5,7 @@
 
 pub mod errors;
 pub mod verdict;
+pub mod write_id;
 
 /// The descriptors of all messages and services, as an encoded `google.protobuf.FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
@@ -99,4 +100,20 @@ pub mod skeinpb {
 )]
 pub mod importpb {
     include!("generated/importpb.rs");
+}
+
+/// The history of applications' keys, and checked changes to them.
+#[allow(
+    missing_docs,
+    unused_qualifications,
+    unreachable_pub,
+    clippy::all,
+    clippy::cast_lossless,
+    clippy::large_futures,
+    clippy::too_many_lines,
+    clippy::use_self,
+    reason = "generated code; the .proto file is the reference"
+)]
+pub mod keyspb {
+    include!("generated/keyspb.rs");
 }

@@ -9,8 +9,9 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
+use std::time::Duration;
 
-use store_client::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use store_client::etcdserverpb::PutRequest;
 use store_client::{Client, ClientError};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -30,24 +31,23 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     loop {
         // If this process dies, the lease expires after 10 s, which deletes the key.
-        let request = LeaseGrantRequest { ttl: 10, id: 0 };
-        let lease = client.lease_grant(request).await?.id;
+        let lease = client.lease(Duration::from_secs(10)).await?;
         let request = PutRequest {
             key: key.clone().into(),
             value: format!(r#"{{"address":"{address}"}}"#).into(),
-            lease,
+            lease: lease.id(),
             ..Default::default()
         };
         client.put(request).await?;
         println!("registered as {key}");
 
         tokio::select! {
-            error = client.keep_lease(lease) => match error {
+            error = lease.ended(|change| println!("{change:?}")) => match error {
                 ClientError::NotFound { .. } => println!("the lease was lost"),
                 error => return Err(error.into()),
             },
             _ = interrupt.recv() => {
-                client.lease_revoke(lease).await?;
+                lease.revoke().await?;
                 return Ok(());
             }
         }

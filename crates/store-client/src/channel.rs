@@ -7,6 +7,7 @@
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use store_api::write_id::{ID_KEY, WriteId};
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderValue;
@@ -28,6 +29,7 @@ pub struct CallChannel {
     channel: Channel,
     deadline: Instant,
     token: Option<HeaderValue>,
+    write_id: Option<WriteId>,
 }
 
 impl CallChannel {
@@ -36,7 +38,12 @@ impl CallChannel {
             channel,
             deadline,
             token,
+            write_id: None,
         }
+    }
+
+    pub(crate) fn with_write_id(self, write_id: Option<WriteId>) -> Self {
+        Self { write_id, ..self }
     }
 }
 
@@ -58,6 +65,12 @@ impl Service<http::Request<Body>> for CallChannel {
         request.headers_mut().insert(TIMEOUT_KEY, timeout);
         if let Some(token) = &self.token {
             request.headers_mut().insert(TOKEN_KEY, token.clone());
+        }
+        if let Some(id) = self.write_id {
+            let mut value = HeaderValue::try_from(id.to_string()).expect("an id is ASCII");
+            // It never repeats, so keep it out of HPACK's table.
+            value.set_sensitive(true);
+            request.headers_mut().insert(ID_KEY, value);
         }
         self.channel.call(request)
     }

@@ -1,7 +1,9 @@
-//! The client and its two failover loops, one for reads and one for writes.
+//! The client, and the failover loop of reads.
 //!
 //! A call is a closure over a channel, so every gRPC service of the client port fails over in the
 //! same way and under one deadline.
+
+mod write;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,10 +19,7 @@ use crate::channel::CallChannel;
 use crate::credentials::{Authenticator, Credentials};
 use crate::endpoint::Endpoint;
 use crate::endpoint_set::EndpointSet;
-use crate::error::{
-    ClientError, Tried, WriteFailure, classify_write_failure, is_retryable_read, reason,
-    timeout_reason,
-};
+use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
 use crate::selection::{CallKind, Selection};
 
 /// Timeouts, TLS settings and credentials of a client.
@@ -65,7 +64,7 @@ pub struct Client {
     last_failover: Arc<Mutex<Option<Failover>>>,
     options: ClientOptions,
     authenticator: Authenticator,
-    /// The renewal of a login, which is aborted when the last clone is dropped.
+    /// What follows the members or renews a login. It is aborted when the last clone is dropped.
     _task: Option<Arc<JoinSet<()>>>,
 }
 
@@ -85,7 +84,7 @@ impl Client {
             .map(|text| {
                 Endpoint::parse(text.as_ref(), options.connect_timeout, options.tls.as_ref())
             })
-            .collect::<Result<Arc<[_]>, _>>()?;
+            .collect::<Result<Vec<_>, _>>()?;
         Ok(Self {
             endpoints: EndpointSet::new(endpoints).ok_or(ClientError::NoEndpoint)?,
             last_failover: Arc::default(),
@@ -93,6 +92,22 @@ impl Client {
             options,
             _task: None,
         })
+    }
+
+    /// A clone with another total time for each call.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Self {
+        let mut client = self.clone();
+        client.options.deadline = deadline;
+        client
+    }
+
+    /// A clone whose failovers are not reported by [`Client::last_failover`].
+    pub(crate) fn for_background(&self) -> Self {
+        Self {
+            last_failover: Arc::default(),
+            ..self.clone()
+        }
     }
 
     /// Runs `task` for as long as the client or a clone of it exists.
@@ -141,57 +156,9 @@ impl Client {
         Err(ClientError::Unavailable { tried })
     }
 
-    /// Runs a call that changes state. Fails over only if the write was certainly not proposed: it
-    /// was never sent, or was rejected with `skein-proposed: no`. A write is sent only to an
-    /// endpoint that has just responded, so an unresponsive endpoint does not leave its outcome
-    /// unknown.
-    ///
-    /// # Errors
-    /// [`ClientError::OutcomeUnknown`] if the write may have been applied,
-    /// [`ClientError::Unavailable`] if it certainly was not, otherwise the server's error.
-    pub async fn write<T, F, Fut>(&self, call: F) -> Result<T, ClientError>
-    where
-        F: Fn(CallChannel) -> Fut,
-        Fut: Future<Output = Result<T, Status>>,
-    {
-        let deadline = Instant::now() + self.options.deadline;
-        let mut selection = self.selection(CallKind::Write, deadline);
-        while let Some(index) = selection.next().await {
-            let endpoint = self.endpoints.get(index);
-            let unknown = |reason| {
-                // The endpoint may be hanging, so the next call starts with another one.
-                endpoint.set_verified(false);
-                self.endpoints.prefer_next(index);
-                ClientError::OutcomeUnknown {
-                    endpoint: endpoint.address.clone(),
-                    reason,
-                }
-            };
-            let attempt = self.attempt(endpoint, deadline, &call);
-            match timeout_at(deadline, attempt).await {
-                Ok(Ok(response)) => {
-                    endpoint.set_verified(true);
-                    self.record_response(&selection, index);
-                    return Ok(response);
-                }
-                Ok(Err(status)) => match classify_write_failure(&status) {
-                    WriteFailure::TryNextEndpoint => selection.fail(index, reason(&status)),
-                    WriteFailure::Final => {
-                        self.record_response(&selection, index);
-                        return Err(ClientError::from_status(&status));
-                    }
-                    WriteFailure::Unknown => return Err(unknown(reason(&status))),
-                },
-                Err(_elapsed) => return Err(unknown(timeout_reason(self.options.deadline))),
-            }
-        }
-        let tried = selection.tried();
-        Err(ClientError::Unavailable { tried })
-    }
-
     /// Selects the endpoint that a read would use now and makes it the preferred one, where watches
     /// start. Returns its index in the list given to [`Client::new`], or `None` if all are
-    /// unreachable.
+    /// unreachable. A member that was discovered later has an index beyond that list.
     pub async fn select_endpoint(&self) -> Option<usize> {
         let deadline = Instant::now() + self.options.deadline;
         let mut selection = self.selection(CallKind::Read, deadline);

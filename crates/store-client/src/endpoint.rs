@@ -43,6 +43,8 @@ pub(crate) struct Endpoint {
     channel: Arc<Mutex<(Channel, Instant)>>,
     /// When a probe or a write last confirmed that this endpoint is usable.
     verified_at: Arc<Mutex<Option<Instant>>>,
+    /// The server's position for write ids if it supports them, and when it was last requested.
+    position: Arc<Mutex<(Option<u64>, Instant)>>,
 }
 
 impl Endpoint {
@@ -96,6 +98,7 @@ impl Endpoint {
             connector,
             channel: Arc::new(Mutex::new((channel, Instant::now()))),
             verified_at: Arc::default(),
+            position: Arc::new(Mutex::new((None, Instant::now()))),
         })
     }
 
@@ -121,6 +124,24 @@ impl Endpoint {
             endpoint: self.address.clone(),
             reason,
         }
+    }
+
+    pub(crate) fn position(&self) -> Option<u64> {
+        self.position.lock().0
+    }
+
+    pub(crate) fn set_position(&self, position: Option<u64>) {
+        *self.position.lock() = (position, Instant::now());
+    }
+
+    /// Whether the position is old. Only one caller at a time gets `true`.
+    pub(crate) fn claim_position_refresh(&self) -> bool {
+        let requested = &mut self.position.lock().1;
+        let is_due = requested.elapsed() >= VERIFIED_FOR;
+        if is_due {
+            *requested = Instant::now();
+        }
+        is_due
     }
 
     /// Whether a call may use it without a probe.

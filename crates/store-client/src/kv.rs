@@ -46,9 +46,9 @@ impl Client {
     /// Writes one key.
     ///
     /// # Errors
-    /// See [`Client::write`].
+    /// See [`Client::write_once`].
     pub async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, ClientError> {
-        self.write(|channel| {
+        self.write_once(|channel| {
             let request = request.clone();
             async move { Ok(kv(channel).put(request).await?.into_inner()) }
         })
@@ -58,12 +58,12 @@ impl Client {
     /// Deletes a key or a range.
     ///
     /// # Errors
-    /// See [`Client::write`].
+    /// See [`Client::write_once`].
     pub async fn delete_range(
         &self,
         request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, ClientError> {
-        self.write(|channel| {
+        self.write_once(|channel| {
             let request = request.clone();
             async move { Ok(kv(channel).delete_range(request).await?.into_inner()) }
         })
@@ -73,9 +73,9 @@ impl Client {
     /// Runs a transaction. For failover it counts as a write, even if it only reads.
     ///
     /// # Errors
-    /// See [`Client::write`].
+    /// See [`Client::write_once`].
     pub async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, ClientError> {
-        self.write(|channel| {
+        self.write_once(|channel| {
             let request = request.clone();
             async move { Ok(kv(channel).txn(request).await?.into_inner()) }
         })

@@ -1,30 +1,25 @@
 //! etcd's Lease calls, with failover, and a loop that keeps a lease alive.
 
+mod kept;
+mod renewal;
+
 use std::time::Duration;
 
 use store_api::errors;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::lease_client::LeaseClient;
-use tokio::time::sleep;
-use tonic::Code;
 
+pub use self::kept::Lease;
+pub(crate) use self::renewal::{Clock, NO_CLOCK};
+use self::renewal::{Renewal, renew};
 use crate::channel::CallChannel;
 use crate::client::Client;
 use crate::error::ClientError;
 
 /// Several keep-alives per TTL, so that the lease survives a failed one.
 const KEEP_ALIVES_PER_TTL: u32 = 3;
-/// The pause before retrying when no endpoint is available.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
-
-/// Whether the same call may succeed a little later.
-fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Unavailable { .. } => true,
-        ClientError::Answered { code, .. } => *code == Code::ResourceExhausted,
-        _ => false,
-    }
-}
+/// Paces the attempts until the first response gives the real TTL.
+const ASSUMED_TTL: Duration = Duration::from_secs(5);
 
 fn lease(channel: CallChannel) -> LeaseClient<CallChannel> {
     LeaseClient::new(channel)
@@ -34,26 +29,26 @@ impl Client {
     /// Grants a lease. If the id is 0, the server chooses one.
     ///
     /// # Errors
-    /// See [`Client::write`].
+    /// See [`Client::write_once`].
     pub async fn lease_grant(
         &self,
         request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, ClientError> {
-        self.write(
-            |channel| async move { Ok(lease(channel).lease_grant(request).await?.into_inner()) },
-        )
+        self.write_once(|channel| async move {
+            Ok(lease(channel).lease_grant(request).await?.into_inner())
+        })
         .await
     }
 
     /// Revokes a lease and deletes its keys.
     ///
     /// # Errors
-    /// See [`Client::write`].
+    /// See [`Client::write_once`].
     pub async fn lease_revoke(&self, id: i64) -> Result<pb::LeaseRevokeResponse, ClientError> {
         let request = pb::LeaseRevokeRequest { id };
-        self.write(
-            |channel| async move { Ok(lease(channel).lease_revoke(request).await?.into_inner()) },
-        )
+        self.write_once(|channel| async move {
+            Ok(lease(channel).lease_revoke(request).await?.into_inner())
+        })
         .await
     }
 
@@ -108,12 +103,13 @@ impl Client {
     /// Keeps a lease alive until it is gone or the future is dropped. Keeps retrying while no
     /// endpoint is available, because the lease clock is paused while there is no quorum.
     pub async fn keep_lease(&self, id: i64) -> ClientError {
+        let mut last = Renewal::now(ASSUMED_TTL, NO_CLOCK);
         loop {
-            match self.lease_keep_alive(id).await {
-                Ok(ttl) => sleep(ttl / KEEP_ALIVES_PER_TTL).await,
-                Err(error) if is_transient(&error) => sleep(RETRY_AFTER).await,
+            last = match renew(self, id, last, drop).await {
+                Ok(renewal) => renewal,
                 Err(error) => return error,
-            }
+            };
+            last.sleep_until_age(last.ttl / KEEP_ALIVES_PER_TTL).await;
         }
     }
 }

@@ -1,11 +1,12 @@
 //! A client for etcd's API on several endpoints.
 //!
 //! It provides deadlines, typed errors, failover, and watches that resume on another endpoint
-//! without losing or repeating events. A read fails over to the next endpoint. A write does so only
-//! if it was certainly not proposed; one with an unknown outcome is never retried.
+//! without losing or repeating events. A read fails over to the next endpoint. So does a write,
+//! which is applied once: see [`Client::write_once`].
 //!
 //! ```no_run
-//! use store_client::etcdserverpb::{PutRequest, RangeRequest};
+//! use std::collections::BTreeMap;
+//!
 //! use store_client::{Client, ClientOptions, Credentials, Dialer, PemSource, TlsFiles};
 //!
 //! # async fn example(password: String) -> Result<(), Box<dyn std::error::Error>> {
@@ -20,10 +21,10 @@
 //! };
 //! let client = Client::new(["m1:2379", "m2:2379", "m3:2379"], options)?;
 //!
-//! let put = PutRequest { key: "shop/open".into(), value: "yes".into(), ..Default::default() };
-//! client.put(put).await?;
-//! let get = RangeRequest { key: "shop/open".into(), ..Default::default() };
-//! assert_eq!(client.range(get).await?.kvs[0].value, "yes");
+//! client.keys().put("shop/workers", "4").await?;
+//! let mut shop = client.follow::<BTreeMap<String, u32>>("shop/").await?;
+//! assert_eq!(shop.current()["workers"], 4);
+//! shop.changed().await;
 //! # Ok(())
 //! # }
 //! ```
@@ -35,16 +36,25 @@
 mod auth;
 mod channel;
 mod client;
+mod config;
 mod credentials;
 mod endpoint;
 mod endpoint_set;
 mod environment;
 mod error;
 #[doc(hidden)]
+pub mod feed;
+mod follow;
+#[doc(hidden)]
 pub mod identity;
+mod keys;
 mod kv;
 mod lease;
+mod lock;
 mod login;
+mod members;
+#[doc(hidden)]
+pub mod outage;
 mod probe;
 mod selection;
 mod snapshot;
@@ -57,10 +67,17 @@ pub use tonic::{self, Code, Status};
 
 pub use channel::CallChannel;
 pub use client::{Client, ClientOptions, Failover};
+pub use config::{Applied, Config, claimed_author};
 pub use credentials::Credentials;
 pub use environment::EnvError;
 pub use error::{ClientError, Tried};
+pub use follow::{FollowError, FollowRequest, Followed};
+pub use keys::Keys;
 pub use kv::prefix_end;
+pub use lease::Lease;
+pub use lock::{Lock, LockEvent, LockLost, LockRequest};
 pub use login::{LoginError, LoginOptions};
+#[doc(inline)]
+pub use outage::Availability;
 pub use snapshot::SnapshotStream;
 pub use watch::{WatchBatch, WatchError, Watcher};

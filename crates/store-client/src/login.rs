@@ -54,8 +54,8 @@ pub enum LoginError {
 impl Client {
     /// Creates a client from the login that `SKEIN_CONTEXT` names, or else from the current context.
     ///
-    /// A task renews the certificate and follows CA rotations until the client, its clones and its
-    /// watchers are dropped. The endpoints are the mesh's servers at the time of this call.
+    /// A task renews the certificate and follows CA rotations and the mesh's servers, until the
+    /// client, its clones and its watchers are dropped.
     ///
     /// # Errors
     /// [`LoginError`]. Unreachable servers are an error only if the certificate has expired.
@@ -82,7 +82,7 @@ impl Client {
         };
         let client = Self::new(identity.endpoints(), options)
             .map_err(|error| LoginError::Invalid(error.to_string()))?;
-        Ok(client.with_task(async move { identity.keep_fresh().await }))
+        Ok(client.follow_identity(identity.into()))
     }
 }
 

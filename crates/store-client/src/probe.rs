@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 
+use store_api::write_id::POSITION_KEY;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::{Body as _, Service, http};
@@ -34,14 +35,17 @@ pub(crate) enum Health {
 pub(crate) async fn probe(endpoint: &Endpoint, deadline: Instant) -> Health {
     let wait = deadline.saturating_duration_since(Instant::now());
     let channel = CallChannel::new(endpoint.channel(), deadline, None);
-    match timeout_at(deadline, check(channel)).await {
+    match timeout_at(deadline, check(endpoint, channel)).await {
         Ok(Ok(health)) => health,
         Ok(Err(error)) => Health::Unreachable(reason(&Status::from_error(error.into()))),
         Err(_elapsed) => Health::Unreachable(timeout_reason(wait)),
     }
 }
 
-async fn check(mut channel: CallChannel) -> Result<Health, tonic::transport::Error> {
+async fn check(
+    endpoint: &Endpoint,
+    mut channel: CallChannel,
+) -> Result<Health, tonic::transport::Error> {
     let request = http::Request::post(HEALTH_CHECK)
         .version(http::Version::HTTP_2)
         .header(http::header::CONTENT_TYPE, "application/grpc")
@@ -53,9 +57,15 @@ async fn check(mut channel: CallChannel) -> Result<Health, tonic::transport::Err
     let (head, mut body) = channel.call(request).await?.into_parts();
     // An unread response would reset the stream, and servers limit resets.
     while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
-    Ok(match Status::from_header_map(&head.headers) {
+    let health = match Status::from_header_map(&head.headers) {
         Some(status) if status.code() == Code::Unavailable => Health::NoQuorum(reason(&status)),
         // A server without the health service is still reachable.
         _ => Health::Ready,
-    })
+    };
+    let position = head
+        .headers
+        .get(POSITION_KEY)
+        .and_then(|it| it.to_str().ok()?.parse().ok());
+    endpoint.set_position(position);
+    Ok(health)
 }

@@ -4,31 +4,35 @@
 //! endpoint. No event is lost or repeated, and no revision is split. If that revision has been
 //! compacted, the watch fails rather than skip events.
 
+mod stream;
+
 use std::time::Duration;
 
 use lifecycle::Backoff;
 use store_api::errors;
 use store_api::etcdserverpb::watch_client::WatchClient;
 use store_api::etcdserverpb::watch_request::RequestUnion;
-use store_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use store_api::etcdserverpb::{
+    RangeRequest, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use store_api::mvccpb::Event;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
+use self::stream::OpenStream;
 use crate::client::Client;
 use crate::error::{ClientError, Tried, is_retryable_read, reason, timeout_reason};
+use crate::keys::range_start;
 use crate::kv::RESPONSE_BYTES_MAX;
 use crate::probe::{Health, probe};
 
 /// The pause between two rounds over the endpoints.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-/// The capacity of the request queue, which only ever holds the create request.
+/// The capacity of the request queue. A progress request that does not fit is dropped.
 const REQUESTS_MAX: usize = 4;
-/// How long a stream on a node without a leader may be silent before the search starts again.
-const LEADERLESS_SILENCE: Duration = Duration::from_secs(2);
 
 /// The events of one or more complete revisions, in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -42,7 +46,7 @@ pub struct WatchBatch {
 /// The error of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// The next revision has been compacted, or the store was restored or recovered. Read the keys
+    /// The next revision has been compacted, or the store was restored or reverted. Read the keys
     /// again, then watch from that read's revision.
     #[error(
         "required revision has been compacted: history begins at revision {compact_revision}; \
@@ -71,6 +75,9 @@ pub struct Watcher {
     request: WatchCreateRequest,
     /// The mesh whose revisions the position counts.
     mesh_id: Option<u64>,
+    /// The highest revision before the position that the store is known to have reached.
+    reached: i64,
+    polls_progress: bool,
     stream: Option<OpenStream>,
     /// The next endpoint to try, as an offset from the preferred one.
     next_offset: usize,
@@ -80,30 +87,11 @@ pub struct Watcher {
     accepts_leaderless: bool,
 }
 
-/// One stream on one endpoint.
-#[derive(Debug)]
-struct OpenStream {
-    responses: Streaming<WatchResponse>,
-    /// Kept so that the stream is not half closed.
-    _requests: mpsc::Sender<WatchRequest>,
-    /// A response arrived after the watch was created.
-    has_responded: bool,
-    /// When to leave, if its node had no leader. Such a node never ends the stream by itself.
-    expires_at: Option<Instant>,
-    /// The events of an incomplete fragmented response.
-    fragments: Vec<Event>,
-}
-
-impl OpenStream {
-    /// The next response; `None` if the stream has ended or expired.
-    async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
-        let Some(expires_at) = &mut self.expires_at else {
-            return self.responses.message().await;
-        };
-        let message = timeout_at(*expires_at, self.responses.message()).await;
-        *expires_at = Instant::now() + LEADERLESS_SILENCE;
-        message.unwrap_or(Ok(None))
-    }
+/// What a watcher did next.
+pub(crate) enum Step {
+    Opened { has_leader: bool },
+    Batch(WatchBatch),
+    Closed,
 }
 
 /// Why an endpoint did not accept a watch.
@@ -127,6 +115,8 @@ impl Client {
             client: self.clone(),
             request,
             mesh_id: None,
+            reached: 0,
+            polls_progress: false,
             stream: None,
             next_offset: 0,
             needs_leader: true,
@@ -157,29 +147,57 @@ impl Watcher {
     /// [`WatchError`]. After `Unavailable`, it can be called again.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
-            if self.stream.is_none() {
-                self.connect().await?;
+            if let Step::Batch(batch) = self.step().await? {
+                return Ok(batch);
             }
+        }
+    }
+
+    /// Starts right after the read that returned `header`.
+    pub(crate) fn after(mut self, header: &ResponseHeader) -> Self {
+        self.request.start_revision = header.revision + 1;
+        (self.mesh_id, self.reached) = (Some(header.cluster_id), header.revision);
+        self
+    }
+
+    /// With `progress_notify`, also requests progress. The servers' own notifications are ten
+    /// minutes apart, which is too rare to stay ahead of compactions.
+    pub(crate) fn poll_progress(mut self) -> Self {
+        self.polls_progress = self.request.progress_notify;
+        self
+    }
+
+    /// Like [`Watcher::next`], but also returns when a stream opens or closes.
+    pub(crate) async fn step(&mut self) -> Result<Step, WatchError> {
+        loop {
             let Some(stream) = &mut self.stream else {
-                continue;
+                self.connect().await?;
+                return Ok(Step::Opened {
+                    has_leader: self.needs_leader,
+                });
             };
             let message = stream.message().await;
             // The same response would fail again. Fragments are not the default, because etcd needs
             // quadratic time to split many small events.
             self.request.fragment |= message.as_ref().is_err_and(is_too_large);
             // A lost stream is not an error: resume from the known position on another endpoint.
-            let Ok(Some(response)) = message else {
+            // The same goes for an expired token, which the next stream replaces.
+            let authenticator = self.client.authenticator();
+            let is_expired = |it: &WatchResponse| {
+                it.canceled && authenticator.should_refresh_for(&it.cancel_reason)
+            };
+            let Some(response) = message.ok().flatten().filter(|it| !is_expired(it)) else {
                 let was_silent = !stream.has_responded;
                 self.stream = None;
                 if was_silent {
                     // Do not spin on an endpoint that accepts every watch and then drops it.
                     sleep(BACKOFF.limit(0)).await;
                 }
-                continue;
+                return Ok(Step::Closed);
             };
             stream.has_responded = true;
             if let Some(batch) = self.on_response(response)? {
-                return Ok(batch);
+                return Ok(Step::Batch(batch));
             }
         }
     }
@@ -200,7 +218,16 @@ impl Watcher {
                         self.client.endpoints().prefer(index);
                         // This endpoint is now the preferred one. If it fails, start with the next.
                         self.next_offset = 1;
-                        return self.on_created(&response);
+                        self.on_created(&response)?;
+                        match self.check_history(revision_of(&response)).await {
+                            Err(WatchError::Unavailable(error)) => {
+                                tried.push(
+                                    self.client.endpoints().get(index).tried(error.to_string()),
+                                );
+                                break;
+                            }
+                            result => return result,
+                        }
                     }
                     Err(OpenError::TryNextEndpoint(error)) => tried.push(error),
                     Err(OpenError::Final(reason)) => return Err(WatchError::Canceled { reason }),
@@ -274,13 +301,7 @@ impl Watcher {
             let first = first.ok_or_else(|| {
                 Status::unavailable("the stream closed before the watch was created")
             })?;
-            let live = OpenStream {
-                responses,
-                _requests: requests,
-                has_responded: false,
-                expires_at: (!self.needs_leader).then(|| Instant::now() + LEADERLESS_SILENCE),
-                fragments: Vec::new(),
-            };
+            let live = OpenStream::new(responses, requests, self.needs_leader, self.polls_progress);
             Ok::<_, Status>((first, live))
         };
         match timeout(wait, opening).await {
@@ -314,6 +335,33 @@ impl Watcher {
         if self.request.start_revision == 0 {
             self.request.start_revision = revision_of(created) + 1;
         }
+        // A start revision may be in the future, so it is no evidence by itself.
+        let before = self.request.start_revision.saturating_sub(1);
+        self.reached = self.reached.max(before.min(revision_of(created)));
+        Ok(())
+    }
+
+    /// Fails if the store has lost revisions that this watch has passed. A node at an older
+    /// `revision` may only be lagging, so a linearizable read decides. That needs a leader.
+    async fn check_history(&mut self, revision: i64) -> Result<(), WatchError> {
+        if revision >= self.reached || !self.needs_leader {
+            return Ok(());
+        }
+        // If this future is dropped, the unchecked stream must go with it.
+        let stream = self.stream.take();
+        let request = RangeRequest {
+            key: range_start(&self.request.key),
+            count_only: true,
+            ..Default::default()
+        };
+        let read = Box::pin(self.client.range(request)).await;
+        let header = read.map_err(WatchError::Unavailable)?.header;
+        if let Some(header) = header.filter(|it| it.revision < self.reached) {
+            return Err(WatchError::Compacted {
+                compact_revision: header.revision,
+            });
+        }
+        self.stream = stream;
         Ok(())
     }
 
@@ -345,6 +393,7 @@ impl Watcher {
             return Ok(None);
         }
         self.request.start_revision = revision + 1;
+        self.reached = revision;
         Ok(Some(WatchBatch { revision, events }))
     }
 

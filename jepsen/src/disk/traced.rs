@@ -7,14 +7,13 @@ use std::fs::File;
 use std::io::{self, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::Context;
-
 use super::Disk;
 use super::events::Event;
+use crate::preload;
 
 const SOURCE: &str = include_str!("trace.c");
 
@@ -74,16 +73,7 @@ pub(crate) struct TracedDisk {
 impl Library {
     /// Compiles the library into `dir`.
     pub(crate) fn build(dir: &Path) -> anyhow::Result<Self> {
-        let source = dir.join("trace.c");
-        let library = dir.join("trace.so");
-        std::fs::write(&source, SOURCE)?;
-        let mut command = Command::new("cc");
-        command.args(["-O2", "-shared", "-fPIC", "-pthread", "-o"]);
-        let made = command.arg(&library).arg(&source).output();
-        let made = made.context("cannot run cc; install a C compiler")?;
-        let stderr = String::from_utf8_lossy(&made.stderr);
-        anyhow::ensure!(made.status.success(), "cc failed: {stderr}");
-        Ok(Self(library))
+        preload::build(dir, "trace", SOURCE).map(Self)
     }
 }
 

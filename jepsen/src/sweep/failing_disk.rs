@@ -12,6 +12,7 @@ use anyhow::Context;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::index;
+use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{PutRequest, RangeRequest};
 use store_client::{Client, ClientOptions};
 use store_mvcc::KeyRange;
@@ -178,7 +179,9 @@ async fn run_node(
             value: value(index).into(),
             ..PutRequest::default()
         };
-        if let Err(error) = client.put(put).await {
+        // With an id, the client would wait for the store to come back.
+        let put = |channel| async { KvClient::new(channel).put(put.clone()).await };
+        if let Err(error) = client.write(put).await {
             (outcome.has_unknown, outcome.stopped) = (true, Some(error.to_string()));
             break;
         }

@@ -75,14 +75,15 @@ impl Lease {
 }
 
 pub(super) async fn run(context: TestContext) -> anyhow::Result<WorkloadResult> {
-    let processes = context.processes(
-        Workload::Lock,
-        command::CLIENTS as usize + 2 * context.nodes.len(),
-    )?;
+    // A simulation has no program to run.
+    let has_program = !context.cli.program.as_os_str().is_empty();
+    let commands = if has_program { command::CLIENTS } else { 0 };
+    let processes =
+        context.processes(Workload::Lock, commands as usize + 2 * context.nodes.len())?;
     let tasks = processes.into_iter().map(|process| {
         let context = context.clone();
         async move {
-            if process.client < command::CLIENTS {
+            if process.client < commands {
                 command::run_client(process, context).await
             } else {
                 run_client(process, context).await

@@ -158,7 +158,7 @@ async fn read(index: usize, node: NodeInfo, context: TestContext) -> Vec<LocalRe
                 kvs: key_values(response.kvs),
             });
         }
-        pause(&mut rng, PAUSE_MS).await;
+        pause(&mut rng, PAUSE_MS * context.slowdown).await;
     }
     reads
 }

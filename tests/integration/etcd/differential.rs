@@ -3,7 +3,8 @@
 //! Ids, terms, Raft indexes, remaining lease TTLs and the base revision are ignored.
 //! `docs/store/etcd-compatibility.md` lists the intended differences.
 //!
-//! It runs 30 sequences, or `SKEIN_SEQUENCES`. A failing sequence is shrunk.
+//! It runs 30 sequences, or `SKEIN_SEQUENCES`, and then half as many under a history policy.
+//! A failing sequence is shrunk.
 
 mod operations;
 mod peer;
@@ -12,8 +13,13 @@ use std::cell::RefCell;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
+use store_api::etcdserverpb::CompactionRequest;
+use store_api::keyspb::keys_client::KeysClient;
+use store_api::keyspb::{HistoryRequest, Selection};
+use store_client::{Client, ClientOptions};
+use tokio::runtime::Runtime;
 
-use crate::harness::Mesh;
+use crate::harness::{Mesh, WAIT_TIMEOUT};
 use operations::{Operation, operations};
 use peer::{Etcd, Peer};
 
@@ -32,10 +38,47 @@ fn etcd_and_skein_return_the_same_responses() {
         .enable_all()
         .build()
         .unwrap();
-    let peers = runtime.block_on(async {
-        let skein = Peer::connect(&mesh.nodes[0].client()).await;
-        [Peer::connect(&etcd.client).await, skein]
+    let skein = mesh.nodes[0].client();
+    let connect = |lowest_key: &'static str| {
+        [&etcd.client, &skein].map(|it| runtime.block_on(Peer::connect(it, lowest_key)))
+    };
+    run_sequences(&runtime, connect("\0"), cases);
+    mesh.apply("{ kind: KeyPolicy, name: all, prefix: '', history: { versions: 3 } }");
+    // Ranges now start after `/skein/`, because only Skein has the policy's own key.
+    run_sequences(&runtime, connect("0"), cases.div_ceil(2));
+    runtime.block_on(assert_history_was_recorded(&skein));
+}
+
+async fn assert_history_was_recorded(address: &str) {
+    let client = Client::new([address], ClientOptions::default())
+        .unwrap()
+        .with_deadline(WAIT_TIMEOUT);
+    let revision = client.keys().put("compacted", "").await.unwrap();
+    let request = CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.compact(request).await.unwrap();
+    let response = client.read(|channel| async move {
+        let selection = Some(Selection {
+            key: "a".into(),
+            prefix: false,
+        });
+        let request = HistoryRequest {
+            selection,
+            ..Default::default()
+        };
+        KeysClient::new(channel).history(request).await
     });
+    let history = response.await.unwrap().into_inner();
+    let recorded = history.changes.iter().filter(|it| !it.author.is_empty());
+    assert!(
+        history.policy == "all" && recorded.count() >= 2,
+        "{history:?}"
+    );
+}
+
+fn run_sequences(runtime: &Runtime, peers: [Peer; 2], cases: u32) {
     let state = RefCell::new((peers, 0));
     let mut runner = TestRunner::new(Config {
         cases,

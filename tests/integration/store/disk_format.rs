@@ -32,6 +32,10 @@ fn opens_data_directories_of_every_earlier_format() {
         assert_eq!(get("leased"), "yes\n");
         let all = node.skein(&["get", "k/", "--prefix", "-o", "json"]).ok();
         assert_eq!(all.json()["rows"].as_array().unwrap().len(), 150);
+        if archive.ends_with("format-3-history/data.tar.gz") {
+            let history = node.skein(&["kv", "history", "kept/a"]).ok().stdout;
+            assert!(history.contains("forgotten-by-the-store"), "{history}");
+        }
         until("the listener has its certificate", || {
             let output = node.status_of("n1").unwrap_or_default();
             let listener = &output["listeners"][0];

@@ -2,9 +2,14 @@
 
 use std::process::Command;
 
-use crate::harness::{Mesh, Node, real_timeouts, skein, until};
+use rustix::process::Signal;
+
+use crate::harness::{
+    Mesh, Node, SecureMesh, Upstream, get, real_timeouts, skein, until, until_some,
+};
 
 const REVERTED: &str = "was reverted or cloned";
+const WENT_BACK: &str = "history went back";
 
 /// Copies the directory between two runs of the node.
 fn copy(node: &mut Node) {
@@ -28,6 +33,23 @@ fn has(node: &Node, key: &str) -> bool {
 
 fn put(node: &Node, key: &str) {
     until("a write", || node.skein(&["put", key, "1"]).code == 0);
+}
+
+/// How often the store has skipped revisions.
+fn skips(node: &Node) -> usize {
+    node.log().matches("their revisions are skipped").count()
+}
+
+/// The revision of a new write.
+fn next_revision(node: &Node) -> i64 {
+    let write = || Some(node.skein(&["put", "probe", "1", "-o", "json"])).filter(|it| it.code == 0);
+    until_some("a write", write).json()["revision"]
+        .as_i64()
+        .unwrap()
+}
+
+fn wait_for_skip(node: &Node) {
+    until("revisions are skipped", || next_revision(node) > 1_000_000);
 }
 
 /// Waits until each node has probed each other one.
@@ -91,6 +113,8 @@ fn a_member_with_lost_writes_and_a_higher_term_does_not_stop_the_others() {
 fn lose_a_write(elections: usize) {
     let mut mesh = Mesh::start(3);
     wait_healthy(&mesh);
+    let [kept, lost] = ["kept", "lost"].map(|name| Upstream::start(name, (mesh.subnet.ip(101), 0)));
+    mesh.apply(&kept.config());
     mesh.nodes[2].stop();
     copy(&mut mesh.nodes[1]);
     for name in ["n1", "n2"].into_iter().cycle().take(elections) {
@@ -99,6 +123,8 @@ fn lose_a_write(elections: usize) {
         });
         put(&mesh.nodes[0], name);
     }
+    until("a change", || mesh.try_apply(&lost.config(), &[]).code == 0);
+    until("it is served", || serves(&mesh.nodes[0], "lost"));
     revert_after_write(&mut mesh);
     put(&mesh.nodes[2], "other");
 
@@ -106,6 +132,8 @@ fn lose_a_write(elections: usize) {
     wait_for_doctor(&mesh, "the mesh has lost committed writes");
     until("it has rejoined", || has(&mesh.nodes[0], "other"));
     assert!(!has(&mesh.nodes[0], "key"));
+    wait_for_skip(&mesh.nodes[2]);
+    until("its proxy has gone back", || serves(&mesh.nodes[0], "kept"));
 
     let mut paths = mesh.nodes[0]
         .data
@@ -142,4 +170,72 @@ fn servers_that_are_all_reverted_continue_from_the_newest_copy() {
         mesh.nodes.iter().all(|node| has(node, "2"))
     });
     wait_for_doctor(&mesh, REVERTED);
+    wait_for_skip(&mesh.nodes[0]);
+}
+
+/// Reverts the server to version 1 while its agent, which is left paused, runs version 3. Returns
+/// the upstreams `kept`, `lost` and `new`.
+fn revert_behind_agent() -> (SecureMesh, [Upstream; 3]) {
+    real_timeouts();
+    let mut mesh = SecureMesh::start(1);
+    mesh.add_agent(&[]);
+    let upstreams =
+        ["kept", "lost", "new"].map(|name| Upstream::start(name, (mesh.subnet.ip(101), 0)));
+    mesh.apply(&upstreams[0].config());
+    copy(&mut mesh.nodes[0]);
+    put(&mesh.nodes[0], "key");
+    mesh.apply(&upstreams[2].config());
+    mesh.apply(&upstreams[1].config());
+    until("the agent has version 3", || serves(&mesh.nodes[1], "lost"));
+    assert!(
+        !mesh.nodes[0].has_logged(&[WENT_BACK]),
+        "a restart is no revert"
+    );
+    assert_eq!(skips(&mesh.nodes[0]), 0);
+
+    mesh.nodes[1].signal(Signal::STOP);
+    mesh.nodes[0].kill();
+    revert(&mesh.nodes[0]);
+    mesh.nodes[0].start();
+    put(&mesh.nodes[0], "other");
+    (mesh, upstreams)
+}
+
+fn serves(node: &Node, body: &str) -> bool {
+    get(node.address(8080), "any", "/").is_ok_and(|response| response.body.contains(body))
+}
+
+/// Resumes the agent, which must not be SYNCED before it serves `body`.
+fn resume_agent(mesh: &SecureMesh, body: &str) {
+    let (server, agent) = (&mesh.nodes[0], &mesh.nodes[1]);
+    agent.signal(Signal::CONT);
+    until("the agent is SYNCED", || {
+        server
+            .status_of("n2")
+            .is_some_and(|it| it["state"] == "SYNCED")
+    });
+    assert!(serves(agent, body));
+    wait_for_skip(server);
+    wait_for_doctor(mesh, WENT_BACK);
+    assert_eq!(skips(server), 1);
+}
+
+#[test]
+fn an_agent_follows_reverted_servers_back() {
+    let (mesh, [_kept, _lost, new]) = revert_behind_agent();
+    resume_agent(&mesh, "kept");
+    mesh.apply(&new.config());
+    assert!(serves(&mesh.nodes[1], "new"));
+    mesh.wait_synced();
+}
+
+#[test]
+fn an_agent_shows_a_revert_after_its_revision_and_version_were_reused() {
+    let (mesh, [_kept, lost, new]) = revert_behind_agent();
+    for index in 0..5 {
+        put(&mesh.nodes[0], &index.to_string());
+    }
+    mesh.try_apply(&lost.config(), &[]).ok();
+    mesh.try_apply(&new.config(), &[]).ok();
+    resume_agent(&mesh, "new");
 }

@@ -137,12 +137,13 @@ fn a_put_honours_its_condition_and_ttl() {
         run(mesh, "put brief 1 --ttl 2s").code == 0
     });
     let line = format!("put lost {MARKER} --if-absent --ttl 1h -o json");
-    assert_fails(
-        without_response(mesh, &line, "", "lost", || ()),
-        1,
-        "outcome_unknown",
+    let written = without_response(mesh, &line, "", "lost", || ()).ok().json();
+    let stored = &run(mesh, "get lost -o json").ok().json()["rows"][0];
+    assert!(
+        stored["lease"].is_string() && stored["lease"] == written["lease"],
+        "{stored}"
     );
-    assert!(run(mesh, "get lost -o json").ok().json()["rows"][0]["lease"].is_string());
+    assert_eq!(stored["create_revision"], written["revision"]);
     until("the key expires", || run(mesh, "get brief").code == 4);
 }
 

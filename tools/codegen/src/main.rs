@@ -40,6 +40,7 @@ const CRATES: &[ProtoCrate] = &[
             "v3electionpb.proto",
             "skeinpb.proto",
             "importpb.proto",
+            "keyspb.proto",
         ],
         ordered_maps: false,
         descriptors: true,

@@ -19,3 +19,11 @@ pub const MODULE_PREFIX: &str = "/skein/modules/";
 
 /// Records that only Skein itself writes: identities, tokens, CAs and managed certificates.
 pub const INTERNAL_PREFIX: &str = "/skein/internal/";
+
+/// The `KeyPolicy` resources are stored below this.
+pub const KEY_POLICY_PREFIX: &str = "/skein/config/default/KeyPolicy/";
+
+/// Whether a key holds an application's data, and not Skein's own.
+pub fn is_application_key(key: &[u8]) -> bool {
+    !key.starts_with(RESERVED_PREFIX.as_bytes()) || key.starts_with(SERVICE_KEYS_PREFIX.as_bytes())
+}

@@ -1,6 +1,6 @@
 //! Deliberately planted bugs, which verify that `jepsen/` detects them.
 //!
-//! Without the feature `planted-bugs`, which no release enables, [`is`] is constant `false` and the
+//! Without this crate's features, which no release enables, [`is`] is constant `false` and the
 //! compiler removes the bugs.
 
 /// The environment variable that selects a bug. A binary built without the feature does not contain
@@ -29,10 +29,28 @@ pub enum Bug {
     ShortLease,
     /// Of a transaction that changes the config, only the first change is applied.
     HalfConfig,
+    /// A member compares a leader's log with its own by the ids of the entries alone.
+    ReusedLogIds,
+    /// A new leader ignores the keep-alives that its predecessor acknowledged before they were durable.
+    ForgottenRenewal,
+    /// An applied write leaves no receipt, so a retry applies it again.
+    LostReceipt,
 }
 
 impl Bug {
-    /// All bugs.
+    /// The bugs that the simulation must find.
+    pub const SIMULATED: [Self; 8] = [
+        Self::AckBeforeSync,
+        Self::StaleFollower,
+        Self::StaleLeader,
+        Self::LostEvent,
+        Self::ShortLease,
+        Self::ReusedLogIds,
+        Self::ForgottenRenewal,
+        Self::LostReceipt,
+    ];
+
+    /// The bugs that runs with real processes must find.
     pub const ALL: [Self; 9] = [
         Self::AckBeforeSync,
         Self::ForgottenVote,
@@ -57,12 +75,24 @@ impl Bug {
             Self::LostEvent => "lost-event",
             Self::ShortLease => "short-lease",
             Self::HalfConfig => "half-config",
+            Self::ReusedLogIds => "reused-log-ids",
+            Self::ForgottenRenewal => "forgotten-renewal",
+            Self::LostReceipt => "lost-receipt",
         }
     }
 }
 
+#[cfg(any(feature = "planted-bugs", feature = "simulation"))]
+static SELECTED: std::sync::OnceLock<Option<Bug>> = std::sync::OnceLock::new();
+
+/// Enables a bug in this process. Has no effect after the first call of [`is`].
+#[cfg(feature = "simulation")]
+pub fn enable(bug: Bug) {
+    SELECTED.get_or_init(|| Some(bug));
+}
+
 /// Whether the bug is enabled in this process.
-#[cfg(not(feature = "planted-bugs"))]
+#[cfg(not(any(feature = "planted-bugs", feature = "simulation")))]
 #[inline]
 pub const fn is(_: Bug) -> bool {
     false
@@ -73,14 +103,17 @@ pub const fn is(_: Bug) -> bool {
 /// # Panics
 /// If [`VARIABLE`] is set to an unknown name, because a run without the intended bug would prove
 /// nothing.
-#[cfg(feature = "planted-bugs")]
+#[cfg(any(feature = "planted-bugs", feature = "simulation"))]
 pub fn is(bug: Bug) -> bool {
-    use std::sync::LazyLock;
-
-    static SELECTED: LazyLock<Option<Bug>> = LazyLock::new(|| {
-        let name = std::env::var(VARIABLE).ok()?;
-        let found = Bug::ALL.into_iter().find(|bug| bug.name() == name);
-        Some(found.unwrap_or_else(|| panic!("{VARIABLE}={name}: there is no such bug")))
+    let selected = SELECTED.get_or_init(|| {
+        #[cfg(feature = "planted-bugs")]
+        if let Ok(name) = std::env::var(VARIABLE) {
+            let found = Bug::ALL.into_iter().find(|bug| bug.name() == name);
+            return Some(
+                found.unwrap_or_else(|| panic!("{VARIABLE}={name}: there is no such bug")),
+            );
+        }
+        None
     });
-    *SELECTED == Some(bug)
+    *selected == Some(bug)
 }

@@ -36,7 +36,7 @@ pub use methods::{
 };
 pub use metrics::{CallMetrics, MethodInfo};
 pub use observer::{CallObserver, Observer, observer};
-pub use serve::{Port, client_address, serve};
+pub use serve::{Port, PortServer, client_address, serve};
 pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,
     Services, method, no_such_method, reject,

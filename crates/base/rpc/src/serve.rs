@@ -89,21 +89,12 @@ pub async fn serve(
     mut shutdown: Shutdown,
 ) {
     let mut queue = AcceptQueue::new(listener, port.tls.is_some());
-    let connection_shutdown = shutdown.clone();
-    let budget = Arc::<PortBudget>::default();
+    let server = PortServer::new(port, handler, shutdown.clone());
     // Dropping this aborts the remaining connections.
     let mut connections = JoinSet::new();
     let spawn = |stream: TcpStream, client: SocketAddr, connections: &mut JoinSet<()>| {
-        let accepted = Accepted {
-            port: port.clone(),
-            client,
-            handler: Arc::clone(&handler),
-            mismatches: MismatchCounter::new(&port.mismatches),
-            budget: ConnectionBudget::new(&budget),
-            shutdown: connection_shutdown.clone(),
-            grace_end: Instant::now() + SHUTDOWN_GRACE,
-        };
-        connections.spawn(accepted.run(stream));
+        let accepted = server.accept(client);
+        connections.spawn(async move { accepted.run(accepted.open(stream)).await });
     };
     loop {
         let accepted = tokio::select! {
@@ -125,6 +116,44 @@ pub async fn serve(
         spawn(stream, client, &mut connections);
     }
     while connections.join_next().await.is_some() {}
+}
+
+/// Serves the connections of one port, which share its memory budget.
+pub struct PortServer {
+    port: Port,
+    handler: Arc<dyn Handler>,
+    budget: Arc<PortBudget>,
+    shutdown: Shutdown,
+}
+
+impl PortServer {
+    /// A server for a caller that accepts the connections itself. Others use [`serve`].
+    pub fn new(port: Port, handler: Arc<dyn Handler>, shutdown: Shutdown) -> Self {
+        Self {
+            port,
+            handler,
+            budget: Arc::default(),
+            shutdown,
+        }
+    }
+
+    /// Serves one connection until it closes.
+    pub fn serve(&self, stream: ServerStream, client: SocketAddr) -> BoxFuture<'static, ()> {
+        let accepted = self.accept(client);
+        async move { accepted.run(stream).await }.boxed()
+    }
+
+    fn accept(&self, client: SocketAddr) -> Accepted {
+        Accepted {
+            port: self.port.clone(),
+            client,
+            handler: Arc::clone(&self.handler),
+            mismatches: MismatchCounter::new(&self.port.mismatches),
+            budget: ConnectionBudget::new(&self.budget),
+            shutdown: self.shutdown.clone(),
+            grace_end: Instant::now() + SHUTDOWN_GRACE,
+        }
+    }
 }
 
 impl Port {
@@ -155,7 +184,7 @@ struct Accepted {
 
 impl Accepted {
     /// Serves the connection, and reports the client if it had to be disconnected.
-    async fn run(self, stream: TcpStream) {
+    async fn run(&self, stream: ServerStream) {
         let abuse = tokio::select! {
             ended = self.serve_connection(stream) => match ended {
                 Ok(()) | Err(CloseReason::Lost) => return,
@@ -196,8 +225,7 @@ impl Accepted {
         sleep_until(self.grace_end).await;
     }
 
-    async fn serve_connection(&self, stream: TcpStream) -> Result<(), CloseReason> {
-        let stream = self.open(stream);
+    async fn serve_connection(&self, stream: ServerStream) -> Result<(), CloseReason> {
         let identity = stream.client_identity();
         let (mismatches, budget) = (self.mismatches.clone(), self.budget.clone());
         let mut connection = Connection::new(stream, self.port.protocols, mismatches, budget);

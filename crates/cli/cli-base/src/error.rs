@@ -31,7 +31,7 @@ pub enum ErrorKind {
     Refused,
     /// The key, resource, member or file does not exist.
     NotFound,
-    /// `config diff --exit-code` found a difference.
+    /// `config diff` or `kv diff` with `--exit-code` found a difference.
     Differs,
     /// The reader closed our output; the command exits successfully.
     OutputClosed,
@@ -220,6 +220,9 @@ impl From<ClientError> for CommandError {
             ClientError::OutcomeUnknown { .. } => Self::new(ErrorKind::OutcomeUnknown, message),
             ClientError::Unavailable { .. } => Self::new(ErrorKind::Unreachable, message),
             ClientError::BadEndpoint { .. } | ClientError::NoEndpoint => Self::usage(message),
+            ClientError::Answered { message, .. } if message.starts_with(KEY_POLICY_REFUSAL) => {
+                Self::new(ErrorKind::Refused, message.trim_start_matches("skein: "))
+            }
             ClientError::Answered { code, message } => Self::failed(match code {
                 Code::Unimplemented => format!(
                     "the endpoint does not implement this request ({message}); check that it is \
@@ -234,6 +237,9 @@ impl From<ClientError> for CommandError {
         }
     }
 }
+
+/// The start of a server's error for a write that breaks a `KeyPolicy`.
+pub const KEY_POLICY_REFUSAL: &str = "skein: KeyPolicy/";
 
 pub(crate) const PERMISSION_REMEDY: &str = "check `skein user get` and `skein role get`, or ask a \
     user with the root role for access; without --user, the user is the Common Name of --cert";

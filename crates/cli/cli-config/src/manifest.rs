@@ -20,7 +20,7 @@ pub(crate) fn label(kind: &str, namespace: &str, name: &str) -> String {
     }
 }
 
-/// Renders a resource as YAML: kind and name first, without `schema` or the default namespace.
+/// Renders a resource as YAML: kind and name first, without the version or the default namespace.
 pub(crate) fn yaml(resource: &Value) -> String {
     let Value::Object(fields) = resource else {
         return to_yaml(resource);
@@ -34,7 +34,10 @@ pub(crate) fn yaml(resource: &Value) -> String {
     for (field, value) in fields {
         ordered.entry(field).or_insert_with(|| value.clone());
     }
-    ordered.shift_remove("schema");
+    // A KeyPolicy has a JSON Schema here.
+    if ordered.get("schema").is_some_and(Value::is_number) {
+        ordered.shift_remove("schema");
+    }
     if ordered
         .get("namespace")
         .is_some_and(|namespace| namespace == DEFAULT_NAMESPACE)
@@ -60,6 +63,12 @@ mod tests {
 
     /// What YAML gives a meaning to.
     const SYNTAX: &str = r#"( |\n|\t|\r|a|1|no|null|---|\.\.\.|<<|[-~#:,?&*!|>%@`'"{}\[\]\\\u{85}\u{a0}\u{feff}😀]){0,5}"#;
+
+    #[test]
+    fn keeps_the_schema_of_a_key_policy() {
+        let policy = json!({"kind": "KeyPolicy", "schema": {"type": "object"}});
+        assert!(yaml(&policy).contains("type: object"));
+    }
 
     proptest! {
         #![proptest_config(ProptestConfig {

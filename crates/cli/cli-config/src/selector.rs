@@ -12,7 +12,7 @@ use proxy_config::{DEFAULT_NAMESPACE, Kind, ParseKindError, ResourceId};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Selector {
     /// Resource kind (Listener, VirtualHost, Cluster, Service, Authorization, Segment, Secret,
-    /// Settings, Plugin, Defaults or RolloutPolicy; case-insensitive), or KIND/NAME
+    /// Settings, Plugin, Defaults, KeyPolicy or RolloutPolicy; case-insensitive), or KIND/NAME
     pub(crate) kind: Label,
     /// Resource name
     pub(crate) name: Option<String>,

@@ -91,10 +91,14 @@ fn default_limits(timings: &Timings) -> Limits {
     }
 }
 
-/// Parses a duration; a bare number means milliseconds.
-fn millis(flag: &str, text: Option<&str>) -> Result<Option<Duration>, CommandError> {
+/// Parses a duration; a bare number is in `unit`, as for etcd's flag of that name.
+fn duration_in(
+    unit: fn(u64) -> Duration,
+    flag: &str,
+    text: Option<&str>,
+) -> Result<Option<Duration>, CommandError> {
     let parse = |text: &str| match text.parse() {
-        Ok(millis) => Ok(Duration::from_millis(millis)),
+        Ok(number) => Ok(unit(number)),
         Err(_) => {
             duration(text).map_err(|error| CommandError::usage(format!("{flag} {text}: {error}")))
         }
@@ -348,6 +352,7 @@ impl Node {
     }
 
     fn timings(&self) -> Result<Timings, CommandError> {
+        let millis = |flag, text| duration_in(Duration::from_millis, flag, text);
         let heartbeat = millis("--heartbeat-interval", self.heartbeat_interval.as_deref())?;
         let election = millis("--election-timeout", self.election_timeout.as_deref())?;
         let timings = Timings::new(
@@ -382,7 +387,10 @@ impl Node {
         let remove_dead_after = self.remove_dead_after.as_deref();
         let (flag, default_after) = ("--remove-dead-after", default.remove_dead_after);
         let remove_dead_after = duration_or_never(flag, remove_dead_after, default_after)?;
+        let token_ttl = self.auth_token_ttl.as_deref();
+        let token_ttl = duration_in(Duration::from_secs, "--auth-token-ttl", token_ttl)?;
         Ok(Limits {
+            auth_token_ttl: token_ttl.unwrap_or(default.auth_token_ttl),
             request_bytes: self.max_request_bytes.map_or(default.request_bytes, bytes),
             txn_ops: self.max_txn_ops.unwrap_or(default.txn_ops),
             lease_ttl_min: self

@@ -1,9 +1,13 @@
 //! `skein ui`: serves the dashboard on loopback, and queries the mesh with the user's credentials.
 
 mod browser;
+mod calls;
+mod display;
+mod edit;
 mod keys;
 mod listing;
 mod server;
+mod store;
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
@@ -25,7 +29,7 @@ use tonic::Code;
 #[command(after_help = "\
 Examples:
   skein ui
-  skein ui --keys app/
+  skein ui --keys app/ --edit
   skein ui --no-open --port 8900")]
 pub struct Ui {
     /// Loopback port to serve the dashboard on [default: any free port]
@@ -37,6 +41,9 @@ pub struct Ui {
     /// Start at the page of keys; needs only read permission on PREFIX [default: all keys]
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = "")]
     keys: Option<String>,
+    /// Allow editing and restoring keys, with your login's permissions
+    #[arg(long)]
+    edit: bool,
 }
 
 impl MeshCommand for Ui {
@@ -53,7 +60,7 @@ impl MeshCommand for Ui {
             page.extend(form_urlencoded::byte_serialize(prefix.as_bytes()));
         }
         // A missing login or an unreachable mesh is reported here, not in the browser.
-        query(session, first).await?;
+        query(session, first, self.edit).await?;
 
         let port = self.port.unwrap_or(0);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -68,16 +75,25 @@ impl MeshCommand for Ui {
 
         let serving = async {
             output.stream(&Address { url: &url })?;
-            output.note(
-                "anyone on this machine with this URL can read the mesh and its keys; \
-                 Ctrl-C stops it",
-            );
+            let verb = if self.edit { "change" } else { "read" };
+            output.note(&format!(
+                "anyone on this machine with this URL can read the mesh and {verb} its keys; \
+                 Ctrl-C stops it"
+            ));
             let opened = (!self.no_open).then(|| browser::open(&url));
             if let Some(Err(error)) = &opened {
                 output.note(&format!("failed to start a browser: {error}; open the URL"));
             }
-            let view = async |request| response(query(session, request).await);
-            server::serve(listener, &token, view).await;
+            let view = async |request| response(query(session, request, self.edit).await);
+            let editor = self.edit.then(edit::Editor::default);
+            let edit = async |body: Bytes| match &editor {
+                Some(editor) => response(Box::pin(editor.run(session.store(), &body)).await),
+                None => routes::denied(
+                    "/ui/api/",
+                    "the dashboard is read-only; start it with `skein ui --edit`",
+                ),
+            };
+            server::serve(listener, &token, view, edit).await;
             Ok(())
         };
         tokio::select! {
@@ -90,9 +106,12 @@ impl MeshCommand for Ui {
 }
 
 /// Fetches a view's JSON from the first server that responds.
-async fn query(session: &Session, query: ViewQuery) -> Result<Bytes, ClientError> {
+async fn query(session: &Session, query: ViewQuery, can_edit: bool) -> Result<Bytes, ClientError> {
     if query.view == routes::KEYS {
-        return Box::pin(keys::view(session.store(), query.parameters)).await;
+        return Box::pin(keys::view(session.store(), query.parameters, can_edit)).await;
+    }
+    if query.view == routes::STORE {
+        return Box::pin(store::view(session)).await;
     }
     let request = QueryRequest {
         view: query.view,
@@ -122,7 +141,7 @@ fn view_error(error: ClientError) -> ViewError {
         ClientError::NotFound { message } => ViewError::NotFound(unprefixed(&message)),
         ClientError::Refused { message }
         | ClientError::Answered {
-            code: Code::InvalidArgument,
+            code: Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange,
             message,
         } => ViewError::Invalid(unprefixed(&message)),
         other => ViewError::Unavailable(CommandError::from(other).message),

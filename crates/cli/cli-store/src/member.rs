@@ -4,6 +4,7 @@ mod change;
 pub mod downgrade;
 mod identities;
 pub mod list;
+mod move_leader;
 
 use std::process::ExitCode;
 
@@ -17,7 +18,7 @@ pub enum MemberCommand {
     Update(Remote<change::Update>),
     Remove(Remote<change::Remove>),
     Promote(Remote<change::Promote>),
-    MoveLeader(Remote<change::MoveLeader>),
+    MoveLeader(Remote<move_leader::MoveLeader>),
 }
 
 impl MemberCommand {

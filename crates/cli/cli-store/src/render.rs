@@ -12,13 +12,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cli_base::client::options::duration;
+use cli_base::client::outage::{report, report_retry};
 use cli_base::client::session::{MeshCommand, Session};
-use cli_base::error::CommandError;
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, Report, escape};
 use lifecycle::Backoff;
 use serde::Serialize;
+use store_client::outage::{Availability, Outage};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::destination::Destination;
 use self::inputs::Inputs;
@@ -111,11 +113,22 @@ impl Render {
         let mut terminate = signal(SignalKind::terminate())
             .map_err(|error| CommandError::failed(format!("failed to handle SIGTERM: {error}")))?;
         let (mut backoff, mut was_current, mut reported) = (BACKOFF, false, Vec::new());
+        let mut outage = Outage::default();
         loop {
+            let started = Instant::now();
             let text = tokio::select! {
                 text = template.render(&mut inputs) => text,
                 _ = terminate.recv() => return Ok(()),
             };
+            match text
+                .as_ref()
+                .err()
+                .filter(|it| it.kind == ErrorKind::Unreachable)
+            {
+                Some(error) if outage.on_failure(started) => report_retry(error, output),
+                None if outage.on_success() => report(Availability::Restored, output),
+                _ => {}
+            }
             let changed = async { self.update(file, &text?).await }.await;
             // The reload of an earlier change does not depend on this render.
             let reloaded = self.reload_if_pending(file).await;
@@ -132,10 +145,9 @@ impl Render {
             }
             let errors = Vec::from_iter(changed.err().into_iter().chain(reloaded.err()));
             for error in errors.iter().filter(|error| !reported.contains(*error)) {
-                output.finish(Err(CommandError::new(
-                    error.kind,
-                    format!("{error}; retrying"),
-                )));
+                if error.kind != ErrorKind::Unreachable {
+                    report_retry(error, output);
+                }
             }
             (was_current, reported) = (errors.is_empty(), errors);
             let pause = if was_current {

@@ -6,27 +6,28 @@
 mod deadline;
 mod descendants;
 pub mod guard;
-mod lease;
-mod queue;
 
+use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use cli_base::client::options::{Options, duration};
+use cli_base::client::outage;
 use cli_base::client::session::{self, MeshCommand, Session};
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::Output;
-use store_client::ClientError;
+use cli_base::output::{Format, Output, escape};
+use store_api::mvccpb::KeyValue;
+use store_client::{Availability, ClientError, LockEvent, LockLost, LockRequest};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use self::deadline::Deadline;
 use self::descendants::Descendants;
 use self::guard::{Guard, Outcome};
-use self::lease::{Lease, retry};
-use self::queue::{Entry, Position};
 use super::run::signals::{self, Signals};
 use super::run::{exit_like, failed_to_start};
 
@@ -35,6 +36,8 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The requests that it takes to learn whether a lock is free. Each may use `--timeout`, however
 /// short `--wait` is.
 const REQUESTS_PER_ATTEMPT: u32 = 3;
+/// Further reports are dropped while standard error is blocked.
+const REPORTS_MAX: usize = 16;
 const NOT_RENEWED: &str = "its lease was not renewed in time, because the store was unavailable or \
                            this process was suspended (a longer --ttl tolerates more)";
 
@@ -78,7 +81,6 @@ impl Lock {
             signals::block();
             let contender = Contender {
                 lock: &self,
-                lease: None,
                 status: &mut status,
             };
             session::run(contender, &self.options, &mut output)
@@ -118,37 +120,32 @@ impl Lock {
 /// One use of a lock, from joining its queue to the release.
 struct Contender<'a> {
     lock: &'a Lock,
-    /// The latest lease, which is revoked however the wait or the command ends.
-    lease: Option<Lease>,
     status: &'a mut ExitStatus,
 }
 
-/// An acquired lock.
-struct Held {
-    entry: Entry,
-    /// The store's revision at the acquisition.
-    revision: i64,
-}
-
 impl MeshCommand for Contender<'_> {
-    async fn run(mut self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let signals = Signals::intercept(false).map_err(failed_to_start)?;
         let descendants = Descendants::adopt().map_err(failed_to_start)?;
         let (lock, ahead) = (self.lock, watch::Sender::new(None));
+        let mut request = session
+            .store()
+            .lock(&lock.name)
+            .ttl(lock.ttl)
+            .clock(deadline::now);
         let result = tokio::select! {
             biased;
             signal = signals.next_fatal() => {
                 signal.map(|it| ExitStatus::from_raw(it as i32)).map_err(failed_to_start)
             }
-            held = Box::pin(self.acquire(session, &ahead, output)) => match held {
+            held = Box::pin(self.acquire(&mut request, &ahead, output)) => match held {
                 Ok(held) => Box::pin(self.hold(&held, &signals, &descendants)).await,
-                Err(error) => Err(error),
+                Err(error) => Err(error.into()),
             },
             error = lock.give_up(ahead.subscribe()) => Err(error),
         };
-        if let Some(lease) = &self.lease
-            && timeout(session.timeout(), lease.revoke()).await.is_err()
-        {
+        let withdrawn = timeout(session.timeout(), request.withdraw()).await;
+        if !matches!(withdrawn, Ok(Ok(()))) {
             output.note("skein: failed to revoke the lock's lease; it expires within its TTL");
         }
         *self.status = result?;
@@ -157,90 +154,55 @@ impl MeshCommand for Contender<'_> {
 }
 
 impl Contender<'_> {
-    /// Waits for the lock, and queues again whenever the lease or the key is lost.
+    /// Waits for the lock, and reports the progress.
     async fn acquire(
-        &mut self,
-        session: &Session,
+        &self,
+        request: &mut LockRequest,
         ahead: &watch::Sender<Option<String>>,
         output: &mut Output<'_>,
-    ) -> Result<Held, CommandError> {
-        let Lock {
-            name, ttl, no_wait, ..
-        } = self.lock;
-        loop {
-            let grant = || Lease::grant(session.store(), *ttl);
-            let granted = match grant().await {
-                Ok(granted) => granted,
-                // A store that never responded is probably at another address.
-                Err(error)
-                    if self.lease.is_none()
-                        && !matches!(error, ClientError::OutcomeUnknown { .. }) =>
-                {
-                    return Err(error.into());
+    ) -> Result<store_client::Lock, ClientError> {
+        let (output, is_quiet) = (RefCell::new(output), Cell::new(self.lock.no_wait));
+        let note = |line: &str| output.borrow_mut().note(line);
+        let notify = |event| match event {
+            LockEvent::Behind(other) => {
+                let key = describe(&other);
+                if !is_quiet.replace(true) {
+                    note(&format!("skein: waiting for the lock, behind {key}"));
                 }
-                Err(_) => retry(grant).await?,
-            };
-            let lease = &*self.lease.insert(Lease::new(granted, session)?);
-            let wait = async {
-                let entry = Entry::create(session.store(), name, lease.id).await?;
-                let mut is_quiet = *no_wait;
-                loop {
-                    match entry.position().await? {
-                        Position::Gone => return Ok(None),
-                        Position::First { revision } if lease.is_fresh() => {
-                            return Ok(Some(Held { entry, revision }));
-                        }
-                        Position::First { .. } => lease.renewed().await,
-                        Position::Behind(other) => {
-                            let key = queue::describe(&other);
-                            if !std::mem::replace(&mut is_quiet, true) {
-                                output.note(&format!("skein: waiting for the lock, behind {key}"));
-                            }
-                            ahead.send_replace(Some(key));
-                            tokio::select! {
-                                result = entry.wait_behind(&other) => result?,
-                                () = report_outages(lease, output) => {}
-                            }
-                            ahead.send_replace(None);
-                        }
-                    }
-                }
-            };
-            tokio::select! {
-                held = Box::pin(wait) => match held {
-                    Ok(Some(held)) => return Ok(held),
-                    Ok(None) | Err(ClientError::NotFound { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                },
-                () = lease.keep_alive() => {}
+                ahead.send_replace(Some(key));
             }
-            // The old lease has no key left, so it may simply expire.
-            ahead.send_replace(None);
-            output.note("skein: the lease or its key was lost while waiting; queueing again");
-        }
+            LockEvent::Moved => {
+                ahead.send_replace(None);
+            }
+            LockEvent::Requeued => {
+                ahead.send_replace(None);
+                is_quiet.set(self.lock.no_wait);
+                note("skein: the lease or its key was lost while waiting; queueing again");
+            }
+            LockEvent::Store(change) => outage::report(change, &mut output.borrow_mut()),
+        };
+        request.acquire(notify).await
     }
 
-    /// Runs the command, and returns when it and its descendants have ended. It logs nothing,
-    /// because a blocked standard error would delay the keep-alives.
+    /// Runs the command, and returns when it and its descendants have ended.
     async fn hold(
         &self,
-        held: &Held,
+        held: &store_client::Lock,
         signals: &Signals,
         descendants: &Descendants,
     ) -> Result<ExitStatus, CommandError> {
-        let lease = self.lease.as_ref().expect("a held lock has a lease");
-        let Held { entry, revision } = held;
+        let lease = held.lease();
         let variables = vec![
-            ("SKEIN_LOCK_TOKEN", entry.created.to_string().into()),
-            ("SKEIN_LOCK_KEY", entry.key.as_str().into()),
-            ("ETCD_LOCK_KEY", entry.key.as_str().into()),
-            ("ETCD_LOCK_REV", revision.to_string().into()),
+            ("SKEIN_LOCK_TOKEN", held.token().to_string().into()),
+            ("SKEIN_LOCK_KEY", held.key().into()),
+            ("ETCD_LOCK_KEY", held.key().into()),
+            ("ETCD_LOCK_REV", held.revision().to_string().into()),
         ];
-        let guard = Guard::spawn(&self.lock.command, variables, lease.deadline());
+        let guard = Guard::spawn(&self.lock.command, variables, Deadline::of(lease));
         let mut guard = guard.map_err(failed_to_start)?;
         let supervise = async {
             loop {
-                let deadline = lease.deadline();
+                let deadline = Deadline::of(lease);
                 guard.extend(deadline);
                 tokio::select! {
                     biased;
@@ -253,13 +215,19 @@ impl Contender<'_> {
         let cause = tokio::select! {
             biased;
             () = supervise => NOT_RENEWED.to_owned(),
-            () = lease.keep_alive() => "its lease was revoked".to_owned(),
-            deleted = entry.deleted() => match deleted {
-                Ok(()) => "its key was deleted or its lease revoked".to_owned(),
-                Err(error) => format!("its key can no longer be read ({error})"),
+            error = lease.ended(background_reporter(self.lock.options.output)) => match error {
+                ClientError::NotFound { .. } => "its lease was revoked".to_owned(),
+                error => format!("its lease can no longer be renewed ({error})"),
+            },
+            loss = held.lost() => match loss {
+                LockLost::NotRenewed => NOT_RENEWED.to_owned(),
+                loss => loss.to_string(),
             },
         };
-        let cause = match guard.finish(lease.deadline(), signals, descendants).await {
+        let cause = match guard
+            .finish(Deadline::of(lease), signals, descendants)
+            .await
+        {
             Outcome::Exited(status) => return Ok(status),
             Outcome::Stopped => cause,
             Outcome::GuardFailed(status) => format!("its guard process ended ({status})"),
@@ -271,16 +239,28 @@ impl Contender<'_> {
     }
 }
 
-/// Reports each outage once, since it would look like a lock that is still held. Never returns.
-async fn report_outages(lease: &Lease, output: &mut Output<'_>) {
-    loop {
-        if timeout(lease.deadline().ttl, lease.renewed())
-            .await
-            .is_err()
-        {
-            output.note("skein: the store is unavailable; check `skein status`; retrying");
-            lease.renewed().await;
+/// Reports outages from another thread, because a blocked standard error would delay renewals.
+fn background_reporter(format: Format) -> impl Fn(Availability) {
+    let (sender, changes) = sync_channel(REPORTS_MAX);
+    // Without the thread, only the reports are lost.
+    let _ = std::thread::Builder::new().spawn(move || {
+        for change in changes {
+            outage::report(change, &mut Output::standard(format));
         }
+    });
+    move |change| {
+        let _ = sender.try_send(change);
+    }
+}
+
+/// Names another contender's key in a message.
+fn describe(other: &KeyValue) -> String {
+    let key = escape::line(&other.key);
+    match other.lease {
+        0 => format!(
+            "{key}, which has no lease and never expires; use a name with no other keys below it"
+        ),
+        _ => key,
     }
 }
 

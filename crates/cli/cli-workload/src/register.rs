@@ -8,13 +8,15 @@ use std::pin::pin;
 use std::time::Duration;
 
 use cli_base::client::options::duration;
+use cli_base::client::outage::report;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, Report};
 use proxy_config::check_registration;
 use serde::Serialize;
-use store_api::etcdserverpb::{LeaseGrantRequest, PutRequest};
-use store_client::ClientError;
+use store_api::etcdserverpb::PutRequest;
+use store_client::outage::retry;
+use store_client::{Client, ClientError, Lease};
 
 /// Register a service endpoint for as long as this command runs
 #[derive(Debug, clap::Args)]
@@ -132,51 +134,59 @@ impl Register {
 impl MeshCommand for Register {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, value) = self.key_and_value(session.namespace())?;
-        let store = session.store();
+        let register = || put_with_lease(session.store(), &key, &value, self.ttl);
         let mut terminated = pin!(lifecycle::terminate_signal());
-        loop {
-            let request = LeaseGrantRequest {
-                ttl: i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX),
-                id: 0,
-            };
-            let lease = store.lease_grant(request).await?;
-            let request = PutRequest {
-                key: key.clone().into(),
-                value: value.clone().into(),
-                lease: lease.id,
-                ..Default::default()
-            };
-            let written = store.put(request).await;
-            if let Err(error) = written {
-                // If this fails too, the lease expires on its own.
-                let _ = store.lease_revoke(lease.id).await;
-                return Err(error.into());
-            }
+        let mut lease = Box::pin(register()).await?;
+        let signal = loop {
             output.stream(&Registered {
                 key: &key,
-                lease: lease.id,
-                ttl_seconds: lease.ttl,
+                lease: lease.id(),
+                ttl_seconds: lease.ttl().as_secs().cast_signed(),
             })?;
-            let lost = tokio::select! {
-                lost = store.keep_lease(lease.id) => lost,
-                signal = &mut terminated => {
-                    let signal = signal
-                        .map_err(|error| CommandError::failed(format!("failed to listen for signals: {error}")))?;
-                    // Revoking the lease deletes the key immediately.
-                    store.lease_revoke(lease.id).await?;
-                    output.note(&format!("{signal}: deregistered"));
-                    return Ok(());
+            let replacement = async {
+                let error = lease.ended(|change| report(change, output)).await;
+                if !matches!(error, ClientError::NotFound { .. }) {
+                    return Err(error);
                 }
-            };
-            match lost {
                 // This process stalled for longer than the TTL, or the lease was revoked.
-                ClientError::NotFound { .. } => {
-                    output.note("the lease was lost; registering again")
-                }
-                other => return Err(other.into()),
-            }
-        }
+                output.note("the lease was lost; registering again");
+                retry(register, |change| report(change, output)).await
+            };
+            let next = tokio::select! {
+                next = replacement => next?,
+                signal = &mut terminated => break signal,
+            };
+            lease = next;
+        };
+        let signal = signal.map_err(|error| {
+            CommandError::failed(format!("failed to listen for signals: {error}"))
+        })?;
+        // Revoking the lease deletes the key immediately.
+        lease.revoke().await?;
+        output.note(&format!("{signal}: deregistered"));
+        Ok(())
     }
+}
+
+async fn put_with_lease(
+    store: &Client,
+    key: &str,
+    value: &str,
+    ttl: Duration,
+) -> Result<Lease, ClientError> {
+    let lease = store.lease(ttl).await?;
+    let request = PutRequest {
+        key: key.to_owned().into(),
+        value: value.to_owned().into(),
+        lease: lease.id(),
+        ..Default::default()
+    };
+    if let Err(error) = store.put(request).await {
+        // If this fails too, the lease expires on its own.
+        let _ = lease.revoke().await;
+        return Err(error);
+    }
+    Ok(lease)
 }
 
 /// Printed after each successful registration.

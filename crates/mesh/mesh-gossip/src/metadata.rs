@@ -141,6 +141,9 @@ pub struct BootstrapMember {
 pub struct NodeState {
     /// The active config revision.
     pub config_revision: ConfigRevision,
+    /// On an agent, identifies the version behind that number, which reverted servers use again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub config_stamp: Option<u64>,
     /// The first [`REFUSED_MAX`] resources that the node failed to apply.
     pub refused: Vec<RefusedResource>,
     /// The total number of refused resources.

@@ -37,7 +37,7 @@ pub(crate) async fn respond(route: Route, source: &dyn AdminSource) -> Response<
     match route {
         Route::Respond(response) => response,
         // Access to this port implies no permission in the store.
-        Route::Query(query) if query.view == routes::KEYS => {
+        Route::Query(query) if query.view == routes::KEYS || query.view == routes::STORE => {
             let hint = "the admin port does not serve keys; run `skein ui --keys`, which reads \
                         them with your login";
             routes::view_response(Err(ViewError::NotFound(hint.to_owned())))

@@ -13,6 +13,7 @@ use model::{ConfigRevision, MeshId};
 use node_base::blocking;
 use node_base::state::feed::FeedStatus;
 use node_base::state::phase::PhaseHandle;
+use node_base::state::stamp::UNCONFIRMED;
 use node_trust::identity::local::LocalIdentity;
 use node_trust::secrets::data_keys::{DataKeyError, DataKeys};
 use prometheus_client::metrics::counter::Counter;
@@ -24,7 +25,7 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use crate::replica::{Replica, Update};
-use crate::wire::HEARTBEAT_INTERVAL;
+use crate::wire::{HEARTBEAT_INTERVAL, STAMP_KEY};
 
 /// A server that sends nothing for this long loses the stream.
 const RESPONSE_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(4);
@@ -142,6 +143,8 @@ impl Client {
         if is_full {
             request.digests.clear();
         }
+        let stamp = self.replica.stamp.unwrap_or(UNCONFIRMED);
+        request.digests.insert(STAMP_KEY.to_owned(), stamp);
         let subscribing = subscribe::open(session, request, self.replica.used_services());
         let mut responses = timeout(RESPONSE_TIMEOUT, subscribing).await??;
 
@@ -149,6 +152,7 @@ impl Client {
         if is_full {
             update.deleted = self.replica.missing_from(&update.entries);
         }
+        self.replica.resume_at(&update.position);
         failover.succeeded();
         self.metrics.connected.set(1);
         let (entries, deleted) = (update.entries.len(), update.deleted.len());
@@ -198,6 +202,15 @@ async fn next_update(
         update.entries.extend(page.entries);
         update.deleted.extend(page.deleted);
         if let Some(position) = page.position {
+            if let Some(entry) = update.entries.pop_if(|it| it.key == STAMP_KEY) {
+                update.stamp = entry
+                    .value
+                    .first_chunk::<8>()
+                    .copied()
+                    .map(u64::from_be_bytes);
+            }
+            // A 0.4 server takes the reported stamp for an entry that is gone.
+            update.deleted.retain(|key| key != STAMP_KEY);
             return Ok(Update { position, ..update });
         }
     }

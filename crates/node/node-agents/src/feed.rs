@@ -9,6 +9,7 @@ mod agent_view;
 mod catalog;
 mod entry;
 mod pages;
+mod reversion;
 mod samples;
 mod subscription;
 #[cfg(test)]
@@ -41,11 +42,14 @@ use prometheus_client::metrics::gauge::Gauge;
 use proxy_config::compiled::TargetNode;
 use store_mvcc::Image;
 use store_raft::Store;
+use store_server::StoreServer;
 use subscription::{NO_QUORUM, Subscription};
 use telemetry::Registry;
 use tokio::sync::{Notify, watch};
 use tonic::{Request, Response, Status, Streaming};
 use views::{ViewStream, Views};
+
+use crate::wire::STAMP_KEY;
 
 /// How long a call waits for this server to reach the agent's revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,6 +60,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 const STREAMS_PER_AGENT_MAX: usize = 4;
 /// How long a call waits for its first request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const BEHIND: &str = "skein: this server has not reached the agent's revision yet";
 
 type Responses = BoxStream<'static, Result<pb::SubscribeResponse, Status>>;
 
@@ -65,6 +70,7 @@ pub struct Feed(Arc<Shared>);
 
 struct Shared {
     store: Store,
+    server: StoreServer,
     keys: DataKeys,
     shutdown: Shutdown,
     /// Notified by each call, so that a server that has never had an agent reads nothing.
@@ -78,9 +84,10 @@ struct Shared {
 }
 
 impl Feed {
-    pub fn new(store: Store, keys: DataKeys, shutdown: Shutdown) -> Self {
+    pub fn new(server: StoreServer, keys: DataKeys, shutdown: Shutdown) -> Self {
         Self(Arc::new(Shared {
-            store,
+            store: server.store().clone(),
+            server,
             keys,
             shutdown,
             wanted: Notify::new(),
@@ -164,9 +171,7 @@ impl Feed {
         });
         match tokio::time::timeout(CATCH_UP_TIMEOUT, reached).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(Status::unavailable(
-                "skein: this server has not reached the agent's revision yet",
-            )),
+            _ => Err(Status::unavailable(BEHIND)),
         }
     }
 
@@ -201,7 +206,7 @@ impl Feed {
     async fn start(
         &self,
         agent: &IdentityRecord,
-        request: pb::SubscribeRequest,
+        mut request: pb::SubscribeRequest,
         used: Used,
         used_updates: BoxStream<'static, Result<Used, Status>>,
     ) -> Result<Response<Responses>, Status> {
@@ -210,6 +215,14 @@ impl Feed {
         let permit = StreamPermit::acquire(&self.0, agent.id)?;
         let feed = &*self.0;
         let mesh_id = feed.store.mesh_id().map_or(0, |id| id.0);
+        let stamp = request.digests.remove(STAMP_KEY);
+        if request.mesh_id == mesh_id {
+            let check = reversion::resynchronize(&feed.server, &agent.name, &mut request, stamp);
+            let checked = tokio::time::timeout(QUORUM_TIMEOUT, Box::pin(check)).await;
+            if !matches!(checked, Ok(Ok(()))) {
+                return Err(Status::unavailable(BEHIND));
+            }
+        }
         self.catch_up(&request, &agent.name, mesh_id).await?;
         self.require_quorum(&request, &agent.name, mesh_id).await?;
 
@@ -226,6 +239,7 @@ impl Feed {
             used,
             used_updates: used_updates.chain(pending()).boxed(),
             pages: Pages::new(resealer, request.digests),
+            wants_stamps: stamp.is_some(),
             data_key_changes: feed.keys.changes(),
             shutdown: feed.shutdown.clone(),
             position: None,

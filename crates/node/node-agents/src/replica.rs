@@ -38,6 +38,7 @@ pub struct Update {
     pub(crate) entries: Vec<pb::Entry>,
     pub(crate) deleted: Vec<String>,
     pub(crate) position: pb::Position,
+    pub(crate) stamp: Option<u64>,
 }
 
 /// The entries that an agent holds.
@@ -45,6 +46,9 @@ pub struct Replica {
     consumers: Consumers,
     digests: BTreeMap<String, u64>,
     position: pb::Position,
+    /// The stamp of the config at `position`.
+    pub(crate) stamp: Option<u64>,
+    rewinds: u64,
     /// Whether an update has arrived since the start.
     is_synced: bool,
     config: watch::Sender<ReceivedConfig>,
@@ -76,12 +80,16 @@ impl Replica {
                 config_revision: active.revision().0,
                 staged_version: 0,
             },
+            stamp: None,
+            rewinds: 0,
             is_synced: false,
             config: watch::Sender::new(ReceivedConfig {
                 mesh_id: active.mesh_id,
                 revision: active.revision(),
                 first_edition,
                 canaries: BTreeSet::new(),
+                stamp: None,
+                rewinds: 0,
                 resources,
             }),
             chunks: BTreeMap::new(),
@@ -118,6 +126,16 @@ impl Replica {
         }
     }
 
+    /// Prepares for a stream that starts at `first`. A server starts below this agent's version
+    /// only after a quorum has confirmed that the version is lost.
+    pub(crate) fn resume_at(&mut self, first: &pb::Position) {
+        let (from, to) = (self.position.config_revision, first.config_revision);
+        if first.mesh_id == self.position.mesh_id && to < from {
+            tracing::warn!(from, to, "the mesh's history went back; following it");
+            self.rewinds += 1;
+        }
+    }
+
     /// The keys that are held, but are not among `entries`.
     pub(crate) fn missing_from(&self, entries: &[pb::Entry]) -> Vec<String> {
         let present: BTreeSet<&String> = entries.iter().map(|entry| &entry.key).collect();
@@ -133,6 +151,7 @@ impl Replica {
         let (puts, deletions): (Vec<_>, Vec<_>) =
             others.into_iter().partition(|it| it.entry.is_some());
         self.position = update.position;
+        self.stamp = update.stamp;
         let mut is_config_new = false;
         offload(puts.len() + config.len(), || {
             self.apply_beside_config(&puts);
@@ -144,8 +163,11 @@ impl Replica {
         }
         if is_config_new {
             let (mesh_id, revision) = (self.mesh_id(), self.position.config_revision);
+            let stamp = self.stamp;
             let is_active = |it: &Arc<ActiveConfig>| {
-                it.mesh_id == mesh_id && it.revision() >= ConfigRevision(revision)
+                it.mesh_id == mesh_id
+                    && it.revision() >= ConfigRevision(revision)
+                    && it.stamp == stamp
             };
             let activated = self.consumers.active.wait_for(is_active);
             // After the timeout the deletions matter more: they may be of dead endpoints.
@@ -165,6 +187,8 @@ impl Replica {
         let mut next = ReceivedConfig {
             mesh_id: self.mesh_id(),
             revision: ConfigRevision(self.position.config_revision),
+            stamp: self.stamp,
+            rewinds: self.rewinds,
             ..before.clone()
         };
         if let Some(change) = changes.iter().find(|it| it.key == EDITION_KEY) {
@@ -180,6 +204,7 @@ impl Replica {
             .filter(|it| ![EDITION_KEY, CANARIES_KEY].contains(&it.key));
         next.resources.apply(resources.map(KeyChange::stored));
         let is_new = !self.is_synced
+            || next.stamp != before.stamp
             || next.canaries != before.canaries
             || (next.mesh_id, next.revision) != (before.mesh_id, before.revision)
             || next.resources.changed_since(&before.resources).count() > 0;

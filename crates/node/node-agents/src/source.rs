@@ -17,6 +17,9 @@ pub struct ReceivedConfig {
     pub resources: ConfigSet,
     pub(crate) first_edition: Edition,
     pub(crate) canaries: BTreeSet<String>,
+    pub(crate) stamp: Option<u64>,
+    /// How often the servers have sent this agent back to a lower revision.
+    pub(crate) rewinds: u64,
 }
 
 /// Yields each config that the replica publishes.
@@ -24,6 +27,8 @@ pub struct FeedSource {
     configs: watch::Receiver<ReceivedConfig>,
     /// The revision of the last update.
     yielded: ConfigRevision,
+    stamp: Option<u64>,
+    rewinds: u64,
 }
 
 impl FeedSource {
@@ -31,6 +36,8 @@ impl FeedSource {
         Self {
             configs,
             yielded: ConfigRevision::default(),
+            stamp: None,
+            rewinds: 0,
         }
     }
 }
@@ -46,12 +53,16 @@ impl ConfigSource for FeedSource {
             resources,
             first_edition: _,
             canaries,
+            stamp,
+            rewinds,
         } = self.configs.borrow_and_update().clone();
+        self.stamp = stamp;
+        let is_rewound = std::mem::replace(&mut self.rewinds, rewinds) != rewinds;
         ConfigUpdate {
             mesh_id,
             revision,
             // A revision is published again when a server could open a Secret only later.
-            is_correction: std::mem::replace(&mut self.yielded, revision) == revision,
+            is_correction: std::mem::replace(&mut self.yielded, revision) == revision || is_rewound,
             canaries: Canaries::Of(canaries),
             load: Box::new(move || LoadedConfig {
                 revision,
@@ -63,6 +74,10 @@ impl ConfigSource for FeedSource {
 
     fn first_edition(&self) -> Edition {
         self.configs.borrow().first_edition
+    }
+
+    fn stamp(&self) -> Option<u64> {
+        self.stamp
     }
 
     /// Every update carries the whole config, so there is nothing to discard.

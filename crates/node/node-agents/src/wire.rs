@@ -37,6 +37,10 @@ pub(crate) fn decode_edition(value: &[u8]) -> Edition {
 /// The key of the entry with a roll-out's canary Services as a JSON array, if it has any.
 pub(crate) const CANARIES_KEY: &str = "/skein/canaries";
 
+/// The key of a config's [stamp](node_base::state::stamp). An agent reports its own among its
+/// digests, and then gets an entry of 8 big-endian bytes with each position. Skein 0.4 has none.
+pub(crate) const STAMP_KEY: &str = "/skein/stamp";
+
 /// The most Services that an agent may name. One that uses more subscribes to all endpoints.
 pub(crate) const USED_SERVICES_MAX: usize = 16_384;
 /// The value of the entry that marks a sample. Its key is the Service's [`endpoint_prefix`].

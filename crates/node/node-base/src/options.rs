@@ -142,6 +142,9 @@ pub enum OptionsError {
     /// The watch progress interval is too short.
     #[error("--watch-progress-notify-interval must be at least 100ms")]
     WatchProgress,
+    /// The auth token TTL is too short.
+    #[error("--auth-token-ttl must be at least 1s")]
+    AuthTokenTtl,
     /// A non-loopback port without TLS.
     #[error(
         "--{flag} {address} is not on loopback and has no TLS; {remedy}use a loopback address, \
@@ -455,6 +458,9 @@ impl NodeOptions {
         }
         if !QUOTA_BYTES.contains(&limits.quota_bytes) {
             return Err(OptionsError::Quota(limits.quota_bytes));
+        }
+        if limits.auth_token_ttl.as_secs() == 0 {
+            return Err(OptionsError::AuthTokenTtl);
         }
         if limits.watch_progress_interval < WATCH_PROGRESS_MIN {
             return Err(OptionsError::WatchProgress);

@@ -13,4 +13,5 @@ pub mod phase;
 pub mod record_cache;
 pub mod records;
 pub mod saved_certificates;
+pub mod stamp;
 pub mod store;

@@ -23,7 +23,7 @@ use node_trust::secrets::seal::{self, Purpose};
 use proxy_config::{Change, ConfigSet, ResourceId, Validated, check_registration, newer_than};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
-use store_server::{Admission, AdmissionError, Admitted, ChangeContext};
+use store_server::{Admission, AdmissionError, Admitted, ChangeContext, KeyRules};
 use tokio::sync::watch;
 use tonic::Extensions;
 
@@ -31,7 +31,7 @@ use crate::admission::recording::Recording;
 use crate::cache::ConfigCache;
 use crate::history::{Author, ChangeRequest, Delivery, Retention};
 use crate::staging::{gate, record};
-use crate::{edition, plugins};
+use crate::{edition, key_policy, plugins};
 
 /// The most errors listed in one rejection; the rest are only counted.
 const REPORTED_ERRORS_MAX: usize = 20;
@@ -137,6 +137,14 @@ impl Admission for ConfigAdmission {
             ..ChangeRequest::default()
         };
         Some(request.to_context())
+    }
+
+    fn key_rules(&self, stored: &[u8]) -> KeyRules {
+        key_policy::rules(stored)
+    }
+
+    fn login_of<'a>(&self, call: &'a Extensions) -> Option<&'a str> {
+        Author::login(call)
     }
 
     fn seal_for_forwarding(&self, command: Command) -> Command {

@@ -11,6 +11,7 @@ pub mod admission;
 pub mod cache;
 pub mod edition;
 pub mod history;
+pub mod key_policy;
 pub mod persist;
 pub mod plugins;
 pub mod safety;

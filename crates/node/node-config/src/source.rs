@@ -20,6 +20,11 @@ pub trait ConfigSource: Send {
 
     /// Discards any cached state, so that the next load starts from scratch.
     fn invalidate(&mut self);
+
+    /// The [stamp](node_base::state::stamp) of the last update, if it came from another node.
+    fn stamp(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Announces a config revision. Its resources are loaded only if it is going to be applied.

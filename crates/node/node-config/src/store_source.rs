@@ -31,6 +31,8 @@ pub struct StoreSource {
     modules: Arc<ModuleCache>,
     /// Whether the node was already serving a config when the control plane started.
     is_serving: bool,
+    /// Whether that config may come from a history that the mesh has lost.
+    has_diverged: bool,
     /// `None` until the store is open.
     images: Option<ImageStream>,
     /// The active roll-out in the last image.
@@ -52,18 +54,25 @@ impl StoreSource {
             cache,
             modules,
             is_serving,
+            has_diverged: false,
             images: None,
             rollout: None,
             first_edition: Edition::default(),
         }
     }
 
-    async fn open(&self) -> ImageStream {
+    async fn open(&mut self) -> ImageStream {
         let store = self.store.opened().await;
         // Before the first update, whose plugins need their modules.
         self.modules.attach(store.images());
         if !self.is_serving && store.image().config_revision().0 == 0 {
             skip_history(store.images(), store.caught_up(), CATCH_UP_TIMEOUT).await;
+        }
+        self.has_diverged = store.suspected_loss().is_some()
+            && store.status().recovery.source == store_raft::RecoverySource::Empty
+            && self.is_serving;
+        if self.has_diverged {
+            store.caught_up().await;
         }
         ImageStream::of(&store)
     }
@@ -73,9 +82,14 @@ impl ConfigSource for StoreSource {
     async fn next(&mut self) -> ConfigUpdate {
         let images = match &mut self.images {
             Some(images) => images,
-            None => self.images.insert(self.open().await),
+            None => {
+                let images = self.open().await;
+                self.images.insert(images)
+            }
         };
         let VerifiedImage { image, repaired } = images.next().await;
+        let repaired =
+            repaired || (image.config_revision().0 > 0 && std::mem::take(&mut self.has_diverged));
         if repaired {
             self.cache.invalidate();
             self.rollout = None;

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod generation;
 pub mod known_peers;
+pub mod last_address;
 pub mod liveness;
 mod record;
 pub mod rejoin;

@@ -3,7 +3,7 @@
 //! A revision is never rejected as a whole: a resource that fails keeps its previous version, and
 //! the rest applies. The reconciler never goes back to an older revision of the same mesh, so log
 //! replay after a restart does not replace the last-known-good config. The exception is a pin or a
-//! quarantine, for which it switches to a config on disk.
+//! quarantine, for which it switches to a config on disk, and a correction from the source.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,8 +115,15 @@ impl Reconciler {
         if revision.0 == 0 {
             return;
         }
+        if update.is_correction {
+            // After a revert, the later numbers will be given to other configs.
+            withheld.displaced.take_if(|it| it.revision() > revision);
+            self.record_probation(move |it| it.forget_after(revision))
+                .await;
+        }
         update.is_correction |= withheld.update.take().is_some_and(|it| it.is_correction);
-        if !self.restrictions().admits(update.mesh_id, revision) {
+        // Only its content shows whether a quarantine applies to a correction, so `apply` decides.
+        if !update.is_correction && !self.restrictions().admits(update.mesh_id, revision) {
             withheld.update = Some(update);
             return;
         }
@@ -136,7 +143,9 @@ impl Reconciler {
             source.invalidate();
         }
         let first_edition = source.first_edition();
-        let result = self.apply(update, first_edition, &previous, withheld).await;
+        let result = self
+            .apply(update, first_edition, source.stamp(), &previous, withheld)
+            .await;
         if result.is_err() {
             source.invalidate();
             self.report_panic(&previous, revision);
@@ -149,6 +158,7 @@ impl Reconciler {
         &self,
         update: ConfigUpdate,
         first_edition: Edition,
+        stamp: Option<u64>,
         previous: &Arc<ActiveConfig>,
         withheld: &mut Withheld,
     ) -> Result<(), JoinError> {
@@ -168,6 +178,10 @@ impl Reconciler {
             true => update.canaries,
             false => Canaries::Unknown,
         };
+        if update.is_correction {
+            self.record_probation(move |it| it.forget_if_replaced(revision, digest))
+                .await;
+        }
         let is_other = (mesh_id, revision) != (previous.mesh_id, previous.revision());
         if is_other && self.restrictions().admits(mesh_id, revision) {
             self.record_probation(move |it| it.begin(mesh_id, revision, digest))
@@ -186,7 +200,8 @@ impl Reconciler {
         let compiled = self.compile(config, previous).await?;
         let compiled = compiled.with_first_edition(first_edition);
         (withheld.displaced).take_if(|it| it.mesh_id != mesh_id || it.revision() <= revision);
-        self.activate(compiled, mesh_id, false, canaries).await;
+        self.activate(compiled, mesh_id, false, canaries, stamp)
+            .await;
         Ok(())
     }
 
@@ -223,6 +238,7 @@ impl Reconciler {
                     mesh_id,
                     it.is_from_disk,
                     it.canaries.clone(),
+                    it.stamp,
                 )
                 .await;
             }
@@ -257,7 +273,8 @@ impl Reconciler {
             self.report_panic(active, revision);
             return false;
         };
-        self.activate(compiled, mesh_id, true, Canaries::NONE).await;
+        self.activate(compiled, mesh_id, true, Canaries::NONE, None)
+            .await;
         true
     }
 
@@ -284,6 +301,7 @@ impl Reconciler {
         mesh_id: Option<MeshId>,
         is_from_disk: bool,
         canaries: Canaries,
+        stamp: Option<u64>,
     ) {
         let previous = self.active.borrow().clone();
         let revision = compiled.config.config_revision;
@@ -302,6 +320,7 @@ impl Reconciler {
             mesh_id,
             is_from_disk,
             canaries,
+            stamp,
             hold: self.restrictions().hold(mesh_id, revision),
             listeners: previous.listeners.clone(),
             never_opened: previous.never_opened.clone(),

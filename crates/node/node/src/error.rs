@@ -35,6 +35,12 @@ pub enum RunError {
     /// The node's name is not the one that it joined with.
     #[error("this node joined its mesh as `{0}`, and cannot be renamed; omit --name")]
     Renamed(NodeName),
+    /// Another process has this node's id, at this peer address.
+    #[error(
+        "this data directory is a copy of a server that still responds at {0}; to add a server, \
+         empty the directory and join again; to test a backup, use `skein snapshot restore --copy`"
+    )]
+    Duplicate(String),
     /// The founding of the mesh cannot be resumed.
     #[error("{0}")]
     Founding(#[from] FoundingError),
@@ -59,4 +65,11 @@ pub enum RunError {
     /// A thread, runtime or signal handler cannot be created.
     #[error("failed to start: {0}")]
     System(#[from] std::io::Error),
+}
+
+impl RunError {
+    /// Whether a supervisor must not retry. A copy would take over when its original restarts.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, Self::Duplicate(_))
+    }
 }

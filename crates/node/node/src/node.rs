@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use lifecycle::{Executor, Tasks};
 use mesh_gossip::{Cell, GOSSIP_INTERVAL, Gossip, GossipConfig, KeyRing, NodeMetadata, NodeState};
 use mesh_health::{HealthView, Reports};
+use model::NodeId;
 use node_agents::cells;
 use node_api::admin_pages::AdminPages;
 use node_api::control::mesh::MeshService;
@@ -22,7 +23,7 @@ use node_base::state::store::{StoreHandle, StoreState};
 use node_config::admission::ConfigAdmission;
 use node_config::cache::ConfigCache;
 use node_mesh::backup::BackupStats;
-use node_mesh::membership::{MembershipStatus, generation, known_peers};
+use node_mesh::membership::{MembershipStatus, generation, known_peers, last_address};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::{StatusHandle, StatusSources};
 use node_observe::status::load::Load;
@@ -118,10 +119,9 @@ impl Node {
     ) -> Result<(Self, Startup), RunError> {
         let data_dir = data_dir::open(&options.data_dir)?;
         let identity = NodeIdentity::load(&options)?;
-        let mut certificates = Certificates::load(&options)?;
-        if let Some(identity) = &identity {
-            certificates = identity.certificates(certificates);
-        }
+        let certificates = load_certificates(&options, identity.as_ref())?;
+        let id = data_dir.identity().node_id;
+        refuse_copy(&options, id, identity.as_ref(), &certificates).await?;
         // Bind first, so that a port in use fails the start before any traffic is accepted.
         let sockets = Sockets::bind(&options).await?;
         let previously_applied = handover.as_ref().map(|it| it.applied);
@@ -135,7 +135,7 @@ impl Node {
         let started = SystemTime::now();
         let known_peers = known_peers::load(&options.data_dir);
         let info = Arc::new(NodeInfo {
-            id: data_dir.identity().node_id,
+            id,
             data_dir,
             generation: generation::next(&options.data_dir, started),
             started,
@@ -144,6 +144,7 @@ impl Node {
             feed: (identity.as_ref()).and_then(|it| Some(it.feed.as_ref()?.subscribe())),
             options,
         });
+        last_address::save(&info);
         let gossip = gossip_config(&info, &sockets, known_peers, data_plane.gossip_keys.clone());
         let mesh_executor = Executor::start("mesh")?;
         let gossip = Arc::new(mesh_executor.enter(|| start_gossip(gossip, identity.as_ref()))?);
@@ -332,6 +333,30 @@ impl Node {
             services: self.data_plane.services.catalog.clone(),
         };
         Views::new(sources, Box::new(move |request| mesh.explanation(request)))
+    }
+}
+
+fn load_certificates(
+    options: &NodeOptions,
+    identity: Option<&NodeIdentity>,
+) -> Result<Certificates, RunError> {
+    let files = Certificates::load(options)?;
+    Ok(match identity {
+        Some(identity) => identity.certificates(files),
+        None => files,
+    })
+}
+
+async fn refuse_copy(
+    options: &NodeOptions,
+    id: NodeId,
+    identity: Option<&NodeIdentity>,
+    certificates: &Certificates,
+) -> Result<(), RunError> {
+    let local = identity.map(|it| &it.local);
+    match last_address::find_original(options, id, local, certificates.dialer()).await {
+        Some(address) => Err(RunError::Duplicate(address)),
+        None => Ok(()),
     }
 }
 

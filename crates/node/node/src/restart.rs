@@ -63,6 +63,11 @@ pub(crate) async fn run(
         let Some(Handover { data_plane, .. }) = &handover else {
             return Err(error);
         };
+        if matches!(error, RunError::Duplicate { .. }) {
+            // A later attempt would succeed as soon as the original restarts.
+            shutdown::drain(&data_plane.proxy, options.drain_time).await;
+            return Err(error);
+        }
         close_stored_ports();
         // Exiting would drop client connections, so keep retrying. Log each error once.
         let text = error.to_string();

@@ -169,7 +169,7 @@ async fn serve_until_disk_fails(node: &Node, ports: &Ports, store: &Store, shutd
                 }
                 let config = node.config_cache.clone();
                 let (feed, selective) =
-                    tasks::start_feed(node, store, shutdown, &mut ports.registry());
+                    tasks::start_feed(node, &server, shutdown, &mut ports.registry());
                 let relay = tasks::start_relay(node, store, shutdown, &mut ports.registry());
                 let registration = RegistrationService {
                     authority: authority.clone(),

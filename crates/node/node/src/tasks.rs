@@ -155,12 +155,12 @@ pub(crate) fn start_oidc(node: &Node, server: &StoreServer) -> OidcSessionsServe
 /// Starts the feed for agents, and returns its services.
 pub(crate) fn start_feed(
     node: &Node,
-    store: &Store,
+    server: &StoreServer,
     shutdown: &Shutdown,
     registry: &mut Registry,
 ) -> (FeedServer<Feed>, SelectiveFeedServer<Feed>) {
     let keys = node.data_plane.data_keys.clone();
-    let feed = Feed::new(store.clone(), keys, shutdown.clone());
+    let feed = Feed::new(server.clone(), keys, shutdown.clone());
     feed.register(registry);
     (node.tasks).spawn("feed", feed.clone().run(node.config_cache.clone()));
     (

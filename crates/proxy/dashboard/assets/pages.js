@@ -15,13 +15,14 @@ import { keys } from "./pages/keys.js";
 import { overview } from "./pages/overview.js";
 import { rollouts } from "./pages/rollouts.js";
 import { services } from "./pages/services.js";
+import { store } from "./pages/store.js";
 import { top } from "./pages/top.js";
 import { xds } from "./pages/xds.js";
 
 /** @type {Record<string, import("./page.js").Page<any>>} */
 export const PAGES = {
   overview, graph, top, endpoints, errors, events, config, history, version, diff, rollouts, certificates, explain,
-  doctor, services, xds, impact, keys,
+  doctor, services, xds, impact, keys, store,
 };
 
 /** @type {{ title: string, pages: IconName[] }[]} */
@@ -29,5 +30,5 @@ export const NAVIGATION = [
   { title: "Mesh", pages: ["overview", "events", "certificates", "doctor"] },
   { title: "Traffic", pages: ["graph", "services", "top", "endpoints", "errors"] },
   { title: "Changes", pages: ["config", "history", "impact", "rollouts", "xds", "explain"] },
-  { title: "Store", pages: ["keys"] },
+  { title: "Store", pages: ["keys", "store"] },
 ];

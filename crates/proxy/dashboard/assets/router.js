@@ -47,6 +47,11 @@ export function redraw() {
   notify("redraw");
 }
 
+/** Fetches the page's view again, after a write. */
+export function reload() {
+  notify("page");
+}
+
 /** Follows links and the back button without loading the document again. @param {typeof notify} listener */
 export function startRouter(listener) {
   notify = listener;

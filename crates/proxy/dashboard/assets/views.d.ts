@@ -157,13 +157,30 @@ export interface CallRow {
   would_deny_per_second: number; would_deny: number; would_deny_by: string | null;
 }
 
-// `skein ui` builds this view, in `cli-observe/src/ui/keys.rs`.
-export interface Keys extends View { path: KeyName[]; listing?: KeyListing; key?: Key }
+// `skein ui` builds the rest, in `cli-observe/src/ui/`.
+export interface Keys extends View {
+  path: KeyName[]; can_edit: boolean; listing?: KeyListing; matches?: KeyListing; key?: Key; history?: KeyHistory;
+}
 export interface KeyName { label: string; text: string | null; base64: string }
 export interface KeyListing { count: number; rows: KeyRow[]; next_base64: string | null }
 export interface KeyRow { name: KeyName; kind: "key" | "folder" | "too_long"; details: Key | null }
 export interface Key {
   create_revision: number; mod_revision: number; version: number; lease: string | null;
-  ttl?: { remaining: number; granted: number }; value?: KeyValue;
+  ttl?: { remaining: number; granted: number }; value?: KeyValue; editable_text?: string; not_editable?: string;
 }
 export interface KeyValue { bytes: number; shown_bytes: number; is_binary: boolean; text: string }
+export type KeyState = "unknown" | "value" | "absent" | "leased" | "erased" | "omitted";
+export interface KeyChange { name: KeyName; before: KeyState; after: KeyState; diff: string; is_truncated: boolean }
+export interface KeySelection { key_base64: string; prefix: boolean }
+export interface KeyHistory {
+  selection: KeySelection; has_more: boolean; oldest_revision: number; policy: string;
+  changes: (KeyChange & { revision: number; time_ms: number; author: string })[];
+}
+export interface KeyPreview { id: string; writes: number; deletes: number; changes: KeyChange[]; warning: string | null }
+export interface Store extends View {
+  revision: number; compact_revision: number; quota_bytes: number; used_bytes: number; live_bytes: number;
+  revision_bytes: number; key_history_bytes: number; prefixes: { name: KeyName; keys: number; bytes: number }[];
+  servers: { name: string; watchers: number; ranges: { range: string; watchers: number }[] }[];
+  locks: { name: string; holder: string; lease: string; ttl_seconds: number; token: number; waiters: number }[];
+  more_locks: boolean;
+}

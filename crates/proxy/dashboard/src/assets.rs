@@ -4,6 +4,8 @@ use mesh_report::view::ViewName;
 
 /// The page and view of the store's keys. Only `skein ui` has this view; no node does.
 pub const KEYS: &str = "keys";
+/// The page and view of the store's size, watchers and locks. Only `skein ui` has this view too.
+pub const STORE: &str = "store";
 pub(crate) const HTML: &str = "text/html; charset=utf-8";
 /// The page for a browser without access. `REASON` stands for the reason.
 pub(crate) const DENIED: &str = include_str!("../assets/denied.html");
@@ -44,6 +46,9 @@ const FILES: &[(&str, &str)] = embed![
     "pages/graph.js",
     "pages/history.js",
     "pages/impact.js",
+    "pages/keys-change.js",
+    "pages/keys-editor.js",
+    "pages/keys-history.js",
     "pages/keys.js",
     "pages/overview.js",
     "pages/rollout-card.js",
@@ -52,6 +57,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/services-settings.js",
     "pages/services.js",
     "pages/source.js",
+    "pages/store.js",
     "pages/top.js",
     "pages/xds.js",
     "poller.js",
@@ -70,7 +76,7 @@ pub(crate) struct Asset {
 /// Returns the file for a path below `/ui/`. Each view has a page, and all pages are one document.
 pub(crate) fn find(path: &str) -> Option<Asset> {
     let Some(path) = path.strip_prefix("assets/") else {
-        let is_page = path.is_empty() || path == KEYS || path.parse::<ViewName>().is_ok();
+        let is_page = ["", KEYS, STORE].contains(&path) || path.parse::<ViewName>().is_ok();
         return is_page.then_some(Asset {
             content_type: HTML,
             text: INDEX,

@@ -1,4 +1,4 @@
-//! The read-only web dashboard: its embedded files, routes and traffic graph.
+//! The web dashboard: its embedded files, routes and traffic graph.
 
 mod assets;
 pub mod graph;

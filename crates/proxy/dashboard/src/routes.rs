@@ -13,7 +13,7 @@ pub use mesh_report::view::ViewError;
 use serde_json::json;
 
 use crate::assets;
-pub use crate::assets::KEYS;
+pub use crate::assets::{KEYS, STORE};
 
 /// Allows only the dashboard's own files and API, and no strings in DOM sinks such as `innerHTML`.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \

@@ -9,6 +9,7 @@ pub(crate) mod context;
 pub(crate) mod defaults;
 pub(crate) mod dependency;
 pub mod filter;
+pub(crate) mod key_policy;
 pub(crate) mod listener;
 pub(crate) mod plugin;
 pub(crate) mod resource;
@@ -38,6 +39,7 @@ use cluster::ClusterSpec;
 use context::{CompileContext, Output};
 use defaults::DefaultsSpec;
 use dependency::{Claim, Dependency};
+use key_policy::KeyPolicySpec;
 use listener::ListenerSpec;
 use plugin::PluginSpec;
 use resource::Metadata;
@@ -71,6 +73,8 @@ kinds! {
     Authorization(AuthorizationSpec),
     /// The environment variables and files of a service.
     Settings(SettingsSpec),
+    /// The history, format and size limit of an application's keys.
+    KeyPolicy(KeyPolicySpec),
 }
 
 /// The behavior of one resource kind, implemented by its spec.

@@ -5,6 +5,7 @@
 pub use crate::kind::cluster::ClusterSpec;
 pub use crate::kind::cluster::endpoint::EndpointSpec;
 pub use crate::kind::defaults::DefaultsSpec;
+pub use crate::kind::key_policy::{KeyHistorySpec, KeyPolicySpec};
 pub use crate::kind::listener::passthrough::{TlsMatchSpec, TlsRouteSpec};
 pub use crate::kind::listener::{ListenerProtocol, ListenerSpec};
 pub use crate::kind::plugin::PluginSpec;
@@ -16,6 +17,8 @@ pub use crate::kind::secret::SecretSpec;
 pub use crate::kind::service::ServiceSpec;
 pub use crate::kind::service::port::{NamedPortSpec, PortName, PortSpec, ServiceProtocolSpec};
 pub use crate::kind::service::static_instance::StaticInstanceSpec;
+pub use crate::kind::settings::checker::ValueChecker;
+pub use crate::kind::settings::format::Format as ValueFormat;
 pub use crate::kind::split::{Target, Targets};
 pub use crate::kind::virtual_host::VirtualHostSpec;
 pub use crate::kind::virtual_host::expect::Expectation;

@@ -187,7 +187,7 @@ fn parts(
             }
             covered.into_iter().map(TrafficPart::Service).collect()
         }
-        Kind::Secret | Kind::Plugin | Kind::RolloutPolicy => Vec::new(),
+        Kind::Secret | Kind::Plugin | Kind::RolloutPolicy | Kind::KeyPolicy => Vec::new(),
     }
 }
 

@@ -167,6 +167,7 @@ impl<'a> Side<'a> {
                 | Spec::Cluster(_)
                 | Spec::Segment(_)
                 | Spec::Settings(_)
+                | Spec::KeyPolicy(_)
                 | Spec::RolloutPolicy(_) => {}
             }
         }

@@ -161,6 +161,19 @@ impl Identity {
 
     /// Refreshes the credentials until it is dropped, so that the client can reconnect.
     pub async fn keep_fresh(&self) {
+        self.keep_fresh_and(|| ()).await;
+    }
+
+    pub(crate) fn has_fixed_endpoints(&self) -> bool {
+        !self.endpoints.is_empty()
+    }
+
+    /// Makes [`Self::keep_fresh`] refresh within a second.
+    pub(crate) fn request_refresh(&self) {
+        self.handshake.notify_one();
+    }
+
+    pub(crate) async fn keep_fresh_and(&self, refreshed: impl Fn()) {
         loop {
             let expires = self.credentials.lock().certificate.not_after();
             let pause = Duration::from_secs(expires.saturating_sub(unix_now()) / 4);
@@ -170,6 +183,7 @@ impl Identity {
             let _ = timeout(pause - REFRESH_INTERVAL_MIN, self.handshake.notified()).await;
             // The client's next call reports a lasting error.
             let _ = self.refresh().await;
+            refreshed();
         }
     }
 

@@ -10,7 +10,7 @@ use store_api::etcdserverpb::watch_server::{Watch, WatchServer};
 use store_api::mvccpb::KeyValue;
 use tokio::net::TcpListener;
 use tokio_stream::{Stream, StreamExt};
-use tonic::{Request, Response};
+use tonic::{Request, Response, Streaming};
 
 use super::*;
 use crate::ClientOptions;

@@ -16,6 +16,7 @@ use store_api::etcdserverpb::watch_server::{Watch, WatchServer};
 use store_api::etcdserverpb::*;
 use store_api::mvccpb::{Event, KeyValue};
 use store_client::{Client, ClientOptions};
+use store_sim::Machine;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
@@ -24,6 +25,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 type ResponseStream<T> = Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
+
+pub(crate) const SIMULATED_PORT: u16 = 2379;
 
 /// What a fake store does with a put or a range.
 #[derive(Clone)]
@@ -79,28 +82,31 @@ impl Fake {
         Self::start(Behaviour::Fail(errors::no_leader()), Some(script))
     }
 
-    /// Responds to every call, and to probes according to `quorum`.
-    pub(crate) fn with_quorum(quorum: &Arc<AtomicBool>) -> Self {
+    /// On a simulated machine. Responds to every call, and to probes according to `quorum`.
+    pub(crate) fn with_quorum(machine: &Machine, quorum: &Arc<AtomicBool>) -> Self {
         let health = Services::default().with(Health(Arc::clone(quorum)));
-        Self::start_with(health, Behaviour::Respond, None)
+        Self::simulated(machine, health)
+    }
+
+    /// On a simulated machine. Responds to every call, and also serves `others`.
+    pub(crate) fn simulated(machine: &Machine, others: Services) -> Self {
+        let (services, calls) = Store::mount(others, Behaviour::Respond, None);
+        let (stop, shutdown) = ShutdownTrigger::new();
+        let serving = machine.serve(SIMULATED_PORT, Arc::new(services), shutdown);
+        machine.spawn(async move {
+            let _stop = stop;
+            serving.await;
+        });
+        Self {
+            address: machine.address(SIMULATED_PORT),
+            calls,
+            runtime: None,
+        }
     }
 
     fn start(behaviour: Behaviour, script: Option<WatchScript>) -> Self {
-        Self::start_with(Services::default(), behaviour, script)
-    }
-
-    fn start_with(others: Services, behaviour: Behaviour, script: Option<WatchScript>) -> Self {
         let (runtime, listener, address) = listen();
-        let calls = Arc::new(AtomicUsize::new(0));
-        let script = Arc::new(Mutex::new(script));
-        let store = Arc::new(Store {
-            behaviour,
-            calls: calls.clone(),
-            script,
-        });
-        let services = others
-            .with(KvServer::from_arc(store.clone()))
-            .with(WatchServer::from_arc(store));
+        let (services, calls) = Store::mount(Services::default(), behaviour, script);
         runtime.spawn(async move {
             // Shutdown is never requested: the server stops with its runtime.
             let (_stop, shutdown) = ShutdownTrigger::new();
@@ -285,6 +291,25 @@ pub(crate) fn events(revisions: &[i64]) -> WatchResponse {
 }
 
 impl Store {
+    /// Adds a store to `others`, and returns its counter of calls.
+    fn mount(
+        others: Services,
+        behaviour: Behaviour,
+        script: Option<WatchScript>,
+    ) -> (Services, Arc<AtomicUsize>) {
+        let calls = Arc::new(AtomicUsize::new(0));
+        let script = Arc::new(Mutex::new(script));
+        let store = Arc::new(Self {
+            behaviour,
+            calls: calls.clone(),
+            script,
+        });
+        let services = others
+            .with(KvServer::from_arc(store.clone()))
+            .with(WatchServer::from_arc(store));
+        (services, calls)
+    }
+
     async fn act(&self) -> Result<(), Status> {
         self.calls.fetch_add(1, Ordering::SeqCst);
         match &self.behaviour {

@@ -1,4 +1,4 @@
-//! The client against servers on loopback that respond, fail or are unreachable.
+//! The client against servers that respond, fail or are unreachable, on loopback or simulated.
 
 mod failover;
 mod fake;

@@ -47,5 +47,5 @@ pub use snapshot::{
 };
 pub use wal::{
     Disk, Done, ENTRY_BYTES_MAX, Purged, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, RealDisk, Recovered,
-    SYNC_TIMES, TornTail, Wal, WalCounters, WalError, WalOptions, WalState,
+    SYNC_TIMES, TornTail, Wal, WalCounters, WalError, WalOptions, WalState, WalWriter,
 };

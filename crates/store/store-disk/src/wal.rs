@@ -13,10 +13,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use self::index::{Location, LogIndex, Source};
 use self::queue::{Failure, Shared};
@@ -24,7 +24,7 @@ use self::record::{HEADER_BYTES, Header, Kind, Record};
 use self::recovery::Recovery;
 use self::segment::{Segment, SegmentStart};
 use self::summary::Summary;
-use self::writer::{ActiveSegment, Writer};
+use self::writer::ActiveSegment;
 use crate::data_dir::DataDir;
 use crate::file::durable;
 
@@ -45,6 +45,7 @@ pub use disk::{Disk, RealDisk};
 pub use error::WalError;
 pub use queue::{Done, QUEUE_BYTES_MAX, QUEUE_JOBS_MAX, SYNC_TIMES, WalCounters};
 pub use summary::Purged;
+pub use writer::WalWriter;
 
 /// The maximum payload size of an entry, vote or log id.
 pub const ENTRY_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -161,7 +162,8 @@ impl Wal {
         }
         let summary = log_index.summary().clone();
         let shared = Arc::new(Shared::new(log_index));
-        let writer = Writer {
+        let disk = Arc::clone(&options.disk);
+        let writer = WalWriter {
             shared: Arc::clone(&shared),
             dir: dir.clone(),
             options,
@@ -170,16 +172,21 @@ impl Wal {
             batch,
             buffer: Vec::new(),
             mean_batch_bytes: 0,
+            taken: None,
+            finished_at: Instant::now(),
+            failure: None,
             _data_dir: data_dir.clone(),
         };
         writer.remove_purged().map_err(io_error("clean", &dir))?;
-        let handle = thread::Builder::new()
-            .name("skein-wal".to_owned())
-            .spawn(move || writer.run())
+        let builder = thread::Builder::new().name("skein-wal".to_owned());
+        let handle = disk
+            .adopt(writer)
+            .map(|writer| builder.spawn(move || writer.run()))
+            .transpose()
             .map_err(io_error("start the writer of", &dir))?;
         let thread = WriterThread {
             shared: Arc::clone(&shared),
-            handle: Some(handle),
+            handle,
         };
         let recovered = Recovered {
             segments: shared.lock().log_index.segments().count(),

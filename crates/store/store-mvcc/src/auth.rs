@@ -311,7 +311,8 @@ impl Auth {
         }
     }
 
-    pub(crate) fn resident_bytes(&self) -> u64 {
+    /// The estimated memory of the users and roles.
+    pub fn resident_bytes(&self) -> u64 {
         self.bytes
     }
 

@@ -2,9 +2,12 @@
 
 pub(crate) mod history;
 pub(crate) mod import;
+pub(crate) mod keys;
 pub(crate) mod response;
 pub(crate) mod validate;
 pub(crate) mod write_set;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
@@ -12,6 +15,7 @@ use model::{CONFIG_PREFIX, ConfigRevision, Version};
 use crate::auth::{AuthOp, Caller};
 use crate::command::history::HistoryOp;
 use crate::command::import::ImportOp;
+use crate::command::keys::KeysOp;
 use crate::key_range::KeyRange;
 
 /// A command with its caller and the config revision that it was validated against.
@@ -26,6 +30,25 @@ pub struct Proposal {
     pub config_guard: Option<ConfigRevision>,
     /// Records the command in the config history.
     pub history: Option<Box<HistoryOp>>,
+    /// Has the command applied at most once. The log's owner enforces this, not the machine.
+    pub id: Option<ProposalId>,
+    /// The name for the key history. The default is the caller's.
+    pub author: Option<Arc<str>>,
+    /// A condition on the command, or a change to the key history.
+    pub keys: Option<Box<KeysOp>>,
+}
+
+/// What a proposal's result is remembered under.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ProposalId {
+    /// A log index from before the write was first sent.
+    pub position: u64,
+    /// A random number.
+    pub nonce: u64,
+    /// Uses up the id, so that the write can no longer be applied.
+    pub cancels: bool,
+    /// Is kept with the result. A transaction with a note uses up its id only if it succeeds.
+    pub note: Option<Bytes>,
 }
 
 /// A state machine command, replicated through the log.
@@ -257,6 +280,9 @@ impl Proposal {
             caller: Caller::Anonymous,
             config_guard: None,
             history: None,
+            id: None,
+            author: None,
+            keys: None,
         }
     }
 
@@ -334,6 +360,14 @@ impl DeleteOp {
 }
 
 impl TxnOp {
+    fn any_put(&self, test: &mut impl FnMut(&PutOp) -> bool) -> bool {
+        self.ops().any(|op| match op {
+            Op::Put(put) => test(put),
+            Op::Txn(txn) => txn.any_put(test),
+            Op::Range(_) | Op::Delete(_) => false,
+        })
+    }
+
     /// Whether neither branch can write, nested transactions included.
     pub fn is_read_only(&self) -> bool {
         self.ops().all(|op| match op {
@@ -360,6 +394,15 @@ impl TxnOp {
 }
 
 impl Command {
+    /// Whether `test` holds for a put in any branch.
+    pub fn any_put(&self, mut test: impl FnMut(&PutOp) -> bool) -> bool {
+        match self {
+            Self::Put(put) => test(put),
+            Self::Txn(txn) => txn.any_put(&mut test),
+            _ => false,
+        }
+    }
+
     /// Whether the command could change a key that begins with `prefix`, in any branch. Keys
     /// deleted with their lease are ignored, because config keys cannot have a lease.
     pub fn writes_below(&self, prefix: &[u8]) -> bool {

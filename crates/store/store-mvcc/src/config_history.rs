@@ -6,7 +6,8 @@
 //! | `previous/NUMBER/RESOURCE` | The resource before that version; empty if it did not exist |
 //! | `span` | The config revisions that the versions account for |
 //! | `import` | The session that finished the latest import, which replaced the store's history |
-//! | `restore` | The last revision from before the latest restore |
+//! | `restore` | The last revision from before the latest restore or skip |
+//! | `revert` | The revision that the store skipped to after its servers were last reverted |
 //!
 //! The config at an earlier revision is the current one with the later versions undone.
 //!
@@ -26,6 +27,7 @@ const NOTES: &str = "/skein/internal/history/versions/";
 const PREVIOUS: &str = "/skein/internal/history/previous/";
 pub(crate) const SPAN_KEY: &str = "/skein/internal/history/span";
 pub(crate) const RESTORE_KEY: &str = "/skein/internal/history/restore";
+pub(crate) const REVERT_KEY: &str = "/skein/internal/history/revert";
 pub(crate) const IMPORT_KEY: &str = "/skein/internal/history/import";
 
 const PROTECTED: [&str; 2] = [PREFIX, RECORD_PREFIX];

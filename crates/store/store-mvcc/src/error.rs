@@ -83,6 +83,15 @@ pub enum CommandError {
     /// A step of an import was rejected.
     #[error(transparent)]
     Import(#[from] ImportError),
+    /// An earlier proposal had the same id.
+    #[error("a write with this id has already been applied or cancelled")]
+    RepeatedId,
+    /// An earlier proposal may have had the same id.
+    #[error("the write's id is too old to be remembered")]
+    ExpiredId,
+    /// An [`Expectation`](crate::Expectation) failed at this key or prefix.
+    #[error("`{0}` has changed since the preview; nothing was written")]
+    KeyChanged(String),
 }
 
 /// The reason a step of an import was rejected. Keys and names in it are escaped.
@@ -157,4 +166,11 @@ pub enum RebuildError {
         /// The lease.
         id: i64,
     },
+}
+
+/// The start of a key or a name, escaped for a message.
+pub fn printable(bytes: &[u8]) -> String {
+    const SHOWN_BYTES: usize = 200;
+    let shown = bytes.get(..SHOWN_BYTES).unwrap_or(bytes);
+    shown.escape_ascii().to_string()
 }

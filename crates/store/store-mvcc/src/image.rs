@@ -17,8 +17,11 @@ mod gap;
 pub(crate) mod growth;
 pub(crate) mod historical;
 pub(crate) mod import;
+pub(crate) mod key_changes;
+mod key_policies;
 mod leases;
 pub(crate) mod query;
+pub(crate) mod restore;
 mod tree;
 
 use std::sync::Arc;
@@ -34,6 +37,8 @@ use crate::command::response::RangeResult;
 use crate::error::{CommandError, Compacted};
 use crate::image::import::Import;
 use crate::image::tree::{LATEST, Tree};
+use crate::key_history::KeyHistory;
+use crate::key_policy::KeyPolicy;
 use crate::key_range::{KeyRange, RangeEnd};
 use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Leases;
@@ -64,6 +69,9 @@ pub struct Image {
     pub(crate) leases: Leases,
     pub(crate) auth: Auth,
     pub(crate) import: Option<Arc<Import>>,
+    /// Derived from the config.
+    key_policies: Arc<Vec<KeyPolicy>>,
+    key_history: KeyHistory,
 }
 
 /// The revisions, cluster version and lease clock of an [`Image`].
@@ -134,6 +142,8 @@ impl Default for Image {
             leases: Leases::default(),
             auth: Auth::default(),
             import: None,
+            key_policies: Arc::default(),
+            key_history: KeyHistory::default(),
         }
     }
 }
@@ -175,7 +185,11 @@ impl Image {
     /// bytes. It is maintained incrementally and is the same on every node.
     pub fn resident_bytes(&self) -> u64 {
         let imported = self.import().map_or(0, |it| it.copy().resident_bytes());
-        self.resident_bytes + self.leases.resident_bytes() + self.auth.resident_bytes() + imported
+        self.resident_bytes
+            + self.leases.resident_bytes()
+            + self.auth.resident_bytes()
+            + self.key_history.bytes()
+            + imported
     }
 
     /// The part of [`Image::resident_bytes`] that live keys use.

@@ -68,7 +68,7 @@ impl KeyValue {
     }
 
     /// The estimated heap memory of this version, which is the same on every node.
-    pub(crate) fn resident_bytes(&self) -> u64 {
+    pub fn resident_bytes(&self) -> u64 {
         Self::bytes_of(&self.key, &self.value)
     }
 

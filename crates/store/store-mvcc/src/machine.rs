@@ -10,6 +10,7 @@ pub(crate) mod leases;
 
 use model::{CONFIG_PREFIX, Version};
 
+use crate::auth::Caller;
 use crate::command::history::HistoryOp;
 use crate::command::response::{Outcome, Response, TxnResult};
 use crate::command::{
@@ -17,8 +18,8 @@ use crate::command::{
 };
 use crate::config_history;
 use crate::error::CommandError;
-use crate::image::Image;
 use crate::image::edit::Edit;
+use crate::image::{Image, ImageMeta};
 use crate::key_value::KeyValue;
 
 /// A transaction's ranges may return the whole store once, and this much more.
@@ -30,6 +31,7 @@ const TXN_LIMIT_SINCE: Version = Version { major: 0, minor: 4 };
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     image: Image,
+    time_ms: u64,
 }
 
 impl Machine {
@@ -40,12 +42,22 @@ impl Machine {
 
     /// A machine that continues from `image`.
     pub fn from_image(image: Image) -> Self {
-        Self { image }
+        Self { image, time_ms: 0 }
+    }
+
+    /// Sets the time of the next proposals, in milliseconds since 1970. It must come from the log.
+    pub fn set_time(&mut self, time_ms: u64) {
+        self.time_ms = time_ms;
     }
 
     /// The current state, in constant time.
     pub fn image(&self) -> Image {
         self.image.clone()
+    }
+
+    /// The current revisions and cluster version.
+    pub fn meta(&self) -> ImageMeta {
+        self.image.meta()
     }
 
     /// Subtracts the keys that `command` would scan from `budget`, or returns `None` if it would
@@ -59,7 +71,10 @@ impl Machine {
     pub fn apply(&mut self, proposal: &Proposal) -> Outcome {
         let guarded = self.check_caller(proposal);
         let guarded = guarded.and_then(|()| self.check_guard(proposal));
+        let guarded = guarded.and_then(|()| self.image.apply_keys_op(proposal));
+        let before = self.image.meta();
         let result = guarded.and_then(|()| self.image.execute(proposal));
+        self.image.follow_policies(before, proposal, self.time_ms);
         Outcome {
             revision: self.image.revision(),
             config_revision: self.image.config_revision(),
@@ -126,7 +141,13 @@ impl Image {
                 edit.commit();
                 Ok(Response::Delete(result))
             }
-            Command::Txn(op) => self.execute_txn(op, history).map(Response::Txn),
+            Command::Txn(op) => {
+                let result = self.execute_txn(op, history)?;
+                if result.succeeded && proposal.caller == Caller::Internal {
+                    self.apply_skip(op);
+                }
+                Ok(Response::Txn(result))
+            }
             Command::Compact { revision } => {
                 self.compact_newest(*revision)?;
                 Ok(Response::Compact)

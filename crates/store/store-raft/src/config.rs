@@ -63,6 +63,9 @@ pub struct StoreConfig {
     pub snapshots: SnapshotLimits,
     /// The options of the write-ahead log.
     pub wal: WalOptions,
+    /// Whether the applied state is also kept in the backend, for fast restarts. sled has its own
+    /// threads and clocks, so a simulation that must repeat itself runs without it.
+    pub has_backend: bool,
     /// The version that this node reports to other members.
     pub version: Version,
     /// TLS for connections to other members, or `None` for plaintext.
@@ -80,6 +83,7 @@ impl StoreConfig {
             timings: Timings::default(),
             snapshots: SnapshotLimits::default(),
             wal: WalOptions::default(),
+            has_backend: true,
             version: Version::CURRENT,
             peer_tls: None,
             corruption_check_interval: Some(CORRUPTION_CHECK_INTERVAL),

@@ -7,20 +7,23 @@ use bytes::Bytes;
 use model::{ConfigRevision, Version};
 use store_api::etcdserverpb as etcd;
 use store_api::mvccpb;
-use store_api::skeinpb as pb;
 use store_mvcc::{
     Command, Compare, CompareResult, CompareTarget, DeleteOp, KeyRange, KeyValue, Op, Proposal,
-    PutOp, RangeOp, SetVersionOp, SharedKeyValue, SortOrder, SortTarget, TxnOp,
+    ProposalId, PutOp, RangeOp, SetVersionOp, SharedKeyValue, SortOrder, SortTarget, TxnOp,
 };
+
+use crate::messages as pb;
 
 pub(crate) mod auth;
 mod envelope;
 pub(crate) mod import;
+pub(crate) mod keys;
 pub(crate) mod leases;
 
 pub use auth::{permission_from_pb, permission_to_pb};
 pub use envelope::{attach, detach};
 pub use import::{import_meta_to_pb, import_step_from_pb};
+pub use keys::{content_to_pb, unchanged_from_pb};
 
 /// An error from converting a request or a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -66,7 +69,18 @@ pub fn proposal_to_pb(proposal: &Proposal) -> pb::Proposal {
     let mut encoded = pb::Proposal {
         command: Some(command),
         caller: auth::caller_to_pb(&proposal.caller),
+        id: proposal.id.as_ref().map(|id| pb::ProposalId {
+            position: id.position,
+            nonce: id.nonce,
+            cancels: id.cancels,
+            note: id.note.clone(),
+        }),
         config_guard: proposal.config_guard.map(|revision| revision.0),
+        author: proposal.author.as_deref().map(str::to_owned),
+        keys: proposal
+            .keys
+            .as_deref()
+            .map(|op| Box::new(keys::op_to_pb(op))),
     };
     if let Some(history) = &proposal.history {
         attach(&mut encoded, &envelope::history_to_pb(history));
@@ -103,6 +117,17 @@ pub fn proposal_from_pb(mut proposal: pb::Proposal) -> Result<Proposal, ConvertE
         caller: auth::caller_from_pb(proposal.caller),
         config_guard: proposal.config_guard.map(ConfigRevision),
         history: history.transpose()?.map(Box::new),
+        author: proposal.author.map(Into::into),
+        keys: proposal
+            .keys
+            .map(|op| keys::op_from_pb(*op).map(Box::new))
+            .transpose()?,
+        id: proposal.id.map(|id| ProposalId {
+            position: id.position,
+            nonce: id.nonce,
+            cancels: id.cancels,
+            note: id.note,
+        }),
     })
 }
 

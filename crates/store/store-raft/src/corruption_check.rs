@@ -11,7 +11,7 @@ pub(crate) mod digest;
 pub(crate) mod repair;
 pub(crate) mod rounds;
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use store_disk::{CorruptionMarker, DataDir};
 use tokio::sync::watch;
@@ -70,7 +70,7 @@ impl IntegrityMonitor {
             return;
         };
         if local == digest {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH);
+            let now = host::wall_clock().duration_since(UNIX_EPOCH);
             self.integrity.send_modify(|integrity| {
                 integrity.no_majority = None;
                 integrity.verified_index = digest.index;
@@ -127,7 +127,7 @@ impl IntegrityMonitor {
 
     async fn save_marker(&self, marker: CorruptionMarker) -> std::io::Result<()> {
         let data = self.data.clone();
-        let saved = tokio::task::spawn_blocking(move || marker.save(&data));
+        let saved = host::spawn_disk_io(move || marker.save(&data));
         saved
             .await
             .unwrap_or_else(|join_error| Err(std::io::Error::other(join_error)))

@@ -7,7 +7,9 @@ use std::io;
 
 use bytes::Bytes;
 use prost::Message;
-use store_api::{etcdserverpb as etcd, skeinpb as pb};
+use store_api::etcdserverpb as etcd;
+
+use crate::messages as pb;
 use store_disk::BackendContents;
 use store_mvcc::{Image, Machine};
 
@@ -52,15 +54,16 @@ fn call(bytes: &[u8]) {
     };
     match kind % 11 {
         0 => round_trip(bytes, wire::append_from_pb, wire::append_to_pb),
-        1 => round_trip(
+        1 | 2 => round_trip(
             bytes,
-            wire::stream_response_from_pb,
-            wire::stream_response_to_pb,
+            |reply| wire::append_reply_from_pb(reply, None),
+            wire::append_reply_to_pb,
         ),
-        2 => round_trip(bytes, wire::append_reply_from_pb, wire::append_reply_to_pb),
         3 => round_trip(
             bytes,
-            |request| wire::vote_request_from_pb(&request),
+            |request| {
+                wire::vote_request_from_pb(&request, crate::types::VoteId::new(0, model::NodeId(1)))
+            },
             |request| wire::vote_request_to_pb(&request),
         ),
         4 => round_trip(
@@ -117,7 +120,7 @@ fn batch(bytes: &[u8]) {
 fn assert_round_trips(image: &Image) {
     let mut written = Vec::new();
     write_records(image, &mut written).expect("writing to a Vec cannot fail");
-    let image = read_records(blocks(&written)).expect("an encoded image decodes");
+    let (image, _) = read_records(blocks(&written)).expect("an encoded image decodes");
     let mut again = Vec::new();
     write_records(&image, &mut again).expect("writing to a Vec cannot fail");
     assert!(written == again, "the state changed in a round trip");
@@ -179,7 +182,11 @@ fn stored_backend(bytes: &[u8]) {
 
 /// The records of a snapshot.
 fn stored_image(bytes: &[u8]) {
-    if let Ok(image) = read_records(blocks(bytes)) {
+    if let Ok((image, receipts)) = read_records(blocks(bytes)) {
+        receipts.find(
+            &store_mvcc::Caller::Anonymous,
+            &store_mvcc::ProposalId::default(),
+        );
         assert_round_trips(&image);
     }
 }

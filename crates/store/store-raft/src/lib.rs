@@ -17,9 +17,12 @@ mod health;
 mod linger;
 mod log;
 mod membership;
+pub mod messages;
 mod peer_service;
 mod proposal;
+mod provisional;
 mod read_index;
+mod receipts;
 mod recovery;
 mod retention;
 mod reversion;
@@ -36,7 +39,8 @@ pub use backup::archive::{
 };
 pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
 pub use backup::restore::{
-    NewCluster, RestoreError, create_cluster, prepare_restore, restore, skip_lost_revisions,
+    NewCluster, RestoreError, create_cluster, prepare_restore, restore, revision_after_loss,
+    revision_at, skip_lost_revisions,
 };
 pub use config::timings::{Timings, TimingsError};
 pub use config::{CORRUPTION_CHECK_INTERVAL, SnapshotLimits, StoreConfig};
@@ -47,8 +51,9 @@ pub use proposal::{
     InvalidProposal, PROPOSAL_BYTES_MAX, PROPOSALS_MAX, ProposeError, validate_proposal,
 };
 pub use read_index::{READERS_MAX, ReadError};
+pub use receipts::{NOTE_BYTES_MAX, Receipt};
 pub use recovery::{Recovery, RecoverySource};
-pub use reversion::DIVERGED_PREFIX;
+pub use reversion::{DIVERGED_PREFIX, SuspectedLoss};
 pub use state_machine::uncompacted::Uncompacted;
 pub use status::counters::{Counters, SyncTimes};
 pub use status::integrity::Integrity;

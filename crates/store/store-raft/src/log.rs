@@ -4,12 +4,13 @@
 //! are handled by [`Wal`].
 
 mod durable;
+mod election_pace;
 
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -20,8 +21,10 @@ use planted::Bug;
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{SnapshotStore, Wal, WalCounters, WalState};
+use tokio::time::Instant;
 
 pub(crate) use self::durable::DurableIndex;
+use self::election_pace::ElectionPace;
 use crate::types::{Entry, LogId, Types, VoteId};
 use crate::{snapshot, wire};
 
@@ -37,8 +40,7 @@ pub(crate) struct LogStore {
     wal: Wal,
     snapshots: SnapshotStore,
     durable: Arc<DurableIndex>,
-    /// How long the last vote took to become durable.
-    vote_time: Arc<Mutex<Duration>>,
+    pub(crate) election: Arc<ElectionPace>,
     last_id: Arc<Mutex<Option<LogId>>>,
 }
 
@@ -50,14 +52,9 @@ impl LogStore {
             wal,
             snapshots,
             durable: Arc::new(durable),
-            vote_time: Arc::default(),
+            election: Arc::default(),
             last_id: Arc::default(),
         }
-    }
-
-    /// How long the last vote took to become durable.
-    pub(crate) fn vote_time(&self) -> Duration {
-        *self.vote_time.lock()
     }
 
     pub(crate) fn snapshots(&self) -> SnapshotStore {
@@ -115,11 +112,16 @@ impl LogStore {
         if state.last.is_none_or(|last| last < upto.index) {
             return Ok(Some(upto));
         }
+        // Only openraft's test suite purges entries that no snapshot covers.
+        if self
+            .snapshots
+            .newest()
+            .is_none_or(|it| it.index() < upto.index)
+        {
+            return Ok(Some(upto));
+        }
         let Some(older) = self.snapshots.older() else {
-            // Only openraft's test suite purges entries that no snapshot covers.
-            let newest = self.snapshots.newest();
-            let is_covered = newest.is_some_and(|only| upto.index <= only.index());
-            return Ok((!is_covered).then_some(upto));
+            return Ok(None);
         };
         if upto.index <= older.index() {
             return Ok(Some(upto));
@@ -336,11 +338,9 @@ impl RaftLogStorage<Types> for LogStore {
         if planted::is(Bug::ForgottenVote) {
             return Ok(());
         }
-        let vote = encode(&wire::vote_to_pb(vote));
-        let started = Instant::now();
-        completed(|done| self.wal.save_vote(vote, done)).await?;
-        *self.vote_time.lock() = started.elapsed();
-        Ok(())
+        let encoded = encode(&wire::vote_to_pb(vote));
+        let save = completed(|done| self.wal.save_vote(encoded, done));
+        self.election.measure(*vote, save).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

@@ -50,9 +50,7 @@ impl Store {
             Err(RaftError::APIError(InitializeError::NotAllowed(error))) => {
                 Err(MembershipError::AlreadyFormed(error.to_string()))
             }
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
-                Err(MembershipError::Rejected(error.to_string()))
-            }
+            Err(RaftError::APIError(error)) => Err(MembershipError::Rejected(error.to_string())),
             Err(RaftError::Fatal(_)) => Err(MembershipError::Stopped),
         }
     }
@@ -226,11 +224,13 @@ impl Store {
     }
 }
 
-/// Whether another membership change must finish first.
+/// Whether another membership change, or a new leader's first entry, must commit first.
 fn is_in_progress(error: &ClientWriteError<Types>) -> bool {
     matches!(
         error,
-        ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+        ClientWriteError::ChangeMembershipError(
+            ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)
+        )
     )
 }
 

@@ -4,7 +4,6 @@
 //! the calls to openraft or the corruption check.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
@@ -18,6 +17,7 @@ use store_api::skeinpb as pb;
 use store_api::skeinpb::raft_server::{Raft as RaftCalls, RaftServer};
 use store_disk::SnapshotStore;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::corruption_check::digest::{digest_from_pb, digest_to_pb};
@@ -26,6 +26,7 @@ use crate::corruption_check::{IntegrityMonitor, repair};
 use crate::election::follower_lease;
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::log::LogStore;
+use crate::provisional::Mark;
 use crate::reversion::divergence::LeaderCheck;
 use crate::state_machine::Raft;
 use crate::transport::acks::NO_QUORUM_KEY;
@@ -42,6 +43,7 @@ pub struct PeerService {
     liveness: Arc<LeaderLiveness>,
     snapshots: SnapshotStore,
     leaders: LeaderCheck,
+    log: LogStore,
     monitor: Arc<IntegrityMonitor>,
     /// Requested when the append streams must end.
     close_streams: Shutdown,
@@ -60,6 +62,7 @@ impl PeerService {
     ) -> Self {
         Self {
             snapshots: log.snapshots(),
+            log: log.clone(),
             leaders: LeaderCheck {
                 raft: raft.clone(),
                 log,
@@ -112,21 +115,36 @@ impl PeerService {
         let reversion = &self.links.reversion;
         reversion.receive(request.metadata());
         let message = request.into_inner();
-        let request = wire::vote_request_from_pb(&message)?;
+        let own = self.raft.metrics().borrow_watched().vote;
+        let request = wire::vote_request_from_pb(&message, own)?;
         let candidate = request.vote.leader_id.node_id;
         self.links.received(candidate, &message);
         let (raft, lease) = (self.running()?, self.links.timings.election_min);
         let response = match follower_lease::reject_vote(raft, &self.liveness, lease, &request) {
             Some(refusal) => refusal,
             None if !reversion.may_support(request.last_log_id) => {
-                VoteResponse::new(raft.metrics().borrow_watched().vote, None, false)
+                VoteResponse::new(own, None, false)
             }
+            None if is_pre_vote && self.must_wait(candidate) => VoteResponse::new(own, None, false),
             None if is_pre_vote => raft.pre_vote(request).await.map_err(raft_error_status)?,
             None => raft.vote(request).await.map_err(raft_error_status)?,
         };
         let mut response = self.respond(candidate, wire::vote_reply_to_pb(&response));
         reversion.attach(candidate, response.metadata_mut());
         Ok(response)
+    }
+
+    /// Whether `candidate` would abort an election that may still succeed. One that this member cannot
+    /// call does not know of its campaign, and would be the worse leader.
+    fn must_wait(&self, candidate: NodeId) -> bool {
+        let is_unreachable = self
+            .links
+            .evidence
+            .peers
+            .borrow()
+            .get(&candidate)
+            .is_some_and(|it| it.is_failing);
+        self.log.election.is_in_progress() || (is_unreachable && self.links.awaits_votes())
     }
 
     /// Counts `message` as sent to a member, and makes it a response.
@@ -153,16 +171,34 @@ impl RaftCalls for PeerService {
         request: Request<pb::AppendEntriesRequest>,
     ) -> Result<Response<pb::AppendEntriesReply>, Status> {
         let quorum_lost = request.metadata().contains_key(NO_QUORUM_KEY);
+        let tail = self.leaders.tail_for(request.metadata());
+        let number = Mark::number_in(request.metadata());
         let request = read_append(&self.leaders, &self.links, self.checked_append(request)?)?;
         let leader = request.vote.leader_id;
         self.liveness.report_quorum(leader, quorum_lost);
         record_contact(&self.liveness, &request);
-        let response = self
-            .running()?
-            .append_entries(request)
-            .await
-            .map_err(raft_error_status)?;
-        Ok(self.respond(leader.node_id, wire::append_reply_to_pb(response)))
+        self.log.election.record_heartbeat(request.vote);
+        // An open period must be known before any later vote. Only a current leader may close one.
+        let (periods, mark) = (&self.links.provisional, Mark { leader, number });
+        if mark.is_open() {
+            periods.record(mark);
+        }
+        let raft = self.running()?;
+        // A heartbeat's response only shows that this member has voted for no later leader.
+        let result = if request.entries.is_empty() && self.log.election.is_saving(request.vote) {
+            Ok(request.prev_log_id)
+        } else {
+            raft.append_entries(request)
+                .await
+                .map_err(raft_error_status)?
+        };
+        if result.is_ok() {
+            periods.record(mark);
+        }
+        let mut response = self.respond(leader.node_id, wire::append_reply_to_pb(result));
+        *response.metadata_mut() = tail;
+        periods.report(response.metadata_mut());
+        Ok(response)
     }
 
     async fn stream_append(
@@ -180,7 +216,7 @@ impl RaftCalls for PeerService {
         let responses = self.running()?.stream_append(requests);
         let replies = responses.map(move |response| match response {
             Ok(response) => {
-                let reply = wire::stream_response_to_pb(response);
+                let reply = wire::append_reply_to_pb(response);
                 if let Some(leader) = caller.id.get() {
                     caller.links.sent(*leader, &reply);
                 }
@@ -249,7 +285,16 @@ impl RaftCalls for PeerService {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderReply>, Status> {
-        let request = wire::transfer_from_pb(&self.checked(request)?)?;
+        let mut request = wire::transfer_from_pb(&self.checked(request)?)?;
+        if self.log.last_id().as_ref() >= request.last_log_id() {
+            // openraft would give up if a slow disk takes over an election timeout to sync the entries.
+            // There is no need to wait, because the vote is written after them.
+            request = openraft::raft::TransferLeaderRequest::new(
+                *request.from_leader(),
+                *request.to_node_id(),
+                None,
+            );
+        }
         if self.monitor.is_corrupt() {
             return Err(corrupt_status());
         }

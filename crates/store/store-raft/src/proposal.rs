@@ -13,13 +13,13 @@ use model::Version;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::raft::ClientWriteResult;
 use prost::Message;
-use store_api::skeinpb as pb;
 use store_mvcc::{Outcome, Proposal};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::convert;
 use crate::linger::Linger;
+use crate::messages as pb;
 use crate::state_machine::Raft;
 use crate::status::counters::AtomicCounters;
 use crate::status::integrity::Integrity;
@@ -44,6 +44,9 @@ const ENTRIES_IN_FLIGHT: usize = 2;
 
 /// Under load, a small entry follows the previous one only after this long. See [`Linger`].
 const ENTRY_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How much longer than the request timeout a proposal may take while a quorum responds.
+const DISK_GRACE: Duration = Duration::from_millis(1_800);
 
 /// An error from proposing. Every variant except `OutcomeUnknown` guarantees that nothing was
 /// proposed.
@@ -149,6 +152,7 @@ impl Proposer {
             permits: permits.clone(),
             next: Vec::new(),
             linger: Linger::new(ENTRY_INTERVAL),
+            started: Instant::now(),
             in_flight: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT)),
         };
         (
@@ -183,7 +187,7 @@ impl Proposer {
             .permits
             .try_acquire()
             .map_err(|_| ProposeError::Overloaded)?;
-        let (responder, response) = oneshot::channel();
+        let (responder, mut response) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
         let queued = Queued {
             encoded,
@@ -198,17 +202,21 @@ impl Proposer {
         })?;
         // Also withdraws the proposal when the caller drops this future.
         let withdraw = Withdraw(claimed);
-        match tokio::time::timeout(self.timeout, response).await {
+        let mut result = tokio::time::timeout(self.timeout, &mut response).await;
+        if result.is_err() && self.status.borrow().quorum {
+            // Only the disks are late. This still ends before the deadline of a forwarded write.
+            result = tokio::time::timeout(DISK_GRACE.min(self.timeout / 2), response).await;
+        }
+        match result {
             Ok(Ok(Ok(_))) if self.integrity.borrow().corruption.is_some() => {
                 Err(unknown("this member's state was found to be corrupt"))
             }
             Ok(Ok(result)) => result,
             Ok(Err(_)) if withdraw.now() => Err(ProposeError::Stopped),
             Ok(Err(_)) => Err(unknown("the store stopped")),
-            Err(_) if withdraw.now() => Err(ProposeError::NotProposed(format!(
-                "the request timed out after {:?} in the queue; try again later",
-                self.timeout
-            ))),
+            Err(_) if withdraw.now() => Err(ProposeError::NotProposed(
+                "the request timed out in the queue; try again later".to_owned(),
+            )),
             Err(_) => Err(unknown("no quorum responded in time")),
         }
     }
@@ -262,6 +270,7 @@ pub(crate) struct ProposerTask {
     /// Taken from the queue for the next entry. Their callers can still withdraw them.
     next: Vec<Queued>,
     linger: Linger,
+    started: Instant,
     in_flight: Arc<Semaphore>,
 }
 
@@ -334,6 +343,8 @@ impl ProposerTask {
             }
         }
         batch.needs = (needs > Version::FIRST).then(|| convert::version_to_pb(needs));
+        batch.uptime = Some(self.started.elapsed().as_secs());
+        batch.time_ms = host::wall_clock_ms();
         Some((batch, waiters))
     }
 }

@@ -75,7 +75,7 @@ impl From<RecoveryError> for StartError {
 /// The result of recovery.
 pub(crate) struct Recovered {
     pub(crate) state: State,
-    pub(crate) backend: Backend,
+    pub(crate) backend: Option<Backend>,
     /// The state in the backend, if it can be updated incrementally.
     pub(crate) backend_state: Option<BackendState>,
     pub(crate) recovery: Recovery,
@@ -121,6 +121,7 @@ pub(crate) fn recover(
     data: &DataDir,
     snapshots: &SnapshotStore,
     log: Option<&Wal>,
+    has_backend: bool,
 ) -> Result<Recovered, RecoveryError> {
     let corrupt = snapshots.corrupt().into_iter();
     let mut corruption: Vec<String> = corrupt
@@ -143,7 +144,10 @@ pub(crate) fn recover(
     let snapshot = snapshots.newest();
     let snapshot_index = snapshot.as_ref().map_or(0, store_disk::Snapshot::index);
     let is_redundant = log.is_some_and(|log| check_contiguous(snapshot_index, log).is_ok());
-    let (backend, backend_state) = open_backend(data, is_redundant, &mut corruption)?;
+    let (backend, backend_state) = match has_backend {
+        true => open_backend(data, is_redundant, &mut corruption)?,
+        false => (None, None),
+    };
     let backend_index = backend_state
         .as_ref()
         .map_or(0, |found| found.state.applied_index());
@@ -195,10 +199,10 @@ fn open_backend(
     data: &DataDir,
     is_redundant: bool,
     corruption: &mut Vec<String>,
-) -> Result<(Backend, Option<BackendState>), RecoveryError> {
+) -> Result<(Option<Backend>, Option<BackendState>), RecoveryError> {
     let reason = match Backend::open(data) {
         Ok((backend, loaded)) => match decode_state(loaded) {
-            Ok(backend_state) => return Ok((backend, backend_state)),
+            Ok(backend_state) => return Ok((Some(backend), backend_state)),
             Err(reason) => Some(reason),
         },
         Err(error) => rebuild_reason(error, is_redundant)?,
@@ -206,7 +210,11 @@ fn open_backend(
     corruption
         .extend(reason.map(|reason| format!("{reason}; rebuilt it from the snapshot and the log")));
     Backend::wipe(data)?;
-    let (backend, _) = Backend::open(data)?;
+    let backend = Backend::open(data).ok().map(|(backend, _)| backend);
+    if backend.is_none() {
+        // The store must open on a full disk. The backend's task tries again, and reports a lasting error.
+        Backend::wipe(data)?;
+    }
     Ok((backend, None))
 }
 

@@ -3,18 +3,20 @@
 //! A member cannot see that on its own disk, so the others remember how far it had come, and remind
 //! it with each probe and vote ([`memory`]). If none of them knew in time, a leader may be elected
 //! without committed entries. A member that has those keeps them ([`divergence`]).
+//! No member can tell whether the others were reverted too, so either sign counts as a loss.
 
 pub(crate) mod divergence;
 mod memory;
 
-use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
 
 use model::NodeId;
 use parking_lot::Mutex;
 use prost::Message;
 use store_disk::{DataDir, Sightings};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use self::memory::{Memory, Note};
@@ -32,6 +34,15 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const REVERTED: &str = "this node's data directory is older than another member has seen it: it \
     was reverted or cloned, or its disk has lost writes";
 
+/// A sign that committed history may have been lost.
+#[derive(Debug, Clone, Copy)]
+pub struct SuspectedLoss {
+    /// When the revert was noticed. A later skip of revisions covers it.
+    pub noticed: SystemTime,
+    /// The current time.
+    pub now: SystemTime,
+}
+
 /// Exchanges, judges and saves the sightings.
 pub(crate) struct ReversionMonitor {
     data: DataDir,
@@ -43,12 +54,21 @@ pub(crate) struct ReversionMonitor {
     pub(crate) divergence: watch::Sender<bool>,
     /// There are files from an earlier divergence.
     has_kept_files: bool,
+    /// When the latest of those divergences was noticed.
+    diverged_at: Option<SystemTime>,
+    /// When this process learned that it was reverted.
+    reverted_at: OnceLock<SystemTime>,
+
+    /// The report about the first witness of lost history that is not a member.
+    witnessed: OnceLock<String>,
 }
 
 impl ReversionMonitor {
     /// Records a start with a log that ends at `index`. Blocks.
     pub(crate) fn open(data: &DataDir, index: u64) -> Self {
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = host::wall_clock()
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
         let now = u64::try_from(now.as_micros()).unwrap_or_default();
         let mut memory = Memory::start(data.identity().node_id, data.sightings(), index, now);
         if let Err(error) = data.save_sightings(&memory.sightings) {
@@ -68,12 +88,18 @@ impl ReversionMonitor {
             must_save: Notify::new(),
             divergence: watch::Sender::default(),
             has_kept_files,
+            diverged_at: last_divergence(data),
+            reverted_at: OnceLock::new(),
+
+            witnessed: OnceLock::new(),
         }
     }
 
     /// Adds this member's note to a call or response for `peer`.
     pub(crate) fn attach(&self, peer: NodeId, metadata: &mut MetadataMap) {
-        let note = self.memory.lock().note_for(peer).encode_to_vec();
+        let mut note = self.memory.lock().note_for(peer);
+        note.has_diverged = *self.divergence.borrow();
+        let note = note.encode_to_vec();
         metadata.insert_bin(NOTE_KEY, MetadataValue::from_bytes(&note));
     }
 
@@ -95,6 +121,9 @@ impl ReversionMonitor {
     pub(crate) fn observe(&self, status: &RaftStatus, last: Option<LogId>, durable: u64) {
         let mut memory = self.memory.lock();
         memory.observe(status, last, durable);
+        if memory.was_reverted {
+            self.reverted_at.get_or_init(host::wall_clock);
+        }
         if memory.has_caught_up(status, Instant::now())
             && std::mem::take(&mut memory.sightings.is_reverted)
         {
@@ -106,6 +135,25 @@ impl ReversionMonitor {
     /// Whether this member's vote may count for a candidate, itself included, whose log ends at `last`.
     pub(crate) fn may_support(&self, last: Option<LogId>) -> bool {
         self.memory.lock().may_support(last, Instant::now())
+    }
+
+    pub(crate) fn suspected_loss(&self) -> Option<SuspectedLoss> {
+        let noticed = self.reverted_at.get().copied().max(self.diverged_at)?;
+        Some(SuspectedLoss {
+            noticed,
+            now: host::wall_clock(),
+        })
+    }
+
+    pub(crate) fn report_loss(&self, witness: &str) {
+        self.witnessed.get_or_init(|| {
+            let report = format!(
+                "the mesh's history went back: {witness} has seen writes that the servers lack; \
+                 apply the lost changes again, and restart this node to clear this report"
+            );
+            tracing::error!("{report}");
+            report
+        });
     }
 
     /// What the operator must know, with the remedy.
@@ -121,6 +169,8 @@ impl ReversionMonitor {
                  snapshot restore --copy`, then move those files away and restart this node",
                 self.data.path().join(DIVERGED_PREFIX).display()
             ))
+        } else if let Some(report) = self.witnessed.get() {
+            Some(report.clone())
         } else {
             memory
                 .was_reverted
@@ -150,6 +200,18 @@ impl ReversionMonitor {
             }
         };
         // Fails only when the runtime shuts down.
-        let _ = tokio::task::spawn_blocking(save).await;
+        let _ = host::spawn_disk_io(save).await;
     }
+}
+
+/// A diverged member rejoins under a new id, so only its directory `diverged-TIME` shows the loss.
+fn last_divergence(data: &DataDir) -> Option<SystemTime> {
+    let entries = data.path().read_dir().ok()?.flatten();
+    let times = entries.filter_map(|entry| {
+        let name = entry.file_name().into_string().ok()?;
+        let time = name.strip_prefix(DIVERGED_PREFIX)?.strip_prefix('-')?;
+        time.parse::<u64>().ok()
+    });
+    let seconds = times.max()?;
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
 }

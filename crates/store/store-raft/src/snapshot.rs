@@ -16,9 +16,10 @@ use store_mvcc::Image;
 
 use self::records::corrupt;
 pub(crate) use self::records::{
-    image_meta_from_pb, image_meta_to_pb, read_records, record_bytes, write_records,
+    image_meta_from_pb, image_meta_to_pb, read_records, record_bytes, write_receipts, write_records,
 };
 pub(crate) use self::transfer::{Checksum, chunks, receive};
+use crate::receipts::Receipts;
 use crate::types::SnapshotMeta;
 use crate::wire;
 
@@ -36,9 +37,11 @@ pub(crate) fn write(
     store: &SnapshotStore,
     meta: &SnapshotMeta,
     image: &Image,
+    receipts: &Receipts,
 ) -> io::Result<Snapshot> {
     let mut writer = begin(store, meta)?;
     write_records(image, &mut writer)?;
+    write_receipts(receipts, &mut writer)?;
     writer.finish()
 }
 
@@ -54,7 +57,7 @@ pub(crate) fn meta(snapshot: &Snapshot) -> io::Result<SnapshotMeta> {
 }
 
 /// Reads the image. Blocks.
-pub(crate) fn read(snapshot: &Snapshot) -> io::Result<Image> {
+pub(crate) fn read(snapshot: &Snapshot) -> io::Result<(Image, Receipts)> {
     read_records(snapshot.blocks())
 }
 
@@ -78,12 +81,8 @@ pub(crate) fn persist(store: &SnapshotStore, file: SnapshotFile) -> io::Result<S
 }
 
 /// openraft's pair of snapshot metadata and data.
-pub(crate) type Received = openraft::Snapshot<
-    crate::types::LeaderId,
-    model::NodeId,
-    crate::types::MemberInfo,
-    SnapshotFile,
->;
+pub(crate) type Received =
+    openraft::Snapshot<crate::types::LeaderId, crate::types::Membership, SnapshotFile>;
 
 #[cfg(test)]
 mod tests;

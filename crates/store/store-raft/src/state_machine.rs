@@ -17,7 +17,6 @@ use model::Version;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use prost::Message;
-use store_api::skeinpb as pb;
 use store_disk::SnapshotStore;
 use store_mvcc::{Command, Machine, Outcome, Proposal, SCAN_BUDGET};
 
@@ -27,6 +26,8 @@ pub(crate) use self::version::check_version;
 use crate::convert;
 use crate::error::StartError;
 use crate::log::LogStore;
+use crate::messages as pb;
+use crate::receipts::recorder::Recorder;
 use crate::snapshot::{self, Received, SnapshotFile};
 use crate::types::{EncodedBatch, LogId, SnapshotMeta, StoredMembership, Types};
 
@@ -40,6 +41,7 @@ pub(crate) struct StateMachine {
     /// The version of this binary.
     version: Version,
     machine: Machine,
+    recorder: Recorder,
     applied: Option<LogId>,
     membership: Arc<StoredMembership>,
     bytes: u64,
@@ -69,6 +71,7 @@ impl StateMachine {
         let mut machine = Self {
             version,
             machine: Machine::from_image(state.image),
+            recorder: Recorder::new(state.receipts),
             applied: state.applied,
             membership: state.membership,
             bytes: state.bytes,
@@ -103,6 +106,7 @@ impl StateMachine {
     pub(crate) fn state(&self) -> State {
         State {
             image: self.machine.image(),
+            receipts: self.recorder.receipts.clone(),
             applied: self.applied,
             membership: self.membership.clone(),
             bytes: self.bytes,
@@ -125,6 +129,7 @@ impl StateMachine {
                 (Vec::new(), false)
             }
         };
+        self.recorder.finish_entry(&self.machine, log_id.index);
         self.applied = Some(log_id);
         if self.version_check_at.is_some_and(|due| due <= log_id.index) {
             self.check_compatibility()?;
@@ -173,6 +178,7 @@ impl StateMachine {
 
     fn adopt(&mut self, state: State) {
         self.machine = Machine::from_image(state.image);
+        self.recorder = Recorder::new(state.receipts);
         self.applied = state.applied;
         self.membership = state.membership;
         self.generation = state.generation;
@@ -240,10 +246,24 @@ impl StateMachine {
         let budget = proposals
             .iter()
             .try_fold(self.scan_budget, |left, proposal| {
-                self.machine.budget_after(left, &proposal.command)
+                // These scan a whole prefix.
+                let is_long = proposal.keys.is_some()
+                    || proposal.config_guard.is_some()
+                        && proposal
+                            .command
+                            .writes_below(model::KEY_POLICY_PREFIX.as_bytes());
+                self.machine
+                    .budget_after(left, &proposal.command)
+                    .filter(|_| !is_long)
             });
         self.scan_budget = budget.unwrap_or(SCAN_BUDGET);
-        let apply = || self.apply_proposals(log_id.leader_id.term, proposals);
+        self.machine.set_time(batch.time_ms);
+        if let Some(uptime) = batch.uptime {
+            self.recorder
+                .receipts
+                .advance_clock(log_id.leader_id.term, uptime);
+        }
+        let apply = || self.apply_proposals(log_id, proposals);
         // Heartbeats run on the same threads, so expensive batches must not block them.
         let outcomes = if budget.is_some() {
             apply()
@@ -253,11 +273,10 @@ impl StateMachine {
         Ok((outcomes, is_checkpoint))
     }
 
-    /// Applies the proposals of an entry from `term`.
-    fn apply_proposals(&mut self, term: u64, proposals: Vec<Proposal>) -> Vec<Outcome> {
+    fn apply_proposals(&mut self, log_id: &LogId, proposals: Vec<Proposal>) -> Vec<Outcome> {
         let applied = proposals.into_iter().map(|mut proposal| {
             if let Command::Tick(op) = &mut proposal.command {
-                *op = op.in_term(term);
+                *op = op.in_term(log_id.leader_id.term);
             }
             // During an import a compaction applies to the copy, which has no watchers.
             if let Command::Compact { revision } = &proposal.command
@@ -266,13 +285,14 @@ impl StateMachine {
                 let uncompacted = &self.published.uncompacted;
                 uncompacted.keep(self.machine.image(), *revision);
             }
-            self.machine.apply(&proposal)
+            self.recorder
+                .apply(&mut self.machine, log_id.index, &proposal)
         });
         applied.collect()
     }
 }
 
-pub(crate) type Payload = EntryPayload<EncodedBatch, model::NodeId, crate::types::MemberInfo>;
+pub(crate) type Payload = EntryPayload<EncodedBatch, crate::types::Membership>;
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
@@ -335,6 +355,7 @@ impl RaftStateMachine<Types> for StateMachine {
             "installed a snapshot"
         );
         self.machine = Machine::from_image(state.image);
+        self.recorder = Recorder::new(state.receipts);
         self.applied = meta.last_log_id;
         self.membership = Arc::new(meta.last_membership.clone());
         self.generation += 1;

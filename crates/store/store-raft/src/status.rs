@@ -97,6 +97,8 @@ pub struct RaftStatus {
     pub unhealthy: BTreeMap<NodeId, VoterProblem>,
     /// Set while this member fails to make entries durable or to apply them.
     pub stall: Option<Stall>,
+    /// Set while this member has stalled or counts as lagging, but has received every committed entry.
+    pub misses_nothing: bool,
     /// The error that stopped the store, if any.
     pub fatal: Option<String>,
     /// Where the state came from at startup, and any corruption that was found.
@@ -126,6 +128,7 @@ impl RaftStatus {
             responsive: Vec::new(),
             unhealthy: BTreeMap::new(),
             stall: None,
+            misses_nothing: false,
             fatal: None,
             recovery: Recovery {
                 source: RecoverySource::Empty,
@@ -150,10 +153,32 @@ impl RaftStatus {
         self.member(self.id).is_some()
     }
 
-    /// Whether this node receives, stores and applies new writes.
+    /// Whether `id` is a member that a crash cannot drop. A membership takes effect before it is
+    /// committed, but only a committed learner becomes a voter.
+    pub fn is_committed_member(&self, id: NodeId) -> bool {
+        self.voters.iter().any(|voter| voter.id == id)
+            || (self.member(id).is_some() && self.committed >= self.due)
+    }
+
+    /// Whether this node receives and applies new writes. When all disks stall it does, as far as
+    /// there are any, so its clients would gain nothing by moving.
     pub fn is_progressing(&self) -> bool {
-        let is_lagging = self.unhealthy.get(&self.id) == Some(&VoterProblem::Lagging);
-        self.leader.is_some() && self.quorum && self.stall.is_none() && !is_lagging
+        self.leader.is_some() && self.quorum && (!self.is_slow() || self.misses_nothing)
+    }
+
+    /// What keeps writes through this member from completing, although heartbeats get responses.
+    pub fn write_stall(&self) -> Option<Stall> {
+        let lagging = self
+            .unhealthy
+            .values()
+            .filter(|it| **it == VoterProblem::Lagging)
+            .count();
+        self.stall
+            .or_else(|| (lagging > 0 && lagging * 2 >= self.voters.len()).then_some(Stall::Quorum))
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        self.stall.is_some() || self.unhealthy.get(&self.id) == Some(&VoterProblem::Lagging)
     }
 
     /// On the leader, the best other voter to take over.
@@ -206,6 +231,7 @@ impl RaftStatus {
             responsive,
             unhealthy,
             stall,
+            misses_nothing,
             fatal,
             recovery,
         } = last;
@@ -219,6 +245,7 @@ impl RaftStatus {
             && self.responsive == *responsive
             && self.unhealthy == *unhealthy
             && self.stall == *stall
+            && self.misses_nothing == *misses_nothing
             && self.fatal == *fatal
             && self.recovery == *recovery
     }

@@ -4,6 +4,7 @@
 
 mod disk_failure;
 mod metrics;
+mod provisional;
 mod start;
 mod status_task;
 mod tasks;
@@ -18,16 +19,19 @@ use model::{MeshId, NodeId, Version};
 use openraft::async_runtime::watch::WatchReceiver;
 use store_api::skeinpb::raft_server::RaftServer;
 use store_disk::SharedHistogram;
-use store_mvcc::{Image, Outcome, Proposal};
+use store_mvcc::{Caller, Image, Outcome, Proposal, ProposalId};
 use tls::Dialer;
 use tokio::sync::{Notify, mpsc, watch};
 
 use crate::corruption_check::IntegrityMonitor;
 use crate::election::leader_liveness::LeaderLiveness;
+use crate::health::evidence::PROBE_INTERVAL;
 use crate::log::LogStore;
 use crate::peer_service::PeerService;
 use crate::proposal::{ProposeError, Proposer};
 use crate::read_index::{ReadError, Reads};
+use crate::receipts::Receipt;
+use crate::reversion::SuspectedLoss;
 use crate::state_machine::uncompacted::Uncompacted;
 use crate::state_machine::{Published, Raft, State};
 use crate::status::counters::{AtomicCounters, Counters, SyncTimes};
@@ -96,6 +100,24 @@ impl Store {
     /// The applied index of the latest image; 0 for none.
     pub fn applied(&self) -> u64 {
         *self.inner.published.applied.borrow()
+    }
+
+    /// The position for the id of a new write, or `None` if the cluster version has no ids.
+    pub fn write_position(&self) -> Option<u64> {
+        let state = self.inner.published.states.borrow();
+        state.receipts.is_enabled().then(|| state.applied_index())
+    }
+
+    /// Waits until this member has applied what decides the fate of the write with `id`.
+    pub async fn receipt(&self, caller: &Caller, id: &ProposalId) -> Receipt {
+        let mut states = self.inner.published.states.subscribe();
+        loop {
+            let receipts = states.borrow_and_update().receipts.clone();
+            if let Some(receipt) = receipts.find(caller, id) {
+                return receipt;
+            }
+            states.changed().await.expect("the store holds the sender");
+        }
     }
 
     /// Makes every archive carry the envelope that `source` returns for its image. `source` may
@@ -209,6 +231,16 @@ impl Store {
         self.inner.links.reversion.report()
     }
 
+    /// The latest sign on this member that committed history may have been lost.
+    pub fn suspected_loss(&self) -> Option<SuspectedLoss> {
+        self.inner.links.reversion.suspected_loss()
+    }
+
+    /// Logs that `witness` has seen history that the mesh lacks, and adds it to [`Store::reversion`].
+    pub fn report_loss(&self, witness: &str) {
+        self.inner.links.reversion.report_loss(witness);
+    }
+
     /// Resolves once a leader lacks entries that this member has committed. The
     /// member then accepts no more, and can only rejoin under a new id.
     pub async fn diverged(&self) {
@@ -306,6 +338,7 @@ impl Store {
     /// Stops Raft, and fails all pending requests. Acknowledged writes are already durable. The
     /// backend is brought up to date if that is quick, so that the next start has nothing to replay.
     pub async fn shutdown(&self) {
+        self.announce_divergence().await;
         if tokio::time::timeout(DOWNGRADE_TIMEOUT, self.prepare_downgrade())
             .await
             .is_err()
@@ -340,6 +373,17 @@ impl Store {
             );
         }
         self.inner.tasks.stop_and_wait().await;
+    }
+
+    /// Lets the probes report a divergence. Reverted members would otherwise wait for this one's log
+    /// before they elect another leader.
+    async fn announce_divergence(&self) {
+        if *self.inner.links.reversion.divergence.borrow() {
+            self.inner.raft.runtime_config().elect(false);
+            self.inner.liveness.set_suspended(true);
+            self.inner.links.evidence.own.send_modify(|_| ());
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
     }
 
     /// During a downgrade, waits for a snapshot from which the older version can start.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use connection::Purpose;
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt, TryFutureExt};
 use heartbeat::Heartbeats;
 use model::NodeId;
 use openraft::OptionalSend;
@@ -29,8 +29,8 @@ use openraft::network::{
     Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential,
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rpc::Channel;
 use store_api::skeinpb::raft_client::RaftClient;
@@ -40,12 +40,12 @@ use tonic::metadata::MetadataValue;
 
 use crate::log::LogStore;
 use crate::retention::RetentionSignals;
-use crate::reversion::divergence::attach_sample;
-use crate::snapshot::{SnapshotFile, chunks};
+use crate::reversion::divergence::{REFUTED_KEY, attach_sample, refutes_tail};
+use crate::snapshot::{Received, SnapshotFile, chunks};
 use crate::status::integrity::Integrity;
 use crate::transport::acks::{LeaderAcks, NO_QUORUM_KEY};
 use crate::transport::identity::PeerMetadata;
-use crate::types::{LeaderId, MemberInfo, Types, VoteId};
+use crate::types::{MemberInfo, Types, VoteId};
 use crate::wire;
 
 pub(crate) use calls::PeerClients;
@@ -154,7 +154,7 @@ impl Peer {
     async fn request_vote(
         &self,
         candidate: &VoteRequest<Types>,
-        option: &RPCOption,
+        timeout: Duration,
         is_pre_vote: bool,
     ) -> CallResult<VoteResponse<Types>> {
         let (mut client, reversion) = (self.control()?, &self.links.reversion);
@@ -168,13 +168,62 @@ impl Peer {
             reversion.receive(response.metadata());
             Ok(response)
         };
-        let reply = self.call(option.hard_ttl(), call).await?;
+        let reply = self.call(timeout, call).await?;
         if !reversion.may_support(candidate.last_log_id) {
             return Err(unreachable(
                 "this node has lost entries, so it cannot vote for itself",
             ));
         }
         wire::vote_reply_from_pb(&reply).map_err(malformed)
+    }
+
+    /// Prepares one heartbeat. Until the member has followed this leader, it also compares their logs.
+    fn heartbeat(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> CallResult<impl Future<Output = CallResult<AppendResult<Types>>> + Send + use<>> {
+        let mut client = self.control()?;
+        let (vote, previous, commit) = (request.vote, request.prev_log_id, request.leader_commit);
+        let (target, term, sent_at) = (self.target, vote.leader_id.term, Instant::now());
+        let mut request = self.request(wire::append_to_pb(request));
+        let first_contact = (!self.acks.has_followed(target, term)).then(|| {
+            attach_sample(&self.log, commit, request.metadata_mut());
+            (
+                self.log.clone(),
+                self.metadata.request(request.get_ref().clone()),
+            )
+        });
+        let flag = || MetadataValue::from_static("1");
+        if self.acks.has_lost_quorum(term) {
+            request.metadata_mut().insert(NO_QUORUM_KEY, flag());
+        }
+        let (links, acks) = (self.links.clone(), self.acks.clone());
+        let mark = links
+            .provisional
+            .announce(vote.leader_id, request.metadata_mut());
+        Ok(async move {
+            let call = client.append_entries(request).map_ok(tonic::Response::new);
+            let (headers, reply, _) = links
+                .call(target, links.timings.call(), call)
+                .await?
+                .into_parts();
+            links.received(target, &reply);
+            let response = wire::append_reply_from_pb(reply, previous).map_err(malformed)?;
+            if matches!(response, Err(AppendError::HigherVote(_))) {
+                return Ok(response);
+            }
+            if let Some((log, mut verdict)) = first_contact
+                && refutes_tail(&log, vote, &headers)
+            {
+                verdict.metadata_mut().insert(REFUTED_KEY, flag());
+                let call = Box::pin(client.append_entries(verdict));
+                links.call(target, links.timings.call(), call).await?;
+                return Err(unreachable(format!("{target} has another history")));
+            }
+            acks.record_ack(target, term, sent_at);
+            links.provisional.record_response(target, mark, &headers);
+            Ok(response)
+        })
     }
 
     /// Counts a failed stream.
@@ -202,30 +251,8 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> CallResult<AppendEntriesResponse<Types>> {
-        let mut client = self.control()?;
-        let (term, previous) = (request.vote.leader_id.term, request.prev_log_id);
-        let commit = request.leader_commit;
-        let mut request = self.request(wire::append_to_pb(request));
-        if !self.acks.has_followed(self.target, term) {
-            attach_sample(&self.log, commit, request.metadata_mut());
-        }
-        if self.acks.has_lost_quorum(term) {
-            let flag = MetadataValue::from_static("1");
-            request.metadata_mut().insert(NO_QUORUM_KEY, flag);
-        }
-        let (links, acks) = (self.links.clone(), self.acks.clone());
-        let (target, sent_at) = (self.target, Instant::now());
-        let call = async move {
-            let call = client.append_entries(request);
-            let reply = links.call(target, links.timings.call(), call).await?;
-            links.received(target, &reply);
-            let response = wire::append_reply_from_pb(reply).map_err(malformed)?;
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                acks.record_ack(target, term, sent_at);
-            }
-            Ok(response)
-        };
+    ) -> CallResult<AppendResult<Types>> {
+        let (previous, call) = (request.prev_log_id, self.heartbeat(request)?);
         self.heartbeats
             .send(previous, option.hard_ttl(), call)
             .await
@@ -237,7 +264,7 @@ impl RaftNetworkV2<Types> for Peer {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, CallResult<BoxStream<'s, CallResult<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, CallResult<BoxStream<'s, CallResult<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -250,10 +277,11 @@ impl RaftNetworkV2<Types> for Peer {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> CallResult<VoteResponse<Types>> {
         let _in_flight = self.links.vote_in_flight();
-        self.request_vote(&request, &option, false).await
+        self.request_vote(&request, self.links.timings.disk_call(), false)
+            .await
     }
 
     async fn pre_vote(
@@ -261,7 +289,10 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> CallResult<VoteResponse<Types>> {
-        self.request_vote(&request, &option, true).await
+        if self.log.election.is_in_progress() {
+            return Err(unreachable("the last election is still in progress"));
+        }
+        self.request_vote(&request, option.hard_ttl(), true).await
     }
 
     async fn transfer_leader(
@@ -280,7 +311,7 @@ impl RaftNetworkV2<Types> for Peer {
     async fn full_snapshot(
         &mut self,
         vote: VoteId,
-        snapshot: openraft::Snapshot<LeaderId, NodeId, MemberInfo, SnapshotFile>,
+        snapshot: Received,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {

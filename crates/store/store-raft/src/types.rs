@@ -1,5 +1,6 @@
 //! openraft's type configuration: node id, member information, log payload and response.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -24,7 +25,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote<LeaderId>;
-    type Payload = EntryPayload<EncodedBatch, NodeId, MemberInfo>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, MemberInfo>;
+    type Payload = EntryPayload<EncodedBatch, Membership>;
     type Entry = openraft::Entry<LeaderId, Self::Payload>;
     type AsyncRuntime = TokioRuntime;
     type Responder<T>
@@ -41,10 +44,17 @@ impl RaftTypeConfig for Types {
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type VoteId = Vote<LeaderId>;
-pub(crate) type Entry = openraft::Entry<LeaderId, EntryPayload<EncodedBatch, NodeId, MemberInfo>>;
+pub(crate) type Entry = openraft::Entry<LeaderId, EntryPayload<EncodedBatch, Membership>>;
 pub(crate) type Membership = openraft::Membership<NodeId, MemberInfo>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, NodeId, MemberInfo>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, NodeId, MemberInfo>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+
+/// Whether a majority of each set of voters agrees.
+pub(crate) fn is_quorum(voters: &[BTreeSet<NodeId>], agrees: impl Fn(NodeId) -> bool) -> bool {
+    voters
+        .iter()
+        .all(|set| 2 * set.iter().filter(|id| agrees(**id)).count() > set.len())
+}
 
 /// A member's record in the replicated membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

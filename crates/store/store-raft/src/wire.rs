@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use model::{MeshId, NodeId};
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use store_api::skeinpb as pb;
 
@@ -232,70 +232,36 @@ pub(crate) fn append_from_pb(
     })
 }
 
-/// A follower's response to one request on an append stream.
-pub(crate) type StreamResponse = Result<Option<LogId>, StreamAppendError<Types>>;
-
-pub(crate) fn stream_response_to_pb(response: StreamResponse) -> pb::AppendEntriesReply {
+pub(crate) fn append_reply_to_pb(response: AppendResult<Types>) -> pb::AppendEntriesReply {
     use pb::append_entries_reply::Result as Reply;
     let result = match response {
         Ok(last) => Reply::Success(pb::Stored {
             last_log_id: opt_to_pb(last.as_ref()),
         }),
-        Err(StreamAppendError::Conflict(prev)) => Reply::Conflict(pb::Conflict {
-            prev_log_id: Some(log_id_to_pb(&prev)),
+        Err(AppendError::Conflict { log_id, .. }) => Reply::Conflict(pb::Conflict {
+            prev_log_id: Some(log_id_to_pb(&log_id)),
         }),
-        Err(StreamAppendError::HigherVote(vote)) => Reply::HigherVote(vote_to_pb(&vote)),
+        Err(AppendError::HigherVote(vote)) => Reply::HigherVote(vote_to_pb(&vote)),
     };
     pb::AppendEntriesReply {
         result: Some(result),
     }
 }
 
-pub(crate) fn stream_response_from_pb(
-    reply: pb::AppendEntriesReply,
-) -> Result<StreamResponse, WireError> {
-    use pb::append_entries_reply::Result as Reply;
-    Ok(match reply.result.ok_or(WireError::Missing("result"))? {
-        Reply::Success(stored) | Reply::Partial(stored) => {
-            Ok(opt_from_pb(stored.last_log_id.as_ref()))
-        }
-        Reply::Conflict(conflict) => {
-            let prev = conflict
-                .prev_log_id
-                .as_ref()
-                .ok_or(WireError::Missing("prev_log_id"))?;
-            Err(StreamAppendError::Conflict(log_id_from_pb(prev)))
-        }
-        Reply::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_id(&vote))),
-    })
-}
-
-pub(crate) fn append_reply_to_pb(response: AppendEntriesResponse<Types>) -> pb::AppendEntriesReply {
-    use pb::append_entries_reply::Result as Reply;
-    let result = match response {
-        AppendEntriesResponse::Success => Reply::Success(pb::Stored::default()),
-        AppendEntriesResponse::PartialSuccess(last) => Reply::Partial(pb::Stored {
-            last_log_id: opt_to_pb(last.as_ref()),
-        }),
-        AppendEntriesResponse::Conflict => Reply::Conflict(pb::Conflict::default()),
-        AppendEntriesResponse::HigherVote(vote) => Reply::HigherVote(vote_to_pb(&vote)),
-    };
-    pb::AppendEntriesReply {
-        result: Some(result),
-    }
-}
-
+/// Up to 0.4, the reply to a heartbeat names no entry. `previous` is the one in that heartbeat.
 pub(crate) fn append_reply_from_pb(
     reply: pb::AppendEntriesReply,
-) -> Result<AppendEntriesResponse<Types>, WireError> {
+    previous: Option<LogId>,
+) -> Result<AppendResult<Types>, WireError> {
     use pb::append_entries_reply::Result as Reply;
+    let entry = |id: Option<pb::LogId>| opt_from_pb(id.as_ref()).or(previous);
     Ok(match reply.result.ok_or(WireError::Missing("result"))? {
-        Reply::Success(_) => AppendEntriesResponse::Success,
-        Reply::Partial(stored) => {
-            AppendEntriesResponse::PartialSuccess(opt_from_pb(stored.last_log_id.as_ref()))
-        }
-        Reply::Conflict(_) => AppendEntriesResponse::Conflict,
-        Reply::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_id(&vote)),
+        Reply::Success(stored) | Reply::Partial(stored) => Ok(entry(stored.last_log_id)),
+        Reply::Conflict(conflict) => Err(AppendError::Conflict {
+            log_id: entry(conflict.prev_log_id).ok_or(WireError::Missing("prev_log_id"))?,
+            hint: None,
+        }),
+        Reply::HigherVote(vote) => Err(AppendError::HigherVote(vote_id(&vote))),
     })
 }
 
@@ -303,16 +269,20 @@ pub(crate) fn vote_request_to_pb(request: &VoteRequest<Types>) -> pb::VoteReques
     pb::VoteRequest {
         vote: Some(vote_to_pb(&request.vote)),
         last_log_id: opt_to_pb(request.last_log_id.as_ref()),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// A request does not name the leader that hands over, but its successor campaigns in the next term.
+/// So it is the one in the receiver's `own` vote, unless the request is late.
 pub(crate) fn vote_request_from_pb(
     request: &pb::VoteRequest,
+    own: VoteId,
 ) -> Result<VoteRequest<Types>, WireError> {
     let vote = vote_from_pb(request.vote.as_ref())?;
     let mut decoded = VoteRequest::new(vote, opt_from_pb(request.last_log_id.as_ref()));
-    decoded.leadership_transfer = request.leadership_transfer;
+    let is_next_term = own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+    decoded.leadership_transfer_from = (request.leadership_transfer && is_next_term).then_some(own);
     Ok(decoded)
 }
 

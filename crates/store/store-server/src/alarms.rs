@@ -11,9 +11,7 @@ use model::Version;
 use store_api::errors;
 use store_api::etcdserverpb::{AlarmMember, AlarmType};
 use store_api::verdict::Proposed;
-use store_mvcc::{
-    Caller, Command, DeleteOp, Image, ImportStep, KeyRange, Op, PutOp, RangeEnd, TxnOp,
-};
+use store_mvcc::{Caller, Command, DeleteOp, Image, ImportStep, KeyRange, PutOp, RangeEnd};
 use tonic::Status;
 
 use crate::request::response::auth_error;
@@ -123,18 +121,10 @@ fn uses_data(command: &Command) -> bool {
 
 pub(crate) fn adds_data(command: &Command) -> bool {
     match command {
-        Command::Txn(txn) => has_put(txn),
+        Command::Txn(_) => command.any_put(|_| true),
         Command::Import(op) => op.step != ImportStep::Abort,
         _ => matches!(command, Command::Put(_) | Command::Grant(_)),
     }
-}
-
-fn has_put(txn: &TxnOp) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        Op::Put(_) => true,
-        Op::Txn(txn) => has_put(txn),
-        Op::Range(_) | Op::Delete(_) => false,
-    })
 }
 
 fn key(alarm: AlarmMember) -> String {

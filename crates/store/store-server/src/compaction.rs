@@ -6,12 +6,12 @@
 //! is compacted in small steps.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lifecycle::Shutdown;
 use store_mvcc::{Caller, Command, CommandError, Image, Outcome, Proposal};
 use store_raft::{ProposeError, Role, Store};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::limits::{HistoryLimits, Limits};
 
@@ -34,6 +34,7 @@ pub(crate) struct HistoryStats {
     skipped: i64,
     history_bytes: u64,
     live_bytes: u64,
+    key_history_bytes: u64,
 }
 
 impl HistoryStats {
@@ -54,7 +55,8 @@ impl HistoryStats {
             skipped: image.skipped_revisions(),
             history_bytes: image.history_bytes(),
             // Leases and users count towards the quota too.
-            live_bytes: image.resident_bytes() - image.history_bytes(),
+            live_bytes: image.resident_bytes() - image.history_bytes() - image.key_history_bytes(),
+            key_history_bytes: image.key_history_bytes(),
         }
     }
 
@@ -133,12 +135,20 @@ impl CompactionPolicy {
     /// rejected.
     fn byte_budget(&self, stats: HistoryStats) -> u64 {
         let free = with_headroom(self.quota).saturating_sub(stats.live_bytes);
-        self.limits.max_bytes.min(free)
+        // Beyond its share, the key history is about to shrink.
+        self.limits
+            .max_bytes
+            .min(free - stats.key_history_bytes.min(key_history_share(free)))
     }
 }
 
-fn with_headroom(bytes: u64) -> u64 {
+pub(crate) fn with_headroom(bytes: u64) -> u64 {
     bytes / 16 * TARGET_SIXTEENTHS
+}
+
+/// How much of the free space the key history may use. Watchers need revisions in the rest.
+pub(crate) fn key_history_share(free: u64) -> u64 {
+    free / 8 * 7
 }
 
 /// How many revisions to compact so that the rest fits `budget`, assuming equal sizes.

@@ -41,6 +41,7 @@ pub(crate) fn leading_status() -> RaftStatus {
         unhealthy: Default::default(),
         responsive: Vec::new(),
         stall: None,
+        misses_nothing: false,
         fatal: None,
         recovery: Recovery {
             source: RecoverySource::Empty,

@@ -17,8 +17,10 @@ mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gateway;
+mod key_retention;
 mod lease;
 mod limits;
+mod lost_history;
 mod membership;
 mod metrics;
 mod read;
@@ -39,16 +41,19 @@ pub use limits::{
     REQUEST_BYTES, TXN_OPS,
 };
 pub use membership::autopilot::{Liveness, MemberState, VOTERS_MAX, VOTERS_MIN};
+pub use membership::duplicate::{advertised_at, is_duplicate};
 pub use membership::join_client::{JoinError, Joined, request_join, request_rejoin};
 pub use membership::removal::MemberRemoval;
 pub use request::context::ChangeContext;
 pub use request::deadline::LeaderDeadline;
 pub use request::response::{CommandResponse, WriteOutcome, auth_error};
+pub use request::write_id::write_id_of;
 pub use server::StoreServer;
 pub use services::forward::{DataKeyStore, NodeDescription};
 pub use services::import::import_warning;
 pub use services::lease::OwnLeasesOnly;
 pub use watch::hub::WatchHub;
 pub use write::Writer;
-pub use write::admission::{Admission, AdmissionError, Admitted};
+pub use write::admission::{Admission, AdmissionError, Admitted, KeyRules, ValueCheck};
+pub use write::key_policies::is_lock;
 pub use write::quota::SERVICE_USER_PREFIX;

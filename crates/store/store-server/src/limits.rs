@@ -29,6 +29,9 @@ pub(crate) const JSON_OFFLOAD_BYTES: usize = 128 << 10;
 /// Concurrent snapshot downloads per node. Each keeps an old image in memory and a thread busy.
 /// Further requests get "too many requests".
 pub(crate) const SNAPSHOTS_MAX: usize = 4;
+
+/// The number of reads that `keyspb.Keys` runs at once. Others wait.
+pub(crate) const KEY_SCANS_MAX: usize = 4;
 /// A snapshot download is aborted when its client reads nothing for this long.
 pub(crate) const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Metrics pages that are rendered concurrently. Further requests wait.

@@ -9,3 +9,4 @@ pub(crate) mod offload;
 pub(crate) mod rejected;
 pub(crate) mod require_leader;
 pub(crate) mod response;
+pub(crate) mod write_id;

@@ -5,6 +5,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use lifecycle::Shutdown;
 use model::NodeId;
@@ -21,16 +22,20 @@ use store_api::v3lockpb::lock_server::LockServer;
 use store_mvcc::{Caller, Command, Image};
 use store_raft::Store;
 use telemetry::Registry;
+use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::auth::authorizer::Authorizer;
 use crate::auth::guard::GuardedServices;
+use crate::auth::token_sync::TokenSync;
 use crate::compaction;
 use crate::forward::client::{LeaderClient, PeerChannels};
 use crate::gateway::{self, MetricsText, Pages};
+use crate::key_retention;
 use crate::lease::clock::LeaseClock;
-use crate::limits::{Limits, REQUEST_SLACK};
+use crate::limits::{KEY_SCANS_MAX, Limits, REQUEST_SLACK};
+use crate::lost_history;
 use crate::membership::autopilot::{self, Liveness};
 use crate::membership::changes::MembershipChanges;
 use crate::membership::cluster_version::ClusterVersion;
@@ -46,6 +51,7 @@ use crate::services::election::ElectionService;
 use crate::services::forward::{DataKeyStore, ForwardService, NodeDescription};
 use crate::services::health::HealthService;
 use crate::services::import::ImportService;
+use crate::services::keys::KeysService;
 use crate::services::kv::KvService;
 use crate::services::lease::LeaseService;
 use crate::services::lock::LockService;
@@ -64,6 +70,7 @@ pub struct StoreServer {
     writer: Writer,
     reader: Reader,
     authorizer: Authorizer,
+    token_sync: TokenSync,
     lease_clock: LeaseClock,
     leader: Arc<LeaderClient>,
     members: MembershipChanges,
@@ -87,11 +94,17 @@ impl StoreServer {
         shutdown: Shutdown,
         channels: PeerChannels,
     ) -> Self {
+        let token_sync = TokenSync::new(store.clone(), channels.clone(), limits.auth_token_ttl);
         let leader = Arc::new(LeaderClient::new(store.status_watch(), channels));
         let versions = ClusterVersion::new(store.clone(), liveness.clone());
         let lease_clock = LeaseClock::default();
         let reader = Reader::new(store.clone(), leader.clone(), limits.clone());
-        let authorizer = Authorizer::new(store.clone(), reader.clone(), limits.clone());
+        let authorizer = Authorizer::new(
+            store.clone(),
+            reader.clone(),
+            token_sync.clone(),
+            limits.clone(),
+        );
         let writer = Writer::new(
             admission,
             versions,
@@ -104,6 +117,7 @@ impl StoreServer {
             writer,
             reader,
             authorizer,
+            token_sync,
             leader,
             members: MembershipChanges::new(store.clone(), liveness.clone()),
             hub: WatchHub::new(
@@ -138,6 +152,15 @@ impl StoreServer {
         let change = Change::Remove(MemberRemoveRequest { id: id.0 });
         let changed = self.cluster().change(&MetadataMap::new(), change).await;
         changed.map(drop)
+    }
+
+    /// Skips revisions because an agent claims to have seen a lost history up to revision `seen`,
+    /// unless an earlier skip covers that or is too recent. `seen` never affects the target.
+    ///
+    /// # Errors
+    /// Those of a write.
+    pub async fn skip_for_agent(&self, seen: i64, now: SystemTime) -> Result<(), Status> {
+        lost_history::skip_for_agent(&self.writer, &self.limits, seen, now).await
     }
 
     /// Adds the store's metrics to `registry`.
@@ -245,11 +268,11 @@ impl StoreServer {
             .with(KvServer::new(kv).with_limits(limits))
             .with(self.watch())
             .with(self.import().into_server())
+            .with(self.keys().into_server())
             .with(ClusterServer::new(self.cluster()))
             .with(MaintenanceServer::new(maintenance))
             .with(HealthService::new(
-                self.store.status_watch(),
-                self.store.integrity(),
+                self.store.clone(),
                 self.shutdown.clone(),
             ))
             .with(LeaseServer::new(self.lease()))
@@ -281,12 +304,23 @@ impl StoreServer {
         }
     }
 
+    fn keys(&self) -> KeysService {
+        KeysService {
+            writer: self.writer.clone(),
+            reader: self.reader.clone(),
+            hub: self.hub.clone(),
+            limits: self.limits.clone(),
+            scans: Arc::new(Semaphore::new(KEY_SCANS_MAX)),
+        }
+    }
+
     fn lease(&self) -> LeaseService {
         LeaseService::new(
             self.writer.clone(),
             self.reader.clone(),
             self.headers.clone(),
             self.limits.clone(),
+            self.store.timings().election_min,
             self.shutdown.clone(),
         )
     }
@@ -311,7 +345,7 @@ impl StoreServer {
         )
     }
 
-    /// The store's services on the peer port: Raft and `Forward`.
+    /// The store's services on the peer port: Raft, `Forward` and `TokenUses`.
     /// `describe` returns this node's current description, and `keys` holds its data keys.
     pub fn peer_services(
         &self,
@@ -329,6 +363,7 @@ impl StoreServer {
         Services::default()
             .with(self.store.peer_service())
             .with(forward.into_server())
+            .with(self.token_sync.clone())
     }
 
     /// The task that delivers changes to watchers until the store or the node stops.
@@ -346,14 +381,23 @@ impl StoreServer {
         })
     }
 
-    /// The task that advances the lease clock while this node is the leader.
+    /// The task that advances the lease clock while this node is the leader, and learns which auth
+    /// tokens are in use on other members.
     pub fn lease_task(&self) -> impl Future<Output = ()> + Send + 'static {
         let lease_clock = self.lease_clock.clone();
-        lease_clock.run(self.store.clone(), self.shutdown.clone())
+        let leases = lease_clock.run(self.store.clone(), self.shutdown.clone());
+        let tokens = self.token_sync.clone().run();
+        async move {
+            tokio::select! {
+                biased;
+                () = leases => {}
+                () = tokens => {}
+            }
+        }
     }
 
     /// The task that maintains the membership, the cluster version and the history while this node
-    /// is the leader.
+    /// is the leader, and skips revisions after a revert.
     pub fn autopilot_task(&self) -> impl Future<Output = ()> + Send + 'static {
         let members = autopilot::run(
             self.store.clone(),
@@ -365,8 +409,20 @@ impl StoreServer {
         let versions = versions.run(self.shutdown.clone());
         let (limits, shutdown) = (self.limits.clone(), self.shutdown.clone());
         let history = compaction::run(self.store.clone(), limits, shutdown);
+        let skips = lost_history::run(
+            self.store.clone(),
+            self.writer(),
+            self.limits.clone(),
+            self.shutdown.clone(),
+        );
+        let keys = key_retention::run(
+            self.store.clone(),
+            self.writer.policies(),
+            self.limits.quota_bytes,
+            self.shutdown.clone(),
+        );
         async move {
-            tokio::join!(members, versions, history);
+            tokio::join!(members, versions, history, keys, skips);
         }
     }
 }

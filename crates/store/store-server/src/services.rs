@@ -6,6 +6,7 @@ pub(crate) mod election;
 pub(crate) mod forward;
 pub(crate) mod health;
 pub(crate) mod import;
+pub(crate) mod keys;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod lock;

@@ -4,20 +4,24 @@
 //! [`Writer::submit`] validates and authorizes a command, then proposes it if this node is the
 //! leader, or forwards it. It retries until the deadline, but only while the command was certainly
 //! not proposed, and every error states whether it was. On the leader, [`Writer::submit_as_leader`]
-//! makes the remaining checks.
+//! makes the remaining checks. A forwarded write gets an id, so that it can be retried safely.
 
 pub(crate) mod admission;
 pub(crate) mod admission_queue;
 pub(crate) mod internal;
+pub(crate) mod key_policies;
+mod once;
 pub(crate) mod quota;
 pub(crate) mod reserved;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, HistoryOp, Image, Outcome, Proposal, touches_config};
+use store_api::{errors, write_id};
+use store_mvcc::{
+    Caller, Command, HistoryOp, Image, Outcome, Proposal, ProposalId, touches_config,
+};
 use store_raft::{ProposeError, RaftStatus, Role, Store, validate_proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -34,9 +38,10 @@ use crate::membership::cluster_version::ClusterVersion;
 use crate::request::context::ChangeContext;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::error::{WriteError, invalid_proposal};
-use crate::request::response::{CommandResponse, WriteOutcome, command_error};
+use crate::request::response::{WriteOutcome, command_error};
 use crate::write::admission::Admission;
 use crate::write::admission_queue::AdmissionQueue;
+use crate::write::key_policies::KeyPolicies;
 use crate::write::quota::Quota;
 use crate::write::reserved::{Route, check_compares, route};
 
@@ -55,6 +60,7 @@ struct Inner {
     admission_queue: AdmissionQueue,
     versions: ClusterVersion,
     quota: Quota,
+    policies: Arc<KeyPolicies>,
     leader: Arc<LeaderClient>,
     authorizer: Authorizer,
     lease_clock: LeaseClock,
@@ -70,6 +76,27 @@ pub(crate) enum TxnLimit {
     Internal,
 }
 
+/// A write on its way to the leader.
+pub(crate) struct Submission {
+    pub(crate) proposal: Proposal,
+    pub(crate) context: Option<ChangeContext>,
+    deadline: LeaderDeadline,
+}
+
+impl Submission {
+    pub(crate) fn new(caller: &Caller, command: Command, deadline: LeaderDeadline) -> Self {
+        let proposal = Proposal {
+            caller: caller.clone(),
+            ..Proposal::new(command)
+        };
+        Self {
+            proposal,
+            context: None,
+            deadline,
+        }
+    }
+}
+
 impl Writer {
     pub(crate) fn new(
         admission: Arc<dyn Admission>,
@@ -80,6 +107,7 @@ impl Writer {
         limits: Limits,
     ) -> Self {
         let store = authorizer.store().clone();
+        let policies = Arc::new(KeyPolicies::new(admission.clone()));
         let admission_queue = AdmissionQueue::new(admission);
         let quota = Quota::new(limits.quota_bytes, store.images());
         Self {
@@ -88,6 +116,7 @@ impl Writer {
                 admission_queue,
                 versions,
                 quota,
+                policies,
                 leader,
                 authorizer,
                 lease_clock,
@@ -100,8 +129,17 @@ impl Writer {
         &self.inner.quota
     }
 
+    pub(crate) fn policies(&self) -> Arc<KeyPolicies> {
+        self.inner.policies.clone()
+    }
+
     pub(crate) fn versions(&self) -> &ClusterVersion {
         &self.inner.versions
+    }
+
+    /// A new cluster counts as 0.1 for a moment, until its members have agreed on a version.
+    pub(crate) async fn wait_for_cluster_version(&self) {
+        admission_queue::wait_for_cluster_version(&self.inner.store).await;
     }
 
     /// Subscribes to this node's Raft status.
@@ -127,12 +165,12 @@ impl Writer {
         command: Command,
         leader_deadline: LeaderDeadline,
     ) -> Result<WriteOutcome, Status> {
-        self.submit_change(caller, command, None, leader_deadline)
+        self.submit_change(caller, command, None, None, leader_deadline)
             .await
     }
 
-    /// Like [`Writer::submit`], for a config change. With a `context`, the command passes admission
-    /// even if it writes nothing.
+    /// Like [`Writer::submit`], with the client's `id`. With a `context`, the command is a config
+    /// change, and passes admission even if it writes nothing.
     ///
     /// # Errors
     /// Those of [`Writer::submit`].
@@ -141,16 +179,12 @@ impl Writer {
         caller: &Caller,
         command: Command,
         context: Option<ChangeContext>,
+        id: Option<ProposalId>,
         leader_deadline: LeaderDeadline,
     ) -> Result<WriteOutcome, Status> {
-        self.submit_limited(
-            caller,
-            command,
-            context,
-            TxnLimit::Internal,
-            leader_deadline,
-        )
-        .await
+        let mut write = Submission::new(caller, command, leader_deadline);
+        (write.context, write.proposal.id) = (context, id);
+        self.submit_limited(&mut write, TxnLimit::Internal).await
     }
 
     /// The context of an etcd client's command, if it changes config and the leader can read one.
@@ -161,25 +195,46 @@ impl Writer {
         self.inner.admission_queue.context_of(call)
     }
 
+    /// Names the author of a client's write, if the key history needs one.
+    pub(crate) fn set_author(&self, proposal: &mut Proposal, call: &Extensions) {
+        let Inner {
+            store, policies, ..
+        } = &*self.inner;
+        proposal.author = store.check_image(|image| policies.author_of(image, proposal, call));
+    }
+
     /// Like [`Writer::submit_change`], with a limit on transaction size.
     pub(crate) async fn submit_limited(
         &self,
-        caller: &Caller,
-        command: Command,
-        context: Option<ChangeContext>,
+        write: &mut Submission,
         limit: TxnLimit,
-        leader_deadline: LeaderDeadline,
     ) -> Result<WriteOutcome, Status> {
-        let proposal = Proposal {
-            caller: caller.clone(),
-            ..Proposal::new(command)
-        };
-        self.validate(&proposal, limit)?;
+        let Proposal {
+            caller,
+            command,
+            id,
+            ..
+        } = &write.proposal;
+        self.validate(&write.proposal, limit)?;
         corruption::check(&self.inner.store)?;
-        let authorizer = &self.inner.authorizer;
-        authorizer
-            .authorize(caller, &proposal.command, leader_deadline)
+        self.inner
+            .authorizer
+            .authorize(caller, command, write.deadline)
             .await?;
+        if let Some(id) = id.as_ref().filter(|id| id.cancels) {
+            return Ok(Box::pin(self.settle(caller, id, write.deadline)).await?.0);
+        }
+        let assigns_id = id.is_none();
+        match self.send(write, assigns_id).await {
+            Err(status) => Box::pin(self.recover(write, assigns_id, status)).await,
+            outcome => outcome,
+        }
+    }
+
+    /// Proposes or forwards a write. With `assigns_id`, it gets an id if it is forwarded.
+    async fn send(&self, write: &mut Submission, assigns_id: bool) -> Result<WriteOutcome, Status> {
+        let (proposal, context, leader_deadline) =
+            (&mut write.proposal, &write.context, write.deadline);
         let deadline = Instant::now() + self.inner.limits.request_deadline;
         let mut status = self.inner.store.status_watch();
         let mut proposed = Proposed::No;
@@ -191,11 +246,14 @@ impl Writer {
             let attempt = match (role, &leader) {
                 (Role::Stopped, _) => return Err(proposed.mark(errors::stopped())),
                 (Role::Leader, _) => {
-                    self.submit_as_leader(caller.clone(), proposal.command.clone(), context.clone())
+                    self.submit_as_leader(proposal.clone(), context.clone())
                         .await
                 }
                 (_, Some(leader)) => {
-                    let sent = self.inner.admission_queue.seal_for_forwarding(&proposal);
+                    if assigns_id {
+                        proposal.id = self.new_id(proposal);
+                    }
+                    let sent = self.inner.admission_queue.seal_for_forwarding(proposal);
                     let forwarded =
                         self.inner
                             .leader
@@ -268,97 +326,101 @@ impl Writer {
     /// Checks, admits and proposes a command on this node, which is expected to be the leader.
     pub(crate) async fn submit_as_leader(
         &self,
-        caller: Caller,
-        command: Command,
+        proposal: Proposal,
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
-        let outcome = if context.is_none() && internal::is_own_write(&caller, &command) {
-            // The rare paths are boxed, because every write moves this future several times.
-            Box::pin(self.propose_internal(command)).await?
-        } else {
-            self.propose_checked(caller, command, context).await?
-        };
-        let Outcome {
-            revision,
-            config_revision,
-            result,
-        } = outcome;
-        let response = result.map_err(|error| WriteError::Final(command_error(&error)))?;
-        let command_response = CommandResponse::new(response, revision).ok_or_else(|| {
-            WriteError::Final(Status::internal(
-                "skein: the outcome does not match the command",
-            ))
-        })?;
-        Ok(WriteOutcome {
-            revision,
-            config_revision,
-            response: command_response,
-        })
+        if proposal.id.is_some() && self.inner.store.write_position().is_none() {
+            return Err(WriteError::Final(Proposed::No.mark(write_id::expired())));
+        }
+        let outcome =
+            if context.is_none() && internal::is_own_write(&proposal.caller, &proposal.command) {
+                // The rare paths are boxed, because every write moves this future several times.
+                Box::pin(self.propose_internal(proposal.command, proposal.id)).await?
+            } else {
+                self.propose_checked(proposal, context).await?
+            };
+        WriteOutcome::new(outcome).map_err(WriteError::Final)
     }
 
-    async fn propose_internal(&self, command: Command) -> Result<Outcome, WriteError> {
+    async fn propose_internal(
+        &self,
+        command: Command,
+        id: Option<ProposalId>,
+    ) -> Result<Outcome, WriteError> {
         let store = &self.inner.store;
         self.inner.versions.initialize().await;
         internal::check_version(&store.image()).map_err(WriteError::Final)?;
         check_writable(&store.image(), &Caller::Internal, &command)?;
-        Ok(store.propose(&Proposal::internal(command)).await?)
+        Ok(store
+            .propose(&Proposal {
+                id,
+                ..Proposal::internal(command)
+            })
+            .await?)
     }
 
     async fn propose_checked(
         &self,
-        caller: Caller,
-        command: Command,
+        mut proposal: Proposal,
         context: Option<ChangeContext>,
     ) -> Result<Outcome, WriteError> {
         let Inner {
             store,
             versions,
             quota,
+            policies,
             lease_clock,
             limits,
             ..
         } = &*self.inner;
-        let command = store.check_image(|image| {
-            check_writable(image, &caller, &command)
+        // Only the leader decides these.
+        (proposal.config_guard, proposal.history) = (None, None);
+        let (caller, command, mut needs_check) = (&proposal.caller, proposal.command, false);
+        proposal.command = store.check_image(|image| {
+            needs_check = policies.needs_check(image, &command);
+            check_writable(image, caller, &command)
                 .map(|()| lease_clock.stamp(command, image, limits))
         })?;
+        let command = &proposal.command;
         if matches!(command, Command::Import(_)) {
             Box::pin(versions.initialize()).await;
         }
-        versions
-            .check_command(&command)
-            .map_err(WriteError::Final)?;
+        versions.check_command(command).map_err(WriteError::Final)?;
         let alarms = match &context {
             // Like a read, a rollback is blocked by `CORRUPT` but not by `NOSPACE`.
             Some(context) if context.is_rollback => store.check_image(alarms::check_read),
-            _ => store.check_image(|image| alarms::check_write(image, &caller, &command)),
+            _ => store.check_image(|image| alarms::check_write(image, caller, command)),
         };
         alarms.map_err(WriteError::Final)?;
         quota
-            .check_service(&caller, &command)
+            .check_service(caller, command)
             .map_err(WriteError::Final)?;
-        let route = route(&command).map_err(|error| WriteError::Final(error.to_status()))?;
+        if needs_check {
+            Box::pin(policies.clone().check(store.image(), command.clone()))
+                .await
+                .map_err(WriteError::Final)?;
+        }
+        let route = route(command).map_err(|error| WriteError::Final(error.to_status()))?;
         Ok(match route {
-            Route::Direct if context.is_none() => match command {
+            Route::Direct if context.is_none() => match proposal.command {
                 Command::Compact { revision } => {
-                    Box::pin(compaction::compact(store, caller, revision)).await?
+                    Box::pin(compaction::compact(store, proposal.caller, revision)).await?
                 }
-                command => {
-                    quota.check(&command).map_err(WriteError::Final)?;
-                    let proposal = Proposal {
-                        caller,
-                        history: internal::hide_history(store, &command).map(Box::new),
-                        ..Proposal::new(command)
-                    };
+                Command::KeepAlive(op) => {
+                    Box::pin(lease_clock.keep_alive(store, proposal.caller, op)).await?
+                }
+                _ => {
+                    quota.check(command).map_err(WriteError::Final)?;
+                    proposal.history = internal::hide_history(store, command).map(Box::new);
                     store.propose(&proposal).await?
                 }
             },
             Route::Direct | Route::Admission => {
-                internal::check_deletes(&store.image(), &command)
+                internal::check_deletes(&store.image(), command)
                     .map_err(|error| WriteError::Final(error.to_status()))?;
                 Box::pin(versions.initialize()).await;
                 let queue = &self.inner.admission_queue;
-                Box::pin(queue.run(store, quota, caller, command, context)).await?
+                Box::pin(queue.run(store, quota, proposal, context)).await?
             }
         })
     }

@@ -219,6 +219,14 @@ impl Dialer {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = uri.port_u16().ok_or_else(malformed)?;
         let authority = uri.authority().map_or("", |authority| authority.as_str());
+        if let Some(machine) = host::simulated() {
+            let stream = machine.connect(authority).await?;
+            return Ok(ClientStream(
+                State::Simulated(stream),
+                self.target(authority),
+                None,
+            ));
+        }
         let mut stream = TcpStream::connect((host, port)).await?;
         let mut dialer = self;
         if let Some(fallback) = dialer.fallback.take().filter(|it| (it.is_allowed)()) {
@@ -244,13 +252,7 @@ impl Dialer {
         authority: &str,
     ) -> io::Result<ClientStream> {
         stream.set_nodelay(true)?;
-        let is_mesh = matches!(self.mode, Mode::Mesh(..) | Mode::Enrollment(_));
-        let target = DialTarget {
-            authority: authority.to_owned(),
-            ca_setting: self.ca_setting,
-            cert_setting: self.cert_setting,
-            is_mesh,
-        };
+        let target = self.target(authority);
         let Some(config) = self.config() else {
             let has_read = false;
             return Ok(ClientStream(
@@ -259,7 +261,14 @@ impl Dialer {
                 None,
             ));
         };
-        let name = ServerName::try_from(if is_mesh { MESH_SERVER_NAME } else { host }.to_owned());
+        let name = ServerName::try_from(
+            if target.is_mesh {
+                MESH_SERVER_NAME
+            } else {
+                host
+            }
+            .to_owned(),
+        );
         let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         match TlsConnector::from(config).connect(name, stream).await {
             Ok(stream) => Ok(ClientStream(
@@ -272,6 +281,15 @@ impl Dialer {
                 self.log_once(&target.authority, &error);
                 Err(error)
             }
+        }
+    }
+
+    fn target(&self, authority: &str) -> DialTarget {
+        DialTarget {
+            authority: authority.to_owned(),
+            ca_setting: self.ca_setting,
+            cert_setting: self.cert_setting,
+            is_mesh: matches!(self.mode, Mode::Mesh(..) | Mode::Enrollment(_)),
         }
     }
 
@@ -323,6 +341,7 @@ pub struct ClientStream(State, DialTarget, Option<Dialer>);
 enum State {
     Plain { stream: TcpStream, has_read: bool },
     Tls(Box<TlsStream<TcpStream>>),
+    Simulated(Box<dyn host::SimulatedStream>),
 }
 
 impl ClientStream {
@@ -388,6 +407,7 @@ impl AsyncRead for ClientStream {
                 }
                 Poll::Ready(result)
             }
+            State::Simulated(stream) => Pin::new(stream).poll_read(context, buffer),
             State::Tls(stream) => match ready!(Pin::new(stream).poll_read(context, buffer)) {
                 Ok(()) => {
                     if let Some(dialer) = this.2.take() {
@@ -410,6 +430,7 @@ impl AsyncWrite for ClientStream {
         let result = match &mut self.0 {
             State::Plain { stream, .. } => return Pin::new(stream).poll_write(context, bytes),
             State::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            State::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
         };
         self.map_write_error(context, result)
     }
@@ -424,6 +445,7 @@ impl AsyncWrite for ClientStream {
                 return Pin::new(stream).poll_write_vectored(context, slices);
             }
             State::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            State::Simulated(stream) => Pin::new(stream).poll_write_vectored(context, slices),
         };
         self.map_write_error(context, result)
     }
@@ -436,6 +458,7 @@ impl AsyncWrite for ClientStream {
         let result = match &mut self.0 {
             State::Plain { stream, .. } => return Pin::new(stream).poll_flush(context),
             State::Tls(stream) => Pin::new(stream).poll_flush(context),
+            State::Simulated(stream) => Pin::new(stream).poll_flush(context),
         };
         self.map_write_error(context, result)
     }
@@ -444,6 +467,7 @@ impl AsyncWrite for ClientStream {
         match &mut self.0 {
             State::Plain { stream, .. } => Pin::new(stream).poll_shutdown(context),
             State::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            State::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

@@ -48,6 +48,7 @@ enum State {
     Plain(TcpStream),
     Handshaking(Box<PendingHandshake>),
     Tls(Box<TlsStream<TcpStream>>),
+    Simulated(Box<dyn host::SimulatedStream>),
     Closed,
 }
 
@@ -55,6 +56,12 @@ impl ServerStream {
     /// A connection without TLS.
     pub fn plain(stream: TcpStream) -> Self {
         Self(State::Plain(stream), ClientIdentity::default())
+    }
+
+    /// A connection in a simulation, which has no TLS.
+    #[doc(hidden)]
+    pub fn simulated(stream: Box<dyn host::SimulatedStream>) -> Self {
+        Self(State::Simulated(stream), ClientIdentity::default())
     }
 
     /// A handle to the client's identity, which the handshake fills.
@@ -97,7 +104,7 @@ impl ServerStream {
         let socket = match &mut self.0 {
             State::Plain(socket) => socket,
             State::Tls(stream) => stream.get_mut().0,
-            State::Handshaking(_) | State::Closed => return Ok(()),
+            State::Handshaking(_) | State::Simulated(_) | State::Closed => return Ok(()),
         };
         *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
         Ok(())
@@ -312,6 +319,7 @@ impl AsyncRead for ServerStream {
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             State::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            State::Simulated(stream) => Pin::new(stream).poll_read(context, buffer),
             // A failed handshake reads as EOF.
             _ => Poll::Ready(Ok(())),
         }
@@ -332,6 +340,7 @@ impl AsyncWrite for ServerStream {
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             State::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            State::Simulated(stream) => Pin::new(stream).poll_write(context, bytes),
             _ => Poll::Ready(Err(broken_pipe())),
         }
     }
@@ -345,6 +354,7 @@ impl AsyncWrite for ServerStream {
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             State::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            State::Simulated(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             _ => Poll::Ready(Err(broken_pipe())),
         }
     }
@@ -357,6 +367,7 @@ impl AsyncWrite for ServerStream {
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_flush(context),
             State::Tls(stream) => Pin::new(stream).poll_flush(context),
+            State::Simulated(stream) => Pin::new(stream).poll_flush(context),
             // Nothing was written yet.
             State::Handshaking(_) | State::Closed => Poll::Ready(Ok(())),
         }
@@ -366,6 +377,7 @@ impl AsyncWrite for ServerStream {
         match &mut self.0 {
             State::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             State::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            State::Simulated(stream) => Pin::new(stream).poll_shutdown(context),
             State::Handshaking(_) | State::Closed => {
                 self.0 = State::Closed;
                 Poll::Ready(Ok(()))

@@ -79,6 +79,8 @@ pub(super) struct Peer {
     base: i64,
     newest: i64,
     first_lease: i64,
+    /// Replaces a zero byte as the start of a range.
+    lowest_key: &'static str,
 }
 
 /// The result of creating a watch.
@@ -94,7 +96,7 @@ enum Watching {
 
 impl Peer {
     /// Connects, and waits until the store accepts writes.
-    pub(super) async fn connect(address: &str) -> Self {
+    pub(super) async fn connect(address: &str, lowest_key: &'static str) -> Self {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let channel = endpoint.connect_lazy();
         let mut peer = Self {
@@ -104,6 +106,7 @@ impl Peer {
             base: 0,
             newest: 0,
             first_lease: 0,
+            lowest_key,
         };
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while let Err(error) = peer.kv.put(put_of("a", "first")).await {
@@ -168,7 +171,8 @@ impl Peer {
                 format!("{:?}", self.normalize_put(response))
             }
             Operation::Delete(delete) => {
-                let response = body(self.kv.delete_range(delete_of(delete)).await?);
+                let request = self.delete(delete);
+                let response = body(self.kv.delete_range(request).await?);
                 format!("{:?}", self.normalize_delete(response))
             }
             Operation::Txn(txn) => {
@@ -362,11 +366,26 @@ impl Peer {
         }
     }
 
+    fn start(&self, keys: &Keys) -> Bytes {
+        match keys.key {
+            "\0" => self.lowest_key.into(),
+            key => key.into(),
+        }
+    }
+
+    fn delete(&self, delete: &Delete) -> pb::DeleteRangeRequest {
+        pb::DeleteRangeRequest {
+            key: self.start(&delete.keys),
+            range_end: delete.keys.end.into(),
+            prev_kv: delete.prev_kv,
+        }
+    }
+
     fn range(&self, range: &Range) -> pb::RangeRequest {
         let [min_mod, max_mod, min_create, max_create] =
             range.bounds.map(|bound| self.revision(bound));
         pb::RangeRequest {
-            key: range.keys.key.into(),
+            key: self.start(&range.keys),
             range_end: range.keys.end.into(),
             limit: range.limit,
             revision: self.revision(range.revision),
@@ -404,7 +423,7 @@ impl Peer {
         pb::Compare {
             result: compare.result,
             target: target.into(),
-            key: compare.keys.key.into(),
+            key: self.start(&compare.keys),
             target_union: Some(union),
             range_end: compare.keys.end.into(),
         }
@@ -417,7 +436,7 @@ impl Peer {
                     TxnOperation::Range(it) => request_op::Request::RequestRange(self.range(it)),
                     TxnOperation::Put(it) => request_op::Request::RequestPut(self.put(it)),
                     TxnOperation::Delete(it) => {
-                        request_op::Request::RequestDeleteRange(delete_of(it))
+                        request_op::Request::RequestDeleteRange(self.delete(it))
                     }
                     TxnOperation::Txn(it) => request_op::Request::RequestTxn(self.txn(it)),
                 }),
@@ -531,14 +550,6 @@ fn put_of(key: &str, value: &str) -> pb::PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::copy_from_slice(value.as_bytes()),
         ..Default::default()
-    }
-}
-
-fn delete_of(delete: &Delete) -> pb::DeleteRangeRequest {
-    pb::DeleteRangeRequest {
-        key: delete.keys.key.into(),
-        range_end: delete.keys.end.into(),
-        prev_kv: delete.prev_kv,
     }
 }
 

@@ -4,9 +4,9 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use super::Connection;
 use super::keepalive::Keepalive;
@@ -36,7 +36,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transport<S> {
         }
     }
 
-    pub(super) fn last_input(&self) -> tokio::time::Instant {
+    pub(super) fn last_input(&self) -> Instant {
         self.keepalive.last_input
     }
 
@@ -65,7 +65,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Transport<S> {
             }
             allowance -= input.filled().len();
             self.keepalive.note_input();
-            self.connection.receive(input.filled(), Instant::now);
+            self.connection
+                .receive(input.filled(), || Instant::now().into_std());
         }
         self.is_read_paused = true;
         Ok(())

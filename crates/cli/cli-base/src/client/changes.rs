@@ -6,26 +6,16 @@ use control_api::change::rollouts_client::RolloutsClient;
 use control_api::{ACCEPT_KEY, MESSAGE_BYTES_MAX, change, v1};
 use store_api::etcdserverpb::MemberListRequest;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
+pub use store_client::claimed_author;
 use store_client::{CallChannel, Client, ClientError};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Request};
 
-use crate::client::options::variable;
 use crate::client::session::Session;
 use crate::error::{CommandError, ErrorKind};
 
 /// The accepted ids must fit into a request's headers.
 const ACCEPT_BYTES_MAX: usize = 32 << 10;
-
-/// `user@host`, which a mesh without authentication records as the author.
-pub fn claimed_author() -> String {
-    let user = match variable("USER").or_else(|| variable("LOGNAME")) {
-        Some(name) => name.to_string_lossy().into_owned(),
-        None => format!("uid{}", rustix::process::getuid().as_raw()),
-    };
-    let system = rustix::system::uname();
-    format!("{user}@{}", system.nodename().to_string_lossy())
-}
 
 /// Assesses a change and commits it. A node older than 0.3 only commits it.
 pub async fn submit(
@@ -51,7 +41,7 @@ pub async fn submit(
     let change = request.change.clone().unwrap_or_default();
     let response = match is_dry_run(change.options.as_ref()) {
         true => session.store().read(call).await,
-        false => session.store().write(call).await,
+        false => session.store().write_once(call).await,
     };
     match response {
         Err(error) if request.if_revision.is_none() && may_lack_proposals(&error) => {
@@ -81,7 +71,7 @@ pub async fn apply(
     // A dry run changes nothing, so it can always be retried on another endpoint.
     let response = match is_dry_run(request.options.as_ref()) {
         true => session.store().read(call).await,
-        false => session.store().write(call).await,
+        false => session.store().write_once(call).await,
     };
     if response.as_ref().is_err_and(may_lack_the_method)
         && let Some(plain) = without_options(request)

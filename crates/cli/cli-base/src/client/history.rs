@@ -30,7 +30,7 @@ pub async fn rollback(
     };
     let response = match is_dry_run(request.options.as_ref()) {
         true => session.store().read(call).await,
-        false => session.store().write(call).await,
+        false => session.store().write_once(call).await,
     };
     response.map_err(|error| rollback_error(session, error))
 }

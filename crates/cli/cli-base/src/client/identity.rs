@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use mesh_identity::CredentialsDir;
 use store_client::identity::{
@@ -18,7 +19,7 @@ pub const DEFAULT_DATA_DIR: &str = "./skein-data";
 const PACKAGE_DATA_DIR: &str = "/var/lib/skein";
 
 /// The credentials that a command's options select.
-pub struct Identity(identity::Identity);
+pub struct Identity(pub(super) Arc<identity::Identity>);
 
 impl Identity {
     /// Loads the identity that the flags, the environment or the current context select, if any.
@@ -93,7 +94,7 @@ impl Identity {
     ) -> Result<Self, CommandError> {
         let endpoints = options.endpoints.clone();
         let loaded = identity::Identity::load(dir, context, endpoints, options.timeout)?;
-        Ok(Self(loaded))
+        Ok(Self(Arc::new(loaded)))
     }
 }
 

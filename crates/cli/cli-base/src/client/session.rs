@@ -14,6 +14,7 @@ use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
 use crate::client::identity::{Identity, service_endpoint};
+use crate::client::keys::explain_full_store;
 use crate::client::options::Options;
 use crate::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
 use crate::output::Output;
@@ -79,8 +80,11 @@ fn run_boxed(
 ) -> Result<(), CommandError> {
     block_on(Box::pin(async {
         let session = Session::resolve(options).await?;
-        let result = command.start(&session, output).await;
+        let mut result = command.start(&session, output).await;
         session.report_failover(output);
+        if let Err(error) = &mut result {
+            explain_full_store(&session.client, error).await;
+        }
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
             && session.endpoints == [DEFAULT_ENDPOINT];
@@ -150,18 +154,23 @@ impl Session {
         }
         if is_presented && options.cacert.is_none() {
             let identity = Arc::new(identity);
-            let renewed = Arc::clone(&identity);
-            tokio::spawn(async move { renewed.keep_fresh().await });
-            return Self::of_identity(identity, options);
+            let mut session = Self::of_identity(Arc::clone(&identity), options)?;
+            session.client = session.client.follow_identity(Arc::clone(&identity.0));
+            return Ok(session);
         }
         let dir = identity.dir();
+        let follows_members = options.endpoints.is_empty();
         let mut options = options.clone();
         options.endpoints = identity.endpoints();
         options.cacert.get_or_insert_with(|| dir.ca_file());
         if is_presented {
             (options.cert, options.key) = (Some(dir.certificate_file()), Some(dir.key_file()));
         }
-        Self::open(&options)
+        let mut session = Self::open(&options)?;
+        if follows_members {
+            session.client = session.client.follow_members();
+        }
+        Ok(session)
     }
 
     /// Creates a session that presents the certificate of `identity`.
@@ -281,7 +290,7 @@ impl Session {
         let response = if request.dry_run {
             self.client.read(call).await
         } else {
-            self.client.write(call).await
+            self.client.write_once(call).await
         };
         Ok(response?)
     }

@@ -303,6 +303,11 @@ pub struct Node {
     #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
     pub(super) min_lease_ttl: Option<Time>,
 
+    /// How long an unused auth token stays valid; a bare number means seconds. Use the same value
+    /// on all servers [default: 5m]
+    #[arg(long, value_name = "DURATION", help_heading = STORE_LIMITS)]
+    pub(super) auth_token_ttl: Option<String>,
+
     /// Periodically save snapshots of this node's copy of the store to DIR
     #[arg(long, value_name = "DIR", help_heading = SNAPSHOTS)]
     pub(super) snapshot_dir: Option<PathBuf>,
@@ -437,6 +442,7 @@ impl Node {
             max_request_bytes: self.max_request_bytes.or(file.max_request_bytes),
             max_txn_ops: self.max_txn_ops.or(file.max_txn_ops),
             min_lease_ttl: self.min_lease_ttl.or(file.min_lease_ttl),
+            auth_token_ttl: self.auth_token_ttl.or(file.auth_token_ttl),
             snapshot_dir: self.snapshot_dir.or(file.snapshot_dir),
             snapshot_interval: self.snapshot_interval.or(file.snapshot_interval),
             snapshot_keep: self.snapshot_keep.or(file.snapshot_keep),

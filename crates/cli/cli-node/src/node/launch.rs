@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::process::ExitCode;
 
-use cli_base::error::CommandError;
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
 use node_base::options::NodeOptions;
 use telemetry::LogFormat;
@@ -95,7 +95,9 @@ fn run_node(options: NodeOptions, after_start: Option<AfterStart>) -> Result<(),
             std::future::pending::<()>().await;
         }
     };
-    node::run(options, Box::pin(failure))
-        .map_err(|error| CommandError::failed(error.to_string()))?;
+    node::run(options, Box::pin(failure)).map_err(|error| match error.is_refusal() {
+        true => CommandError::new(ErrorKind::Refused, error.to_string()),
+        false => CommandError::failed(error.to_string()),
+    })?;
     outcome
 }

@@ -191,3 +191,12 @@ fn renamed_flags_keep_their_old_names_on_the_command_line_and_in_the_file() {
         }
     }
 }
+
+#[test]
+fn the_auth_token_ttl_is_in_seconds_or_a_duration() {
+    let with_ttl = |text: &str| resolve(&["--name", "n", "--auth-token-ttl", text]);
+    for text in ["120", "2m"] {
+        assert_eq!(with_ttl(text).unwrap().limits.auth_token_ttl.as_secs(), 120);
+    }
+    assert!(with_ttl("soon").is_err());
+}

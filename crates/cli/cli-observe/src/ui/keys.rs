@@ -1,23 +1,27 @@
-//! The view `keys`: a page of a prefix, or one key.
+//! The view `keys`: a page of a prefix, of a search or of a history, or one key.
 //!
-//! It uses only etcd's API with the user's credentials, so the store decides what may be seen.
+//! It uses the user's credentials, so the store decides what may be seen.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cli_base::output::escape;
-use mesh_report::view::Origin;
 use serde_json::{Value, json};
 use store_api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+use store_api::keyspb::{HistoryRequest, SearchRequest, Selection};
 use store_api::mvccpb::KeyValue;
 use store_client::{Client, ClientError};
 use tonic::Code;
 
+use super::calls::{self, invalid};
+use super::display::{Differ, editable_text, name, origin, value};
 use super::listing::{Kind, Listing, NAME_BYTES_MAX, Row};
 
-/// How much of a value is shown, as text and as a hex dump.
-const TEXT_BYTES_MAX: usize = 64 * 1024;
-const BINARY_BYTES_MAX: usize = 4096;
+/// The length of a page of matches, and of changes.
+const MATCHES_MAX: usize = 100;
+const CHANGES_MAX: u32 = 50;
+/// A page of matches ends early after this many calls.
+const SEARCHES_MAX: usize = 16;
 /// How many enclosing folders are linked.
 const PARENTS_MAX: usize = 16;
 
@@ -25,14 +29,27 @@ const PARENTS_MAX: usize = 16;
 pub(super) async fn view(
     store: &Client,
     parameters: Vec<(String, String)>,
+    can_edit: bool,
 ) -> Result<Bytes, ClientError> {
-    let query = Query::parse(parameters).map_err(|message| ClientError::Answered {
-        code: Code::InvalidArgument,
-        message,
-    })?;
-    let (result, path) = match query.key.is_empty() {
-        true => (list(store, &query).await, &query.prefix),
-        false => (show(store, &query).await, &query.key),
+    let query = Query::parse(parameters).map_err(invalid)?;
+    let is_prefix = query.key.is_empty();
+    let path = if is_prefix { &query.prefix } else { &query.key };
+    let result = if query.is_history {
+        history(
+            store,
+            &query,
+            Selection {
+                key: path.clone(),
+                prefix: is_prefix,
+            },
+        )
+        .await
+    } else if !is_prefix {
+        show(store, &query, can_edit).await
+    } else if query.search.is_empty() {
+        list(store, &query).await
+    } else {
+        search(store, &query).await
     };
     let mut view = result.map_err(with_remedy)?;
     let ends = (1..path.len()).filter(|&end| path[end - 1] == b'/');
@@ -45,12 +62,8 @@ pub(super) async fn view(
             Some(name(&path[..end], std::mem::replace(start, end)))
         })
         .collect();
-    view["origin"] = json!(Origin {
-        time_ms: std::time::UNIX_EPOCH
-            .elapsed()
-            .map_or(0, |time| time.as_secs() * 1000),
-        ..Origin::default()
-    });
+    view["can_edit"] = json!(can_edit);
+    view["origin"] = json!(origin());
     Ok(view.to_string().into())
 }
 
@@ -60,6 +73,10 @@ struct Query {
     from: Bytes,
     key: Bytes,
     with_value: bool,
+    search: String,
+    is_history: bool,
+    /// In a search or history, the previous page ended with the key `from`, at this revision.
+    from_revision: i64,
 }
 
 impl Query {
@@ -81,9 +98,16 @@ impl Query {
                 "from" => query.from = bytes.into(),
                 "key" => query.key = bytes.into(),
                 "value" if bytes == b"true" => query.with_value = true,
+                "history" if bytes == b"true" => query.is_history = true,
+                "search" => query.search = String::from_utf8_lossy(&bytes).into_owned(),
+                "from_revision" => {
+                    query.from_revision = (String::from_utf8_lossy(&bytes).parse::<i64>())
+                        .map_err(|_| format!("`{name}` is not a number"))?;
+                }
                 _ => {
                     return Err(format!(
-                        "invalid parameter `{name}`; use prefix, from, key or value=true"
+                        "invalid parameter `{name}`; use prefix, from, from_revision, key, search, \
+                         value=true or history=true"
                     ));
                 }
             }
@@ -129,7 +153,80 @@ async fn list(store: &Client, query: &Query) -> Result<Value, ClientError> {
     }}))
 }
 
-async fn show(store: &Client, query: &Query) -> Result<Value, ClientError> {
+async fn search(store: &Client, query: &Query) -> Result<Value, ClientError> {
+    let (mut rows, mut last_key) = (Vec::<Value>::new(), query.from.clone());
+    for _ in 0..SEARCHES_MAX {
+        let request = SearchRequest {
+            prefix: query.prefix.clone(),
+            text: query.search.clone(),
+            limit: (MATCHES_MAX - rows.len()) as u32,
+            last_key,
+        };
+        let page = calls::read(store, request, |mut keys, request| async move {
+            keys.search(request).await
+        })
+        .await?;
+        rows.extend(page.matches.iter().map(|found| {
+            let details = details(&KeyValue {
+                create_revision: found.create_revision,
+                mod_revision: found.mod_revision,
+                version: found.version,
+                lease: found.lease,
+                ..Default::default()
+            });
+            let start = &found.key[..found.key.len().min(NAME_BYTES_MAX)];
+            let kind = if start.len() < found.key.len() {
+                "too_long"
+            } else {
+                "key"
+            };
+            json!({ "name": name(start, 0), "kind": kind, "details": details })
+        }));
+        last_key = page.last_key;
+        if last_key.is_empty() || rows.len() >= MATCHES_MAX {
+            break;
+        }
+    }
+    let next = (!last_key.is_empty()).then(|| escape::base64(&last_key));
+    Ok(json!({ "matches": { "count": rows.len(), "rows": rows, "next_base64": next } }))
+}
+
+async fn history(
+    store: &Client,
+    query: &Query,
+    selection: Selection,
+) -> Result<Value, ClientError> {
+    let selected =
+        json!({ "key_base64": escape::base64(&selection.key), "prefix": selection.prefix });
+    let request = HistoryRequest {
+        selection: Some(selection),
+        limit: CHANGES_MAX,
+        last_revision: query.from_revision,
+        last_key: query.from.clone(),
+    };
+    let page = calls::read(store, request, |mut keys, request| async move {
+        keys.history(request).await
+    })
+    .await?;
+    let differ = Differ::start();
+    let changes = page.changes.into_iter().map(|change| {
+        let [before, after] = [change.before, change.after].map(Option::unwrap_or_default);
+        let mut row = differ.change(&change.key, &before, &after);
+        row["revision"] = json!(change.revision);
+        row["time_ms"] = json!(change.time_ms);
+        row["author"] = json!(change.author);
+        row
+    });
+    Ok(json!({ "history": {
+        "selection": selected,
+        "changes": Value::from_iter(changes),
+        "has_more": page.more,
+        "oldest_revision": page.oldest_revision,
+        "policy": page.policy,
+    }}))
+}
+
+async fn show(store: &Client, query: &Query, can_edit: bool) -> Result<Value, ClientError> {
     let request = RangeRequest {
         key: query.key.clone(),
         keys_only: !query.with_value,
@@ -154,16 +251,13 @@ async fn show(store: &Client, query: &Query) -> Result<Value, ClientError> {
     if query.with_value {
         key["value"] = value(&kv.value);
     }
+    if query.with_value && can_edit {
+        match editable_text(&kv) {
+            Ok(text) => key["editable_text"] = json!(text),
+            Err(reason) => key["not_editable"] = json!(reason),
+        }
+    }
     Ok(json!({ "key": key }))
-}
-
-/// A key or prefix: a label for the part from `start`, and the whole for links.
-fn name(bytes: &[u8], start: usize) -> Value {
-    json!({
-        "label": escape::line(bytes.get(start..).unwrap_or_default()),
-        "text": escape::text(bytes).filter(|text| !text.contains(escape::is_unprintable)),
-        "base64": escape::base64(bytes),
-    })
 }
 
 fn details(kv: &KeyValue) -> Value {
@@ -173,31 +267,4 @@ fn details(kv: &KeyValue) -> Value {
         "version": kv.version,
         "lease": (kv.lease != 0).then(|| format!("{:016x}", kv.lease)),
     })
-}
-
-fn value(bytes: &[u8]) -> Value {
-    let is_binary = bytes.contains(&0) || std::str::from_utf8(bytes).is_err();
-    let (shown, text) = if is_binary {
-        let start = &bytes[..bytes.len().min(BINARY_BYTES_MAX)];
-        (start.len(), hex_dump(start))
-    } else {
-        // The limit may fall inside a character.
-        let mut chunks = bytes[..bytes.len().min(TEXT_BYTES_MAX)].utf8_chunks();
-        let start = chunks.next().map_or("", |chunk| chunk.valid());
-        (start.len(), escape::multiline(start).into_owned())
-    };
-    json!({ "bytes": bytes.len(), "shown_bytes": shown, "is_binary": is_binary, "text": text })
-}
-
-fn hex_dump(bytes: &[u8]) -> String {
-    let mut dump = String::new();
-    for (index, line) in bytes.chunks(16).enumerate() {
-        let hex = Vec::from_iter(line.iter().map(|byte| format!("{byte:02x}"))).join(" ");
-        let ascii = String::from_iter(line.iter().map(|&byte| match byte {
-            b' '..=b'~' => char::from(byte),
-            _ => '.',
-        }));
-        dump += &format!("{:04x}  {hex:47}  {ascii}\n", index * 16);
-    }
-    dump
 }

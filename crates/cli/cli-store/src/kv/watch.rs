@@ -5,24 +5,24 @@ mod known_keys;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
 
+use cli_base::client::outage;
 use cli_base::client::session::{MeshCommand, Session};
-use cli_base::error::{CommandError, ErrorKind};
+use cli_base::error::CommandError;
 use cli_base::output::key_value::KeyValueReport;
 use cli_base::output::{Output, Report, escape};
 use serde::Serialize;
-use store_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use store_api::etcdserverpb::WatchCreateRequest;
 use store_api::mvccpb::Event;
 use store_api::mvccpb::event::EventType;
-use store_client::{Client, WatchError, Watcher};
+use store_client::feed::{Feed, FeedOptions, Update};
 
 use self::known_keys::KnownKeys;
 use crate::hook::Hook;
 use crate::kv::keys::range;
 
-/// The pause between attempts to reach the store during an outage.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const HISTORY_LOST: &str =
+    "warning: the history was compacted or restored; reading the current values";
 
 /// Watch a key or prefix for changes
 #[derive(Debug, clap::Args)]
@@ -60,37 +60,37 @@ impl MeshCommand for Watch {
     async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
         let (key, command) = self.key_and_command()?;
         let (key, range_end) = range(key, self.prefix);
-        let waits_for_store = self.initial || !command.is_empty();
         // Otherwise the watch would wait for a timeout at each unresponsive endpoint.
         session.store().select_endpoint().await;
-        let mut feed = Feed {
-            store: session.store(),
-            request: WatchCreateRequest {
-                key: key.into(),
-                range_end: range_end.into(),
-                start_revision: self.rev.unwrap_or(0),
-                // Keeps the position of an idle watch ahead of compactions.
-                progress_notify: waits_for_store,
-                ..Default::default()
-            },
-            known: self.initial.then(KnownKeys::default),
-            // A node without a leader can still replay its history.
-            reports_outages: waits_for_store && self.rev.is_none(),
-            watcher: None,
+        let request = WatchCreateRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            start_revision: self.rev.unwrap_or(0),
+            // Keeps the position of an idle watch ahead of compactions.
+            progress_notify: true,
+            ..Default::default()
         };
+        let options = FeedOptions {
+            snapshots: self.initial,
+            retries: self.initial || !command.is_empty(),
+        };
+        let mut feed = Feed::new(session.store(), request, options);
+        let mut known: Option<KnownKeys> = None;
         let mut remaining = self.limit.unwrap_or(u64::MAX);
         while remaining > 0 {
-            let events = match feed.next(output).await {
-                Err(error) if waits_for_store && error.kind == ErrorKind::Unreachable => {
-                    output.finish(Err(CommandError::new(
-                        error.kind,
-                        format!("{error}; retrying"),
-                    )));
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    continue;
+            let update = feed.next(|change| outage::report(change, output)).await?;
+            let events = match update {
+                Update::Events(events) => events,
+                Update::Snapshot(kvs, revision) => {
+                    if known.is_some() {
+                        output.note(HISTORY_LOST);
+                    }
+                    known.get_or_insert_default().events_to(kvs, revision)
                 }
-                result => result?,
             };
+            if let Some(known) = &mut known {
+                events.iter().for_each(|event| known.record(event));
+            }
             for event in events {
                 if remaining == 0 {
                     break;
@@ -119,60 +119,6 @@ impl Watch {
                 "expected one key before the command: `skein watch KEY -- COMMAND`",
             )),
         }
-    }
-}
-
-/// The source of events.
-struct Feed<'a> {
-    store: &'a Client,
-    request: WatchCreateRequest,
-    /// Present with `--initial`.
-    known: Option<KnownKeys>,
-    /// Whether the lack of a leader is an error.
-    reports_outages: bool,
-    /// `None` at the start, and after a compaction.
-    watcher: Option<Watcher>,
-}
-
-impl Feed<'_> {
-    /// Returns the next events, which may be none. A failed call loses nothing.
-    async fn next(&mut self, output: &mut Output<'_>) -> Result<Vec<Event>, CommandError> {
-        let events = match &mut self.watcher {
-            None => self.start().await?,
-            Some(watcher) => match watcher.next().await {
-                Err(WatchError::Compacted { .. }) if self.known.is_some() => {
-                    output.note("warning: the history was compacted or restored; reading the current values");
-                    self.watcher = None;
-                    Vec::new()
-                }
-                result => result?.events,
-            },
-        };
-        if let Some(known) = &mut self.known {
-            events.iter().for_each(|event| known.record(event));
-        }
-        Ok(events)
-    }
-
-    async fn start(&mut self) -> Result<Vec<Event>, CommandError> {
-        let mut events = Vec::new();
-        if let Some(known) = &self.known {
-            let request = RangeRequest {
-                key: self.request.key.clone(),
-                range_end: self.request.range_end.clone(),
-                ..Default::default()
-            };
-            let response = self.store.range(request).await?;
-            let revision = response.header.map_or(0, |header| header.revision);
-            events = known.events_to(response.kvs, revision);
-            self.request.start_revision = revision + 1;
-        }
-        let watcher = self.store.watch(self.request.clone());
-        self.watcher = Some(match self.reports_outages {
-            true => watcher.require_leader(),
-            false => watcher,
-        });
-        Ok(events)
     }
 }
 

@@ -1,11 +1,10 @@
-//! `skein member add`, `update`, `remove`, `promote` and `move-leader`.
+//! `skein member add`, `update`, `remove` and `promote`.
 //!
 //! The leader decides whether a change is safe. This module resolves member names and reports the
 //! effect on the quorum.
 
 use std::io::{self, Write};
 use std::num::NonZeroU16;
-use std::time::Duration;
 
 use cli_base::client::recovery_key::warn_of_obsolete_keys;
 use cli_base::client::session::{MeshCommand, Session};
@@ -18,16 +17,12 @@ use serde::Serialize;
 use store_api::errors;
 use store_api::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MemberUpdateRequest, MoveLeaderRequest,
+    MemberUpdateRequest,
 };
 use store_client::ClientError;
-use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::identities;
-
-/// Interval between polls for the new leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Add a running node as a learner
 #[derive(Debug, clap::Args)]
@@ -84,16 +79,6 @@ Learners that have caught up are promoted automatically.")]
 pub struct Promote {
     /// Member name or id
     member: String,
-}
-
-/// Transfer leadership to another voter
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Example:
-  skein member move-leader n2          # before maintenance on the current leader")]
-pub struct MoveLeader {
-    /// Name or id of the voter that becomes the leader
-    to: String,
 }
 
 /// Converts `HOST:PORT`, with an optional `http://` or `https://`, to a URL. The leader validates
@@ -193,44 +178,14 @@ impl MeshCommand for Promote {
     }
 }
 
-impl MeshCommand for MoveLeader {
-    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
-        let members = list(session).await?;
-        let to = find_member(&members, &self.to)?;
-        let before = session.store().status().await?.leader;
-        if before != to.id {
-            let leader = members.iter().find(|member| member.id == before);
-            let url = leader.and_then(|leader| leader.client_ur_ls.first());
-            let url = url.ok_or_else(|| {
-                CommandError::new(
-                    ErrorKind::Unreachable,
-                    "no leader is known; see `skein status`",
-                )
-            })?;
-            let request = MoveLeaderRequest { target_id: to.id };
-            let moved = session.client_for(url)?.move_leader(request).await;
-            moved.map_err(|error| map_refusal(error, &to))?;
-        }
-        let (leader, term) = next_leader(session, before, to.id).await?;
-        let name = members.into_iter().find(|member| member.id == leader);
-        output.show(&LeaderReport {
-            leader: MemberRef {
-                name: name.map(|member| member.name).unwrap_or_default(),
-                id: NodeId(leader),
-            },
-            term,
-        })
-    }
-}
-
 /// Lists the members with a linearizable read, so that no change is based on stale membership.
-async fn list(session: &Session) -> Result<Vec<Member>, CommandError> {
+pub(super) async fn list(session: &Session) -> Result<Vec<Member>, CommandError> {
     let request = MemberListRequest { linearizable: true };
     Ok(session.store().member_list(request).await?.members)
 }
 
 /// Finds a member by name or by its full 16-digit id.
-fn find_member(members: &[Member], name_or_id: &str) -> Result<Member, CommandError> {
+pub(super) fn find_member(members: &[Member], name_or_id: &str) -> Result<Member, CommandError> {
     let id = (name_or_id.len() == 16).then(|| name_or_id.parse::<NodeId>().ok());
     let by_id = id
         .flatten()
@@ -253,7 +208,7 @@ fn find_member(members: &[Member], name_or_id: &str) -> Result<Member, CommandEr
 }
 
 /// Translates etcd's membership errors into messages with a remedy.
-fn map_refusal(error: ClientError, member: &Member) -> CommandError {
+pub(super) fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     let ClientError::Answered {
         code: Code::FailedPrecondition,
         message,
@@ -276,7 +231,9 @@ fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     } else if is(errors::member_not_learner) {
         format!("{name} is already a voter")
     } else if is(errors::bad_leader_transferee) {
-        format!("cannot transfer leadership to {name}: it is not a voter; see `skein member list`")
+        format!(
+            "cannot transfer leadership to {name}: it is not a voter, or is down or lagging; see `skein member list`"
+        )
     } else if is(errors::not_leader) {
         "the leader changed during the request; try again".to_owned()
     } else {
@@ -285,27 +242,10 @@ fn map_refusal(error: ClientError, member: &Member) -> CommandError {
     CommandError::new(ErrorKind::Refused, text)
 }
 
-/// Waits for a leader other than `before` (unless that is `to`) and returns it with its term.
-async fn next_leader(session: &Session, before: u64, to: u64) -> Result<(u64, u64), CommandError> {
-    let deadline = Instant::now() + session.timeout();
-    loop {
-        let status = session.store().status().await?;
-        if status.leader != 0 && (status.leader != before || before == to) {
-            return Ok((status.leader, status.raft_term));
-        }
-        if Instant::now() >= deadline {
-            let text =
-                "leadership was transferred, but no new leader is known yet; see `skein status`";
-            return Err(CommandError::failed(text));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 #[derive(Debug, Serialize)]
-struct MemberRef {
-    name: String,
-    id: NodeId,
+pub(super) struct MemberRef {
+    pub(super) name: String,
+    pub(super) id: NodeId,
 }
 
 /// The result of `add`, `update`, `remove` and `promote`.
@@ -371,20 +311,6 @@ impl Report for ChangeReport {
                 "voters: {voters}, quorum: {quorum}; {may_fail} may fail"
             ),
         }
-    }
-}
-
-/// The result of `move-leader`.
-#[derive(Debug, Serialize)]
-struct LeaderReport {
-    leader: MemberRef,
-    term: u64,
-}
-
-impl Report for LeaderReport {
-    fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        let MemberRef { name, id } = &self.leader;
-        writeln!(out, "{name} ({id}) is the leader in term {}", self.term)
     }
 }
 

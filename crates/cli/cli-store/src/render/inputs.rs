@@ -11,6 +11,8 @@ use futures_util::stream::FuturesUnordered;
 use minijinja::Value;
 use store_api::etcdserverpb::{MemberListRequest, RangeRequest, WatchCreateRequest};
 use store_api::mvccpb::KeyValue;
+use store_client::feed::{Feed, FeedOptions};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::endpoints;
@@ -121,8 +123,8 @@ impl<'a> Inputs<'a> {
         Ok(response.kvs)
     }
 
-    /// Returns when a value may have changed. That includes any error, such as a compaction: the
-    /// next render reads everything again, and reports the error if it persists.
+    /// Returns when a value may have changed. That includes a compaction or an outage:
+    /// the next render reads everything again, and reports the error if it persists.
     pub(super) async fn changed(&self) {
         let each = self
             .values
@@ -150,13 +152,19 @@ impl<'a> Inputs<'a> {
 
     async fn range_changed(&self, name: &str, is_prefix: bool) {
         let (key, range_end) = range(name.as_ref(), is_prefix);
-        let mut watcher = self.session.store().watch(WatchCreateRequest {
+        let request = WatchCreateRequest {
             key: key.into(),
             range_end: range_end.into(),
             start_revision: self.revision.unwrap_or(0) + 1,
             ..Default::default()
-        });
-        if watcher.next().await.is_err() {
+        };
+        let mut feed = Feed::new(self.session.store(), request, FeedOptions::default());
+        let outage = Notify::new();
+        let has_failed = tokio::select! {
+            update = feed.next(|_| outage.notify_one()) => update.is_err(),
+            () = outage.notified() => true,
+        };
+        if has_failed {
             // A store that refuses every watch is polled.
             sleep(POLL_INTERVAL).await;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
+use store_client::Lease;
 
 /// The longest time between SIGTERM and SIGKILL.
 const GRACE_MAX: Duration = Duration::from_secs(10);
@@ -22,13 +23,12 @@ pub(super) struct Deadline {
 }
 
 impl Deadline {
-    pub(super) fn renew_at(self) -> Duration {
-        self.sent + self.ttl / 5
-    }
-
-    /// A command that started later would have too little time to survive a failover.
-    pub(super) fn start_by(self) -> Duration {
-        self.sent + self.ttl * 2 / 5
+    /// The lease must have been requested with the clock [`now`].
+    pub(super) fn of(lease: &Lease) -> Self {
+        Self {
+            sent: lease.renewed_at(),
+            ttl: lease.ttl(),
+        }
     }
 
     pub(super) fn terminate_at(self) -> Duration {
@@ -75,8 +75,8 @@ mod tests {
             let terminated = deadline.terminate_at();
             let times = [
                 sent,
-                deadline.renew_at(),
-                deadline.start_by(),
+                // The latest time at which `store-client` hands out a lock.
+                sent + ttl * 2 / 5,
                 terminated,
                 deadline.kill_at(terminated + Duration::from_millis(late.into())),
                 sent + ttl,

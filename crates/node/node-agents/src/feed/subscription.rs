@@ -4,6 +4,8 @@ use control_api::agent as pb;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use lifecycle::{Shutdown, block_in_place};
+use model::ConfigRevision;
+use node_base::state::stamp;
 use store_raft::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -12,7 +14,7 @@ use tonic::Status;
 use crate::feed::agent_view::{AgentView, Used};
 use crate::feed::pages::Pages;
 use crate::feed::views::ViewStream;
-use crate::wire::HEARTBEAT_INTERVAL;
+use crate::wire::{HEARTBEAT_INTERVAL, STAMP_KEY};
 
 /// A server that makes no progress for this many heartbeats sends its agents away.
 /// An election takes less.
@@ -30,6 +32,7 @@ pub(super) struct Subscription {
     /// The later values of `used`. It never ends.
     pub(super) used_updates: BoxStream<'static, Result<Used, Status>>,
     pub(super) pages: Pages,
+    pub(super) wants_stamps: bool,
     pub(super) data_key_changes: watch::Receiver<usize>,
     pub(super) shutdown: Shutdown,
     /// That of the last update sent; `None` before the first.
@@ -54,7 +57,9 @@ impl Subscription {
     async fn next_response(&mut self) -> Result<pb::SubscribeResponse, Status> {
         let heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
         loop {
-            if let Some(page) = self.pages.next() {
+            if let Some(mut page) = self.pages.next() {
+                let stamp = page.position.and_then(|it| self.stamp_entry(it));
+                page.entries.extend(stamp);
                 return Ok(page);
             }
             if self.position.is_some() {
@@ -70,6 +75,18 @@ impl Subscription {
             }
             self.start_update().await;
         }
+    }
+
+    fn stamp_entry(&self, position: pb::Position) -> Option<pb::Entry> {
+        let revision = self
+            .wants_stamps
+            .then_some(ConfigRevision(position.config_revision))?;
+        let stamp = self.store.check_image(|image| stamp::of(image, revision))?;
+        Some(pb::Entry {
+            key: STAMP_KEY.to_owned(),
+            value: stamp.to_be_bytes().to_vec().into(),
+            mod_revision: 0,
+        })
     }
 
     async fn start_update(&mut self) {

@@ -171,7 +171,7 @@ impl ChangeService {
                 options.message.len()
             )));
         }
-        let mut write = ConfigWrite::of(&self.server, call, &options.claimed_author);
+        let mut write = ConfigWrite::of(&self.server, call, &options.claimed_author)?;
         write.request.message = options.message;
         write.request.delivery = delivery;
         write.dry_run = options.dry_run;

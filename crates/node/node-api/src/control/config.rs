@@ -31,7 +31,7 @@ impl Config for ConfigService {
         request: Request<v1::ApplyRequest>,
     ) -> Result<Response<v1::ApplyResponse>, Status> {
         let (server, admission) = (&self.server, &self.admission);
-        let mut write = ConfigWrite::of(server, &request, "");
+        let mut write = ConfigWrite::of(server, &request, "")?;
         let request = request.into_inner();
         write.dry_run = request.dry_run;
         let desired = DesiredState::read(&request.documents, &request.deletes)?;

@@ -1,8 +1,11 @@
 //! The validation warnings that the author of a config change gets.
 
+use std::time::{Duration, Instant};
+
 use control_api::v1;
 use mesh_identity::Role;
 use model::CONFIG_PREFIX;
+use node_config::key_policy;
 use node_trust::identity::stored;
 use proxy_config::{DEFAULT_NAMESPACE, Environment, KnownNode, Validated};
 use proxy_secrets::certificate_names;
@@ -11,8 +14,10 @@ use store_mvcc::{Caller, Image, KeyRange};
 
 use crate::control::precondition::changed_id;
 
-/// The most warnings in a response. The rest are counted.
+/// The most warnings about config, and about keys, in a response. The rest are counted.
 const WARNINGS_MAX: usize = 200;
+/// How long the existing keys are checked against changed policies.
+const KEY_CHECK_TIME: Duration = Duration::from_secs(1);
 
 /// A valid change, and the mesh that it is for.
 pub(super) struct Review<'a> {
@@ -39,17 +44,28 @@ impl Review<'_> {
             .warnings_since(self.before, &touched, environment);
         let (mut shown, hidden): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| self.may_read(&it.resource));
-        if shown.len() > WARNINGS_MAX {
-            let omitted = shown.split_off(WARNINGS_MAX).len();
-            let remedy = "run `skein config validate` on an export to list them";
-            shown.push(summary(format!("and {omitted} more"), remedy));
-        }
+        truncate(
+            &mut shown,
+            "run `skein config validate` on an export to list them",
+        );
+        shown.extend(self.key_policy_warnings());
         if !hidden.is_empty() {
             let message = "this change causes warnings about resources that you may not read";
             let remedy = "ask an administrator to check it";
             shown.push(summary(message.to_owned(), remedy));
         }
         shown
+    }
+
+    fn key_policy_warnings(&self) -> Vec<Diagnostic> {
+        if self.image.auth().check_root(self.caller).is_err() {
+            return Vec::new();
+        }
+        let (before, after) = (self.before.resources(), self.after.resources());
+        let mut all =
+            key_policy::warnings(self.image, before, after, Instant::now() + KEY_CHECK_TIME);
+        truncate(&mut all, "apply fewer key policies at once to list them");
+        all
     }
 
     /// The nodes in the status, and those with an identity: xDS clients, and nodes that are away.
@@ -78,6 +94,13 @@ impl Review<'_> {
         let (namespace, name) = name.split_once('/').unwrap_or((DEFAULT_NAMESPACE, name));
         let key = KeyRange::key(format!("{CONFIG_PREFIX}{namespace}/{kind}/{name}"));
         self.image.auth().check_read(self.caller, &key).is_ok()
+    }
+}
+
+fn truncate(warnings: &mut Vec<Diagnostic>, remedy: &str) {
+    if warnings.len() > WARNINGS_MAX {
+        let omitted = warnings.split_off(WARNINGS_MAX).len();
+        warnings.push(summary(format!("and {omitted} more"), remedy));
     }
 }
 

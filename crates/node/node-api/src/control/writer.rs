@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use control_api::{change, v1};
 use model::ConfigRevision;
 use node_base::blocking;
 use node_config::admission::{ConfigAdmission, DryRun};
 use node_config::history::{self, Access, Author, ChangeRequest, Origin};
+use prost::Message;
+use proxy_syntax::Diagnostic;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, Image};
-use store_server::{LeaderDeadline, StoreServer, caller_of};
+use store_api::write_id;
+use store_mvcc::{Caller, Command, Image, ProposalId};
+use store_raft::NOTE_BYTES_MAX;
+use store_server::{LeaderDeadline, StoreServer, WriteOutcome, caller_of, write_id_of};
 use tonic::{Request, Status};
 
 use crate::control::assessor::{Assessed, Assessor, Candidate};
@@ -21,6 +26,7 @@ const ATTEMPTS_MAX: usize = 5;
 /// One call that changes the config.
 pub(super) struct ConfigWrite {
     pub(super) caller: Caller,
+    id: Option<ProposalId>,
     pub(super) deadline: LeaderDeadline,
     pub(super) request: ChangeRequest,
     pub(super) dry_run: bool,
@@ -36,17 +42,63 @@ pub(super) struct Written {
     pub(super) is_staged: bool,
     pub(super) ended_rollout: Option<ConfigRevision>,
     pub(super) restored: Option<ConfigRevision>,
+    pub(super) warnings: Vec<change::ConfigWarning>,
     pub(super) assessed: Assessed,
 }
 
-impl From<Written> for change::ChangeResponse {
-    fn from(written: Written) -> Self {
-        Self {
-            result: Some(written.response),
-            staged: written.is_staged,
-            ended_rollout: written.ended_rollout.unwrap_or_default().0,
-            restored_version: written.restored.unwrap_or_default().0,
+impl Written {
+    /// What the store keeps for a client whose response is lost; nothing if it is too large. The impact
+    /// is left out, because samples of traffic are never written to disk.
+    fn to_note(&self) -> Bytes {
+        let mut response = self.response.clone();
+        if response.encoded_len() > NOTE_BYTES_MAX / 8 {
+            for change in response
+                .changes
+                .iter_mut()
+                .filter(|it| it.action() == v1::Action::Unchanged)
+            {
+                (change.before, change.after) = Default::default();
+            }
         }
+        let note = change::SubmitResponse {
+            change: Some(self.with_result(response)),
+            warnings: self.warnings.clone(),
+            ..Default::default()
+        };
+        match note.encoded_len() {
+            ..=NOTE_BYTES_MAX => note.encode_to_vec().into(),
+            _ => Bytes::new(),
+        }
+    }
+
+    fn from_note(note: Bytes) -> Option<Self> {
+        let note = change::SubmitResponse::decode(note).ok()?;
+        let change = note.change?;
+        let version = |number| (number > 0).then_some(ConfigRevision(number));
+        Some(Self {
+            response: change.result?,
+            is_staged: change.staged,
+            ended_rollout: version(change.ended_rollout),
+            restored: version(change.restored_version),
+            warnings: note.warnings,
+            assessed: Assessed::default(),
+        })
+    }
+
+    fn with_result(&self, result: v1::ApplyResponse) -> change::ChangeResponse {
+        change::ChangeResponse {
+            result: Some(result),
+            staged: self.is_staged,
+            ended_rollout: self.ended_rollout.unwrap_or_default().0,
+            restored_version: self.restored.unwrap_or_default().0,
+        }
+    }
+}
+
+impl From<Written> for change::ChangeResponse {
+    fn from(mut written: Written) -> Self {
+        let result = std::mem::take(&mut written.response);
+        written.with_result(result)
     }
 }
 
@@ -59,8 +111,13 @@ pub(super) struct ConfigWriter<'a> {
 
 impl ConfigWrite {
     /// A write without options.
-    pub(super) fn of<T>(server: &StoreServer, call: &Request<T>, claimed_author: &str) -> Self {
-        Self {
+    pub(super) fn of<T>(
+        server: &StoreServer,
+        call: &Request<T>,
+        claimed_author: &str,
+    ) -> Result<Self, Status> {
+        Ok(Self {
+            id: write_id_of(call.metadata())?,
             caller: caller_of(call),
             deadline: server.leader_deadline(call.metadata()),
             request: ChangeRequest {
@@ -70,7 +127,7 @@ impl ConfigWrite {
             dry_run: false,
             expected: None,
             assessor: None,
-        }
+        })
     }
 }
 
@@ -82,6 +139,18 @@ impl ConfigWriter<'_> {
         mut write: ConfigWrite,
         planner: impl Fn(&Image) -> Result<Plan, Status> + Send + Sync + 'static,
     ) -> Result<Written, Status> {
+        if let Some(id) = write.id.as_ref().filter(|id| id.cancels) {
+            let (outcome, note) = self
+                .server
+                .writer()
+                .settle(&write.caller, id, write.deadline)
+                .await?;
+            let mut written = note
+                .and_then(Written::from_note)
+                .ok_or_else(|| Proposed::Unknown.mark(write_id::too_large()))?;
+            self.complete(&mut written, &outcome, &write).await;
+            return Ok(written);
+        }
         let planner = Arc::new(planner);
         for _ in 0..ATTEMPTS_MAX {
             // Diff against the committed state, not a possibly stale local one. If that read fails,
@@ -131,6 +200,7 @@ impl ConfigWriter<'_> {
             is_staged: false,
             ended_rollout: plan.ends_rollout,
             restored: plan.restored,
+            warnings: Vec::new(),
             assessed: Assessed::default(),
         };
         let has_effect = !plan.ops.is_empty() || plan.ends_rollout.is_some();
@@ -150,6 +220,7 @@ impl ConfigWriter<'_> {
             }
             written.is_staged = candidate.validated.is_staged;
             written.assessed = assessor.assess(candidate).await;
+            written.warnings = written.assessed.warnings.drain(..).map(warning).collect();
             // The verdict holds only for the config that was assessed.
             request.base = (needs_base || written.is_staged).then_some(revision);
             request.accepted = std::mem::take(&mut written.assessed.accepted);
@@ -160,19 +231,28 @@ impl ConfigWriter<'_> {
         }
         let mut version = None;
         if has_effect && !write.dry_run && !written.assessed.is_refused() {
-            let committed = history::commit(server, caller, txn, &request, write.deadline);
+            let id = write.id.as_ref().map(|id| ProposalId {
+                note: Some(written.to_note()),
+                ..*id
+            });
+            let committed = history::commit(server, caller, txn, &request, id, write.deadline);
             let Some(outcome) = committed.await? else {
                 return Ok(None);
             };
             version = Some(outcome.config_revision);
-            written.response.config_revision = outcome.config_revision.0;
-            written.response.revision = outcome.revision;
-            written.is_staged = self.is_staged(outcome.config_revision, write).await;
+            self.complete(&mut written, &outcome, write).await;
         }
         if let Some(assessor) = &write.assessor {
             assessor.remember(&mut written.assessed, &request, version);
         }
         Ok(Some(written))
+    }
+
+    /// Adds what only the commit reveals.
+    async fn complete(&self, written: &mut Written, outcome: &WriteOutcome, write: &ConfigWrite) {
+        written.response.config_revision = outcome.config_revision.0;
+        written.response.revision = outcome.revision;
+        written.is_staged = self.is_staged(outcome.config_revision, write).await;
     }
 
     /// The time of an assessment counts against the client's timeout, but not as waiting for a
@@ -216,6 +296,15 @@ impl ConfigWriter<'_> {
                 history::Delivery::Default { rollout: true, .. }
             ),
         }
+    }
+}
+
+fn warning(diagnostic: Diagnostic) -> change::ConfigWarning {
+    change::ConfigWarning {
+        resource: diagnostic.resource,
+        path: diagnostic.path,
+        message: diagnostic.message,
+        remedy: diagnostic.remedy,
     }
 }
 

@@ -286,6 +286,14 @@ mod tests {
     }
 
     #[test]
+    fn a_commit_is_recorded_without_its_values() {
+        let write_k_v = Bytes::from_static(b"\x0a\x06\x0a\x01k\x12\x01v");
+        let target = methods::describe("Keys/Commit", Some(write_k_v), None);
+        assert_eq!(target, json!({ "operations": [{ "put": { "key": "k" } }] }));
+        assert!(lines_of("/keyspb.Keys/History").is_empty());
+    }
+
+    #[test]
     fn a_new_method_is_recorded_without_its_fields() {
         assert_eq!(lines_of("/a.New/Method"), [json!(["New/Method", {}, "ok"])]);
         assert!(lines_of("/etcdserverpb.KV/Range").is_empty());

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use control_api::{change, v1};
 use prost::Message;
 use serde_json::Value;
-use store_api::etcdserverpb as pb;
+use store_api::{etcdserverpb as pb, keyspb};
 
 pub(super) use self::control::{is_repetition, refusal_in};
 
 /// Reads, and what nodes and lease holders repeat on a timer.
 const ROUTINE: &[(&str, &[&str])] = &[
     ("KV", &["Range", "RangeStream"]),
+    ("Keys", &["History", "PlanRestore", "Search", "Usage"]),
     ("Watch", &["Watch"]),
     (
         "Lease",
@@ -73,6 +74,7 @@ fn only_reads(action: &str, request: Bytes) -> Option<bool> {
         "Maintenance/Alarm" => read(request, |it: pb::AlarmRequest| {
             it.action() == pb::alarm_request::AlarmAction::Get
         }),
+        "Keys/Erase" => read(request, |it: keyspb::EraseRequest| it.dry_run),
         "Config/Apply" => read(request, |it: v1::ApplyRequest| it.dry_run),
         _ => Some(change_options(action, request)?.dry_run),
     }
@@ -115,6 +117,9 @@ pub(super) fn describe(action: &str, request: Option<Bytes>, response: Option<&d
 fn of_request(action: &str, request: Bytes, response: Option<&dyn Any>) -> Option<Value> {
     match action.split_once('/')? {
         ("KV" | "Lease" | "Lock" | "Election", name) => store::keys(name, request, response),
+        ("Keys", name @ ("History" | "PlanRestore" | "Search" | "Commit" | "Erase")) => {
+            store::key_history(name, request)
+        }
         ("Auth", name) => store::accounts(name, request),
         ("Cluster" | "Maintenance" | "Import", name) => store::maintenance(name, request),
         ("Enrollment" | "Identity" | "Fleet" | "Adoption", _) => {

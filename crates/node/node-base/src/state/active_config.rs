@@ -18,6 +18,8 @@ pub struct ActiveConfig {
     pub mesh_id: Option<MeshId>,
     /// It is from the node's disk, which does not record which resources were rejected.
     pub is_from_disk: bool,
+    /// On an agent, the [stamp](super::stamp) that a server sent with this config.
+    pub stamp: Option<u64>,
     /// Why the node does not run a newer config.
     pub hold: Option<Hold>,
     pub canaries: Canaries,
@@ -64,6 +66,7 @@ impl ActiveConfig {
             compiled,
             mesh_id,
             is_from_disk: true,
+            stamp: None,
             hold: None,
             canaries: Canaries::Unknown,
             listeners: Vec::new(),

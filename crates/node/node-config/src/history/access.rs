@@ -4,7 +4,7 @@
 //! a plain write.
 
 use bytes::Bytes;
-use model::{CONFIG_PREFIX, ConfigRevision};
+use model::{CONFIG_PREFIX, ConfigRevision, KEY_POLICY_PREFIX};
 use store_api::verdict::Proposed;
 use store_mvcc::{Access as Grant, Caller, Command, DeleteOp, Image, KeyRange, Op, TxnOp};
 use store_server::auth_error;
@@ -58,9 +58,13 @@ impl<'a> Access<'a> {
         self.reads(&KeyRange::prefix(CONFIG_PREFIX))
     }
 
-    /// Whether the caller may read and write all config.
+    /// Whether the caller may read and write all config. Key policies need root besides.
     pub fn is_administrator(&self) -> bool {
-        self.reads_all() && self.writes(KeyRange::prefix(CONFIG_PREFIX))
+        let (start, end) = KeyRange::prefix(CONFIG_PREFIX).to_etcd();
+        let (policies_start, policies_end) = KeyRange::prefix(KEY_POLICY_PREFIX).to_etcd();
+        self.reads_all()
+            && self.writes(KeyRange::from_etcd(start, policies_start))
+            && self.writes(KeyRange::from_etcd(policies_end, end))
     }
 
     /// Whether `key` is selected and readable.
@@ -143,12 +147,17 @@ impl<'a> Access<'a> {
             Op::Delete(delete) => Some(delete.range.start()),
             Op::Range(_) | Op::Txn(_) => None,
         });
-        written.try_for_each(|key| self.require_key(self.writes(KeyRange::key(key.clone())), key))
+        written.try_for_each(|key| {
+            self.check_key_policy(key)?;
+            self.require_key(self.writes(KeyRange::key(key.clone())), key)
+        })
     }
 
     /// Checks that the caller could have made version `number`, and so may steer its roll-out.
     pub fn check_steer(&self, number: ConfigRevision) -> Result<(), Status> {
         let keys = self.keys_of(number);
+        // Skein itself may carry out the revert, which the store would allow.
+        keys.iter().try_for_each(|key| self.check_key_policy(key))?;
         let is_own = !keys.is_empty() && keys.iter().all(|key| self.controls(key));
         self.require(
             is_own || self.is_administrator(),
@@ -156,6 +165,12 @@ impl<'a> Access<'a> {
             "readwrite",
             &format!("every key below {CONFIG_PREFIX} that it changes"),
         )
+    }
+
+    fn check_key_policy(&self, key: &[u8]) -> Result<(), Status> {
+        let is_allowed = !key.starts_with(KEY_POLICY_PREFIX.as_bytes())
+            || self.image.auth().check_root(&self.caller).is_ok();
+        self.require(is_allowed, "a change to a KeyPolicy", "root", "the store")
     }
 
     fn reads(&self, range: &KeyRange) -> bool {

@@ -27,7 +27,7 @@ impl Author {
     /// The author of a call: its login, its etcd user or the name in its certificate. `claimed`
     /// counts only if it has none of them.
     pub fn of(call: &Extensions, claimed: &str) -> Self {
-        let login = call.get::<MeshCaller>().map(|it| it.record.name.as_str());
+        let login = Self::login(call);
         let user = match call.get::<Caller>() {
             Some(Caller::User { name, .. }) => Some(name.as_str()),
             _ => None,
@@ -41,6 +41,10 @@ impl Author {
             verified: authenticated.is_some(),
             user: user.map(str::to_owned),
         }
+    }
+
+    pub(crate) fn login(call: &Extensions) -> Option<&str> {
+        call.get::<MeshCaller>().map(|it| it.record.name.as_str())
     }
 
     /// Skein itself, as in an automatic revert.

@@ -1,7 +1,7 @@
 //! Submits a planned config change with its author and options.
 
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, HistoryOp, TxnOp};
+use store_mvcc::{Caller, Command, HistoryOp, ProposalId, TxnOp};
 use store_server::{CommandResponse, LeaderDeadline, StoreServer, WriteOutcome};
 use tonic::{Code, Status};
 
@@ -17,6 +17,7 @@ pub async fn commit(
     caller: &Caller,
     txn: TxnOp,
     request: &ChangeRequest,
+    id: Option<ProposalId>,
     deadline: LeaderDeadline,
 ) -> Result<Option<WriteOutcome>, Status> {
     // A 0.1 leader cannot read a context. It fails safely on one that must not be dropped.
@@ -24,7 +25,7 @@ pub async fn commit(
     let needs_context = has_history || request.delivery != Delivery::default();
     let context = needs_context.then(|| request.to_context());
     let writer = server.writer();
-    let submitted = writer.submit_change(caller, Command::Txn(txn), context, deadline);
+    let submitted = writer.submit_change(caller, Command::Txn(txn), context, id, deadline);
     match submitted.await {
         Ok(outcome) => {
             let succeeded = matches!(&outcome.response, CommandResponse::Txn(txn) if txn.succeeded);

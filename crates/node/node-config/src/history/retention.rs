@@ -46,7 +46,9 @@ impl Retention {
 
     /// Whether keeping `new` would stop a delete from making space in a full store.
     pub(crate) fn would_keep_full(self, image: &Image, new: &Version) -> bool {
-        image.resident_bytes() >= self.quota_bytes && new.end_bytes - new.start_bytes > self.share()
+        // The history of keys gives way by itself.
+        let used = image.resident_bytes() - image.key_history_bytes();
+        used >= self.quota_bytes && new.end_bytes - new.start_bytes > self.share()
     }
 
     fn share(self) -> u64 {

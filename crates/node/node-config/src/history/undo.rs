@@ -102,7 +102,7 @@ impl PlannedUndo {
         caller: &Caller,
         deadline: LeaderDeadline,
     ) -> Result<Option<ConfigRevision>, Status> {
-        let committed = commit(server, caller, self.txn, &self.request, deadline).await?;
+        let committed = commit(server, caller, self.txn, &self.request, None, deadline).await?;
         Ok(committed.map(|outcome| outcome.config_revision))
     }
 }

@@ -28,6 +28,10 @@ impl ContentDigest {
 }
 
 fn digest(resource: &Resource) -> u64 {
+    // No proxy runs it, so changing it must not lift a quarantine.
+    if let Spec::KeyPolicy(_) = resource.spec {
+        return 0;
+    }
     let mut json = resource.canonical_json();
     // A Secret's certificate determines its private key, and a fingerprint its value, whichever data
     // key seals them.

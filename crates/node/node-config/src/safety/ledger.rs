@@ -122,6 +122,16 @@ impl Ledger {
         true
     }
 
+    pub(super) fn forget_after(&mut self, revision: ConfigRevision) {
+        self.versions.retain(|it| it.revision <= revision);
+    }
+
+    pub(super) fn forget_if_replaced(&mut self, revision: ConfigRevision, digest: u64) {
+        self.versions.retain(|it| {
+            it.revision != revision || it.digest == digest || it.quarantined_for.is_none()
+        });
+    }
+
     pub(super) fn keep_event(&mut self, event: Event) {
         let excess = (self.events.len() + 1).saturating_sub(EVENTS_MAX);
         self.events.drain(..excess);

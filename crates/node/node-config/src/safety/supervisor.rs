@@ -123,6 +123,18 @@ impl ConfigSupervisor {
         }
     }
 
+    /// Forgets the failures of the versions after `revision`, which the mesh no longer has.
+    pub fn forget_after(&self, revision: ConfigRevision) {
+        self.update(&mut self.lock(), |ledger| ledger.forget_after(revision));
+    }
+
+    /// Forgets the quarantine of `revision` if `digest` shows that another config has its number.
+    pub fn forget_if_replaced(&self, revision: ConfigRevision, digest: u64) {
+        self.update(&mut self.lock(), |ledger| {
+            ledger.forget_if_replaced(revision, digest)
+        });
+    }
+
     /// Records a requested shutdown. After this, no exit of the process counts as a crash.
     pub fn stop(&self) {
         self.prepare_exit();

@@ -166,7 +166,7 @@ fn policy(change: &Proposed<'_>) -> Policy {
 /// The changed resources that the proxy runs.
 fn changed<'a>(change: &Proposed<'a>) -> impl Iterator<Item = ResourceId> + use<'a> {
     let changed = change.after.changed_since(change.before);
-    changed.filter(|id| id.kind != Kind::RolloutPolicy)
+    changed.filter(|id| !matches!(id.kind, Kind::RolloutPolicy | Kind::KeyPolicy))
 }
 
 #[cfg(test)]

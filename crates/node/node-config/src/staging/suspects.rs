@@ -43,7 +43,9 @@ pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
             (Some(Spec::Cluster(old)), None) => removed.extend_from_slice(&old.endpoints),
             (None, Some(Spec::Cluster(new))) => added.extend_from_slice(&new.endpoints),
             (Some(Spec::Settings(_)), _) | (_, Some(Spec::Settings(_))) => edits_settings = true,
-            (None, Some(Spec::Service(_))) | (_, Some(Spec::RolloutPolicy(_))) => {}
+            (None, Some(Spec::Service(_)))
+            | (Some(Spec::KeyPolicy(_)), None)
+            | (_, Some(Spec::RolloutPolicy(_) | Spec::KeyPolicy(_))) => {}
             (Some(old), Some(new)) if without_suspects(old, new, &mut found) == *old => {}
             _ => return protected(),
         }

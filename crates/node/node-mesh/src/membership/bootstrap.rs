@@ -53,12 +53,20 @@ impl Membership {
         let has_seeds = self.info.has_known_peers || only_joins || self.joins_another_node().await;
         let mut listened = Duration::ZERO;
         let mut logged = String::new();
-        while !record::was_member(&self.store.status()) {
+        let mut has_failed = false;
+        loop {
+            let status = self.store.status();
+            // A join that failed may have delivered entries that the other members then lose.
+            if status.is_committed_member(status.id) || (!has_failed && record::was_member(&status))
+            {
+                return;
+            }
             let result = match &self.enrolled {
                 Some(enrolled) => self.step_by_trust(enrolled).await,
                 None => self.step_by_gossip(has_seeds, listened).await,
             };
             listened += POLL_INTERVAL;
+            has_failed = result.is_err();
             match result {
                 Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
                 Err(pending) => {

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use model::MeshId;
+use futures_util::future::join_all;
+use model::{MeshId, NodeId};
 use store_raft::{Member, RaftStatus};
-use store_server::JoinError;
+use store_server::{JoinError, is_duplicate};
 
 use crate::membership::Membership;
 use crate::membership::rejoin::other_peers;
@@ -20,6 +21,8 @@ const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a rejection, which persists until something changes.
 const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(3);
+/// How often a gossiped address that differs from the recorded one is checked.
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Whether this node has ever been a member, according to its disk. Only members receive log
 /// entries.
@@ -120,17 +123,41 @@ impl Membership {
         let mut peers = self.gossip.peers();
         loop {
             let current = peers.borrow_and_update().clone();
-            let addresses: BTreeMap<_, _> = current
+            let mut addresses: BTreeMap<_, _> = current
                 .alive()
                 .filter_map(|peer| {
                     let identity = &peer.metadata.identity;
                     Some((identity.node_id, identity.peer()?.to_string()))
                 })
                 .collect();
+            let has_checked = self.drop_duplicates(&mut addresses).await;
             self.store.set_gossiped_addresses(addresses);
-            if peers.changed().await.is_err() {
+            if has_checked {
+                tokio::time::sleep(MOVE_CHECK_INTERVAL).await;
+            } else if peers.changed().await.is_err() {
                 return;
             }
         }
+    }
+
+    /// Removes the addresses of copies, which gossip takes for restarts of their originals. Returns
+    /// whether any address differed from the recorded one.
+    async fn drop_duplicates(&self, addresses: &mut BTreeMap<NodeId, String>) -> bool {
+        let (status, tls) = (self.store.status(), self.store.peer_tls());
+        let mut checks = Vec::new();
+        for member in status.members() {
+            if let Some(address) = addresses.get(&member.id).cloned()
+                && address != member.peer_addr
+            {
+                checks.push(async move {
+                    is_duplicate(tls, member, &address)
+                        .await
+                        .then_some(member.id)
+                });
+            }
+        }
+        let results = join_all(checks).await;
+        addresses.retain(|id, _| !results.contains(&Some(*id)));
+        !results.is_empty()
     }
 }

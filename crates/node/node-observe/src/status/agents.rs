@@ -10,12 +10,15 @@ use node_base::state::info::AGENT_ROLE;
 use node_base::state::record_cache::Decoded;
 use store_raft::RaftStatus;
 
+pub(super) fn is_agent(metadata: &NodeMetadata) -> bool {
+    metadata.identity.roles.iter().any(|it| it == AGENT_ROLE)
+}
+
 /// The nodes that gossip that they are agents. A member is none, whatever is gossiped in its name.
 pub(super) fn gossiped(local: &NodeMetadata, peers: &Peers, raft: &RaftStatus) -> BTreeSet<NodeId> {
     let all = std::iter::once(local).chain(peers.iter().map(|peer| &peer.metadata));
-    all.map(|metadata| &metadata.identity)
-        .filter(|identity| identity.roles.iter().any(|role| role == AGENT_ROLE))
-        .map(|identity| identity.node_id)
+    all.filter(|metadata| is_agent(metadata))
+        .map(|metadata| metadata.identity.node_id)
         .filter(|id| raft.member(*id).is_none())
         .collect()
 }

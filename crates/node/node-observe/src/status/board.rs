@@ -13,6 +13,7 @@ use model::{ConfigRevision, HostPort, MeshId, NodeId};
 use node_base::state::hold;
 use node_base::state::info::client_address;
 use node_base::state::record_cache::RecordCache;
+use node_base::state::stamp;
 use node_config::staging::waiting::WaitingNodes;
 use parking_lot::{Mutex, MutexGuard};
 use store_mvcc::Image;
@@ -55,14 +56,14 @@ impl StatusBoard {
         let mut nodes: BTreeMap<NodeId, v1::NodeStatus> = BTreeMap::new();
         let local_id = inputs.local.identity.node_id;
         let mut local = describe(inputs.local, inputs.started);
-        local.set_state(config_state(inputs.local, &revisions, &waiting, inputs.now));
+        local.set_state(config_state(inputs.local, &revisions, &waiting, inputs));
         nodes.insert(local_id, local);
         for peer in inputs.peers.iter().filter(|peer| !peer.foreign) {
             let id = peer.metadata.identity.node_id;
             let mut node = describe(&peer.metadata, peer.since);
             node.set_state(match peer.liveness {
                 Liveness::Alive if peer.via == Via::Cell => v1::ConfigState::Unspecified,
-                Liveness::Alive => config_state(&peer.metadata, &revisions, &waiting, inputs.now),
+                Liveness::Alive => config_state(&peer.metadata, &revisions, &waiting, inputs),
                 Liveness::Down | Liveness::Left => v1::ConfigState::Down,
             });
             nodes.insert(id, node);
@@ -114,8 +115,8 @@ impl StatusBoard {
         }
     }
 
-    /// Records the newest revision of the store or any peer. A revision that a node applied is
-    /// committed.
+    /// Records the newest revision of the store or any server. Agents may run a revision that
+    /// reverted servers have lost, so they count only on a node without a stored config.
     pub(crate) fn record_revisions(
         &self,
         mesh_id: Option<MeshId>,
@@ -127,11 +128,14 @@ impl StatusBoard {
         let revisions = peers.iter().filter(|peer| {
             let both = mesh_id.zip(peer.metadata.identity.mesh_id);
             both.is_none_or(|(ours, theirs)| ours == theirs)
+                && (!agents::is_agent(&peer.metadata)
+                    || (image.0 == 0 && peer.liveness == Liveness::Alive))
         });
         let revisions = revisions.map(|peer| peer.metadata.state.config_revision);
         let newest = revisions.fold(image, ConfigRevision::max);
         let mut clock = self.clock();
         clock.set_mesh(mesh_id);
+        clock.rewind(newest);
         clock.record(newest, now);
     }
 
@@ -155,17 +159,23 @@ fn config_state(
     metadata: &NodeMetadata,
     revisions: &RevisionClock,
     waiting: &WaitingNodes,
-    now: Instant,
+    inputs: &Inputs<'_>,
 ) -> v1::ConfigState {
-    let state = &metadata.state;
+    let (state, now) = (&metadata.state, inputs.now);
     if hold::gossiped(state).is_some() {
         return v1::ConfigState::Refused;
     }
     let is_behind = revisions.is_stale(state.config_revision, now)
         && !waiting.contains(&metadata.identity.name, state.config_revision)
         && !waiting.were_released(state.config_revision, STALE_AFTER, now);
+    // Its version is not one of the servers', whatever its number.
+    let is_unknown = inputs.raft.quorum
+        && !agents::is_agent(inputs.local)
+        && agents::is_agent(metadata)
+        && (state.config_revision > revisions.newest()
+            || stamp::differs(inputs.image, state.config_revision, state.config_stamp));
     // A node whose store has stopped will miss future changes, even if it is current now.
-    if state.store_stopped || is_behind {
+    if state.store_stopped || is_behind || is_unknown {
         v1::ConfigState::Stale
     } else if state.refused_count > 0 || state.listeners.iter().any(|it| it.fault.is_some()) {
         v1::ConfigState::Refused

@@ -11,6 +11,7 @@ use node_base::net::certificates::Certificates;
 use node_base::state::active_config::ActiveConfig;
 use node_base::state::hold;
 use node_base::state::info::NodeInfo;
+use node_base::state::stamp;
 use node_base::state::store::StoreHandle;
 use node_mesh::membership::MembershipStatus;
 use node_proxy::discovery::dns;
@@ -103,6 +104,10 @@ impl StatusHandle {
             config_revision: match is_foreign {
                 true => ConfigRevision::default(),
                 false => active.revision(),
+            },
+            config_stamp: match sources.info.is_agent() && active.is_from_disk {
+                true => Some(stamp::UNCONFIRMED),
+                false => active.stamp,
             },
             refused_count: refused.len(),
             refused,
@@ -208,7 +213,7 @@ impl StatusHandle {
         store
             .stop_reason()
             .or_else(|| store_server::state_error(&store.store()?))
-            .or_else(|| Some(store.store()?.status().stall?.to_string()))
+            .or_else(|| Some(store.store()?.status().write_stall()?.to_string()))
             .or_else(|| sources.membership.borrow().error.clone())
             .or_else(|| store_server::import_warning(&store.store()?))
             .or_else(|| sources.identity.as_ref()?.warning())

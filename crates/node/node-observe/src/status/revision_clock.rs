@@ -46,6 +46,14 @@ impl RevisionClock {
         }
     }
 
+    /// Forgets the revisions after `newest`, which no node has any more. Ignores 0, which is unknown.
+    pub(crate) fn rewind(&mut self, newest: ConfigRevision) {
+        if newest.0 > 0 && newest < self.newest() {
+            self.first_seen.retain(|(known, _)| *known <= newest);
+            self.forgotten = self.forgotten.min(newest);
+        }
+    }
+
     /// The newest revision recorded.
     pub(crate) fn newest(&self) -> ConfigRevision {
         self.first_seen

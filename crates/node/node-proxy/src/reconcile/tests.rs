@@ -3,8 +3,11 @@
 use std::net::TcpListener;
 
 use model::MeshId;
+use node_base::last_known_good::ConfigWriter;
 use node_base::options::NodeOptions;
 use node_base::state::event_log::EventLog;
+use node_base::state::hold::Failure;
+use node_config::safety::local::{LocalConfigs, unpin};
 use proxy_config::{ConfigSet, parse_documents};
 use proxy_secrets::PlaintextKeys;
 use proxy_server::ProxyOptions;
@@ -48,6 +51,7 @@ struct Fixture {
     active: watch::Receiver<Arc<ActiveConfig>>,
     phase: watch::Sender<Phase>,
     proxy: Arc<ProxyServer>,
+    supervisor: Arc<ConfigSupervisor>,
     _data_dir: tempfile::TempDir,
 }
 
@@ -67,6 +71,7 @@ impl Fixture {
         let phase = watch::Sender::new(Phase::Running);
         let data_dir = tempfile::tempdir().unwrap();
         let supervisor = ConfigSupervisor::open(data_dir.path(), options.name, EventLog::default());
+        let supervisor = Arc::new(supervisor);
         let reconciler = Reconciler {
             target,
             proxy: Arc::clone(&proxy),
@@ -74,7 +79,7 @@ impl Fixture {
             phase: PhaseHandle::new(&phase),
             data_key_changes: watch::channel(0).1,
             keys: Arc::new(PlaintextKeys),
-            supervisor: Arc::new(supervisor),
+            supervisor: Arc::clone(&supervisor),
             active: sender,
         };
         let (updates, receiver) = mpsc::channel(1);
@@ -91,8 +96,29 @@ impl Fixture {
             active,
             phase,
             proxy,
+            supervisor,
             _data_dir: data_dir,
         }
+    }
+
+    /// Starts at an empty version 1, which is on disk for a pin or a quarantine to return to.
+    fn with_fallback() -> Self {
+        let fixture = Self::start(1);
+        let writer = ConfigWriter::new(fixture.supervisor.data_dir().to_owned());
+        writer
+            .save(&ConfigSet::default(), MESH, ConfigRevision(1))
+            .unwrap();
+        fixture
+    }
+
+    /// Applies `update`, and reports failures until the node is back at its fallback.
+    async fn quarantine(&self, update: ConfigUpdate) {
+        self.send(update).await;
+        until(|| {
+            self.supervisor.fail(Failure::WorkerPanicked);
+            self.serving() == (1, None)
+        })
+        .await;
     }
 
     /// Sends `update` and waits until it has been applied or ignored.
@@ -132,6 +158,22 @@ fn cluster(revision: u64, port: u16) -> ConfigUpdate {
     update(revision, &yaml)
 }
 
+fn correction(revision: u64, port: u16) -> ConfigUpdate {
+    ConfigUpdate {
+        is_correction: true,
+        ..cluster(revision, port)
+    }
+}
+
+async fn until(mut condition: impl FnMut() -> bool) {
+    let polling = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, polling).await.unwrap();
+}
+
 #[tokio::test]
 async fn applies_newer_revisions_and_ignores_the_rest() {
     let fixture = Fixture::start(3);
@@ -154,11 +196,7 @@ async fn applies_newer_revisions_and_ignores_the_rest() {
 async fn a_correction_or_another_mesh_applies_regardless_of_the_revision() {
     let fixture = Fixture::start(0);
     fixture.send(cluster(5, 85)).await;
-    let correction = ConfigUpdate {
-        is_correction: true,
-        ..cluster(5, 86)
-    };
-    fixture.send(correction).await;
+    fixture.send(correction(5, 86)).await;
     assert_eq!(fixture.serving(), (5, Some(86)));
 
     let of_other_mesh = |revision| ConfigUpdate {
@@ -170,6 +208,48 @@ async fn a_correction_or_another_mesh_applies_regardless_of_the_revision() {
     fixture.send(of_other_mesh(1)).await;
     assert_eq!(fixture.serving(), (1, Some(81)));
     assert_eq!(*fixture.invalidations.borrow(), 1);
+}
+
+#[tokio::test]
+async fn a_pin_outlasts_a_revert_and_does_not_bring_the_lost_version_back() {
+    let fixture = Fixture::with_fallback();
+    let data_dir = fixture.supervisor.data_dir();
+    fixture.send(cluster(3, 83)).await;
+    LocalConfigs::read(data_dir).unwrap().pin(1).unwrap();
+    fixture.supervisor.read_instructions();
+    until(|| fixture.serving() == (1, None)).await;
+    fixture.send(correction(2, 92)).await;
+    assert_eq!(fixture.serving(), (1, None), "still pinned");
+
+    unpin(data_dir).unwrap();
+    fixture.supervisor.read_instructions();
+    until(|| fixture.serving().0 != 1).await;
+    // This is processed after everything that the unpin causes.
+    fixture.send(cluster(2, 92)).await;
+    assert_eq!(fixture.serving(), (2, Some(92)));
+}
+
+#[tokio::test]
+async fn a_revert_frees_the_number_of_a_quarantined_version() {
+    let fixture = Fixture::with_fallback();
+    fixture.quarantine(cluster(3, 83)).await;
+    fixture.send(correction(2, 92)).await;
+    until(|| fixture.active.borrow().hold.is_none()).await;
+    assert_eq!(fixture.serving(), (2, Some(92)));
+    fixture.send(cluster(3, 93)).await;
+    assert_eq!(fixture.serving(), (3, Some(93)));
+}
+
+/// The reverted servers have reused the number before the agent reconnects.
+#[tokio::test]
+async fn a_correction_of_a_quarantined_version_applies_only_if_its_content_differs() {
+    let fixture = Fixture::with_fallback();
+    fixture.quarantine(cluster(2, 82)).await;
+    fixture.send(correction(2, 82)).await;
+    assert_eq!(fixture.serving(), (1, None), "still quarantined");
+    fixture.send(correction(2, 92)).await;
+    until(|| fixture.serving() == (2, Some(92))).await;
+    assert_eq!(fixture.active.borrow().hold, None);
 }
 
 #[tokio::test]

@@ -58,6 +58,7 @@ const METHODS: &[(&str, &[&str])] = &[
             "LeaseTimeToLive",
         ],
     ),
+    ("keyspb.Keys", &["History", "PlanRestore", "Commit"]),
     ("v3lockpb.Lock", &["Lock", "Unlock"]),
     (
         "v3electionpb.Election",

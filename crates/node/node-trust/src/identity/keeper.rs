@@ -17,6 +17,7 @@ use model::{HostPort, NodeId};
 use node_base::blocking;
 use node_base::state::store::StoreHandle;
 
+pub use self::renewal::renew_if_expired;
 use crate::identity::keeper::local_ca::LocalCa;
 use crate::identity::local::LocalIdentity;
 use crate::secrets::data_keys::DataKeys;

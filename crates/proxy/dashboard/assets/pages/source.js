@@ -18,12 +18,14 @@ export function yaml(text) {
   });
 }
 
+/** @param {string} diff */
+export function unified(diff) {
+  return lines(diff, (line) => h("span", { class: DIFF_LINES[line.charAt(0)] }, line, "\n"));
+}
+
 /** @param {ResourceChange} change */
 export function changeCard({ resource, action, diff }) {
-  const body =
-    diff === null
-      ? h("p.omitted", {}, "The change is too large to show every diff here.")
-      : lines(diff, (line) => h("span", { class: DIFF_LINES[line.charAt(0)] }, line, "\n"));
+  const body = diff === null ? h("p.omitted", {}, "The change is too large to show every diff here.") : unified(diff);
   return card({ title: format.shortName(resource), aside: badge(action) }, body);
 }
 

@@ -88,4 +88,5 @@ pub(crate) enum ClaimKey {
     Domain(Authority),
     Instance(Address),
     SettingsOf(Name),
+    Prefix(String),
 }

@@ -88,7 +88,7 @@ pub struct Metadata {
     #[schemars(extend("x-since" = "0.2"))]
     pub owner: Option<Name>,
     /// The nodes on which the resource applies. Not allowed for `Defaults`, `Secret`, `Plugin`,
-    /// `Settings` and `RolloutPolicy`. For a `Service`, the nodes that may run it.
+    /// `Settings`, `KeyPolicy` and `RolloutPolicy`. For a `Service`, the nodes that may run it.
     ///
     /// Default: all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -118,7 +118,9 @@ impl Eq for Resource {}
 /// The stored form. `schema` comes first so that a reader sees the version before anything else.
 #[derive(Serialize)]
 struct Stored<'a> {
-    schema: u32,
+    /// `None` for a KeyPolicy, which has a field of this name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema: Option<u32>,
     kind: Kind,
     #[serde(flatten)]
     metadata: &'a Metadata,
@@ -186,7 +188,7 @@ impl Resource {
     /// The stored form, for any serializer.
     pub fn stored(&self) -> impl Serialize {
         Stored {
-            schema: SCHEMA,
+            schema: (self.kind() != Kind::KeyPolicy).then_some(SCHEMA),
             kind: self.kind(),
             metadata: &self.metadata,
             spec: &self.spec,

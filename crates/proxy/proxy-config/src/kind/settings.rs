@@ -1,14 +1,16 @@
 //! The `Settings` kind: the environment variables and files of a Service's instances.
 
 mod budget;
+pub(crate) mod checker;
 pub(crate) mod compiled;
 mod content;
 pub(crate) mod env_from;
-mod format;
+pub(crate) mod format;
 pub(crate) mod lines;
 pub(crate) mod names;
 pub(crate) mod on_change;
 mod schema;
+mod stack;
 pub(crate) mod template;
 pub(crate) mod value;
 

@@ -20,6 +20,7 @@ use crate::kind::authorization::decision::Policy;
 use crate::kind::cluster::ClusterSpec;
 use crate::kind::defaults::Defaults;
 use crate::kind::filter::{FilterConfig, FilterKind};
+use crate::kind::key_policy;
 use crate::kind::listener::{Listener, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::settings::SettingsSpec;
@@ -110,6 +111,9 @@ impl Validated {
     pub fn next(&self, set: &ConfigSet) -> Result<Self, Vec<Diagnostic>> {
         let linked = self.linked.advance(set);
         let mut errors = linked.errors();
+        errors.extend(key_policy::count_error(
+            set.of_kind(Kind::KeyPolicy).count(),
+        ));
         let count = set.len() + linked.implicit_clusters.len();
         if count > RESOURCES_MAX {
             let text = format!(

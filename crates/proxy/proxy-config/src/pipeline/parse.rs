@@ -311,7 +311,7 @@ impl Reader {
             Some(namespace) if namespace != "default" => format!("{kind}/{namespace}/{name}"),
             _ => format!("{kind}/{name}"),
         };
-        let schema = tree.field("schema");
+        let schema = tree.field("schema").filter(|it| is_version(kind, it));
         let is_supported = |node: &Node| match &node.value {
             Value::Scalar(text, Style::Plain | Style::Bare) if !is_lenient => {
                 **text == *SCHEMA.to_string()
@@ -364,7 +364,13 @@ fn foreign_config(tree: &Node) -> Option<(&'static str, &'static str)> {
     }
 }
 
-/// Separates the fields of [`Metadata`] from those of the kind, and drops `kind` and `schema`.
+/// Whether a `schema` is the version of the stored form. In a KeyPolicy, only a number is.
+fn is_version(kind: Kind, schema: &Node) -> bool {
+    kind != Kind::KeyPolicy
+        || matches!(&schema.value, Value::Scalar(text, _) if text.trim().parse::<u32>().is_ok())
+}
+
+/// Separates the fields of [`Metadata`] from those of the kind, and drops `kind` and the version.
 fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
     const HEAD_FIELDS: [&str; 2] = ["kind", "schema"];
     let position = tree.position;
@@ -372,6 +378,7 @@ fn split_metadata(tree: Node, kind: Kind) -> (Node, Node) {
     if let Value::Map(entries) = tree.value {
         for entry in entries {
             match &*entry.key {
+                "schema" if !is_version(kind, &entry.node) => rest.push(entry),
                 key if HEAD_FIELDS.contains(&key) => {}
                 key if COMMON_FIELDS.contains(&key) => metadata.push(entry),
                 _ => rest.push(entry),

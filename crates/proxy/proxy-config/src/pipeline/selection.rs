@@ -214,7 +214,9 @@ impl Selection {
 
     /// Services are updated before Settings, whose Secrets go nowhere while the Service is unknown.
     fn is_needed(&self, resource: &Resource) -> bool {
-        (resource.kind() != Kind::Settings || service_of(resource, &self.selected).is_some())
+        // Only the store uses a KeyPolicy, and a 0.4 agent would report it as an error.
+        resource.kind() != Kind::KeyPolicy
+            && (resource.kind() != Kind::Settings || service_of(resource, &self.selected).is_some())
             && self
                 .class
                 .is_selected_by(recipients(resource, &self.selected))

@@ -526,6 +526,7 @@ fn the_schema_knows_every_field_of_every_kind() {
             "Segment",
             "Authorization",
             "Settings",
+            "KeyPolicy",
         ]
     );
     for kind in kinds {

@@ -20,6 +20,7 @@ mod filters;
 mod headers;
 mod host_overrides;
 mod http_options;
+mod key_policy;
 mod linking;
 mod managed_certificates;
 mod mirroring;

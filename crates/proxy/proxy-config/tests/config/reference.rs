@@ -144,7 +144,9 @@ impl Reference {
     }
 
     fn is_common_field(&self, type_name: &str, field: &str) -> bool {
-        COMMON_FIELDS.contains(&field) && self.kinds().any(|kind| kind == type_name)
+        COMMON_FIELDS.contains(&field)
+            && (type_name, field) != ("KeyPolicy", "schema")
+            && self.kinds().any(|kind| kind == type_name)
     }
 
     fn example(&self, type_name: &str, field: &str) -> Option<&String> {
@@ -432,7 +434,9 @@ fn the_common_fields_are_the_same_in_every_kind() {
     for kind in reference.kinds() {
         let fields = reference.fields(kind).unwrap();
         for field in COMMON_FIELDS.into_iter().filter(|field| *field != "kind") {
-            assert_eq!(fields[field], described[field], "{kind}.{field}");
+            if reference.is_common_field(kind, field) {
+                assert_eq!(fields[field], described[field], "{kind}.{field}");
+            }
         }
     }
 }

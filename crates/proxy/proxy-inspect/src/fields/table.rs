@@ -42,6 +42,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         TracingSpec: protocol trusted_ca headers service_name attributes header_attributes
         Expectation: get method host headers client_ip to status redirect
         Settings: schemas unchecked
+        KeyPolicy: kind prefix history format max_size
+        KeyHistorySpec: versions max_age
         RolloutPolicy: kind stage_by_default stages bake min_requests traffic_timeout
             on_low_traffic hold_timeout confirm_not_judged watch thresholds
         StageSpec: count percent zones nodes bake

@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use super::WalWriter;
+
 /// Writes and syncs segment files. Outside of fault injection tests this is [`RealDisk`].
 pub trait Disk: Send + Sync + fmt::Debug {
     /// Writes all of `bytes` at `offset`.
@@ -18,6 +20,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// # Errors
     /// An I/O error, after which the log accepts no more writes.
     fn sync_data(&self, file: &File) -> io::Result<()>;
+
+    /// Offers the writer of a log that has just been opened. A simulated disk keeps it and runs it in
+    /// steps. Any other returns it, and it gets a thread.
+    fn adopt(&self, writer: WalWriter) -> Option<WalWriter> {
+        Some(writer)
+    }
 }
 
 /// Calls `pwrite` and `fdatasync`.

@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use super::ENTRY_BYTES_MAX;
 use super::index::LogIndex;
@@ -141,7 +142,7 @@ pub(super) struct State {
     must_probe: bool,
     /// When the writer began its current batch; `None` while it has no work.
     pub(super) busy_since: Option<Instant>,
-    closed: bool,
+    pub(super) closed: bool,
     /// Whether the writer is waiting without a timeout and must be notified.
     writer_sleeps: bool,
 }
@@ -219,7 +220,7 @@ impl Shared {
         let mut linger = Some(Instant::now() + COMMITTED_LINGER);
         let mut state = self.lock();
         state.busy_since = None;
-        while state.jobs.is_empty() && !state.closed && !state.must_probe {
+        while !state.has_work() {
             match linger.map(|until| until.saturating_duration_since(Instant::now())) {
                 Some(Duration::ZERO) if state.committed.is_some() => break,
                 Some(Duration::ZERO) => linger = None,
@@ -232,6 +233,18 @@ impl Shared {
                 }
             }
         }
+        self.begin_batch(&mut state)
+    }
+
+    /// Like [`Self::take`], but returns `None` instead of waiting.
+    pub(super) fn try_take(&self, idle_since: Instant) -> Option<Vec<Job>> {
+        let mut state = self.lock();
+        let is_due = state.has_work()
+            || (state.committed.is_some() && idle_since.elapsed() >= COMMITTED_LINGER);
+        is_due.then(|| self.begin_batch(&mut state))?
+    }
+
+    fn begin_batch(&self, state: &mut State) -> Option<Vec<Job>> {
         if state.is_full() {
             self.space.notify_all();
         }
@@ -263,6 +276,10 @@ impl Shared {
 }
 
 impl State {
+    fn has_work(&self) -> bool {
+        !self.jobs.is_empty() || self.closed || self.must_probe
+    }
+
     fn is_full(&self) -> bool {
         self.jobs.len() >= QUEUE_JOBS_MAX || self.bytes >= QUEUE_BYTES_MAX
     }

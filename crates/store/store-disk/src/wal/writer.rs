@@ -10,9 +10,9 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use planted::Bug;
+use tokio::time::Instant;
 
 use super::WalOptions;
 use super::index::Location;
@@ -44,7 +44,8 @@ pub(super) struct ActiveSegment {
     pub(super) zeroed_to: u64,
 }
 
-pub(super) struct Writer {
+/// Writes a log's queued operations to its disk.
+pub struct WalWriter {
     pub(super) shared: Arc<Shared>,
     pub(super) dir: PathBuf,
     pub(super) options: WalOptions,
@@ -56,6 +57,10 @@ pub(super) struct Writer {
     pub(super) buffer: Vec<u8>,
     /// A moving average, because under load small batches alternate with large ones.
     pub(super) mean_batch_bytes: usize,
+    /// The batch between [`Self::begin`] and [`Self::finish`], and when the previous one was finished.
+    pub(super) taken: Option<Vec<Job>>,
+    pub(super) finished_at: Instant,
+    pub(super) failure: Option<Failure>,
     /// Keeps the directory locked until the last write is done.
     pub(super) _data_dir: DataDir,
 }
@@ -83,29 +88,55 @@ impl ActiveSegment {
     }
 }
 
-impl Writer {
+impl WalWriter {
+    /// Takes the next batch if one is due, without waiting. Returns whether there is one to finish.
+    pub fn begin(&mut self) -> bool {
+        self.taken = self
+            .taken
+            .take()
+            .or_else(|| self.shared.try_take(self.finished_at));
+        self.taken.is_some()
+    }
+
+    /// Writes and syncs the batch that [`Self::begin`] took, and runs its callbacks.
+    pub fn finish(&mut self) {
+        if let Some(jobs) = self.taken.take() {
+            self.complete(jobs);
+            self.shared.lock().busy_since = None;
+            self.finished_at = Instant::now();
+        }
+    }
+
+    /// Whether the log was dropped, so that nothing more will be queued.
+    pub fn is_closed(&self) -> bool {
+        self.shared.lock().closed
+    }
+
     /// Writes until the log is closed.
     pub(super) fn run(mut self) {
-        let mut failure: Option<Failure> = None;
         while let Some(jobs) = self.shared.take() {
-            if failure.is_none() {
-                // A panic is a bug, but callers must not wait forever because of it.
-                let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.write(&jobs)))
-                    .unwrap_or_else(|panic| Err(io::Error::other(describe(&*panic))));
-                if let Err(error) = outcome {
-                    tracing::error!(path = %self.dir.display(), %error, "the log failed");
-                    let sticky = Failure::new(&error);
-                    self.shared.lock().failure = Some(sticky.clone());
-                    failure = Some(sticky);
-                }
+            self.complete(jobs);
+        }
+    }
+
+    fn complete(&mut self, jobs: Vec<Job>) {
+        if self.failure.is_none() {
+            // A panic is a bug, but callers must not wait forever because of it.
+            let outcome = panic::catch_unwind(AssertUnwindSafe(|| self.write(&jobs)))
+                .unwrap_or_else(|panic| Err(io::Error::other(describe(&*panic))));
+            if let Err(error) = outcome {
+                tracing::error!(path = %self.dir.display(), %error, "the log failed");
+                self.failure = Some(Failure::new(&error));
+                self.shared.lock().failure = self.failure.clone();
             }
-            for done in jobs.into_iter().filter_map(|job| job.done) {
-                let outcome = failure
-                    .as_ref()
-                    .map_or(Ok(()), |failure| Err(failure.to_error()));
-                if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| done(outcome))) {
-                    tracing::error!(panic = describe(&*panic), "a log callback panicked");
-                }
+        }
+        for done in jobs.into_iter().filter_map(|job| job.done) {
+            let outcome = self
+                .failure
+                .as_ref()
+                .map_or(Ok(()), |failure| Err(failure.to_error()));
+            if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(|| done(outcome))) {
+                tracing::error!(panic = describe(&*panic), "a log callback panicked");
             }
         }
     }

@@ -177,7 +177,8 @@ impl ImageBuilder {
     /// # Errors
     /// Revisions or leases are missing.
     pub fn finish(self) -> Result<Image, RebuildError> {
-        let image = self.finish_revisions()?;
+        let mut image = self.finish_revisions()?;
+        image.load_policies();
         if image.compact_revision() > image.revision() {
             let revision = image.compact_revision();
             return Err(RebuildError::Missing { revision });
@@ -230,6 +231,8 @@ impl PartialEq for Image {
             && self.leases == other.leases
             && self.auth == other.auth
             && self.import == other.import
+            && self.key_policies == other.key_policies
+            && self.key_history == other.key_history
     }
 }
 

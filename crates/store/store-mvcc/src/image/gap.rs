@@ -2,18 +2,61 @@
 //!
 //! The revision after a gap writes only [`RESTORE_KEY`], with the revision before the gap as its
 //! value. That tells a gap from missing data. Skipped revisions count as compacted.
+//!
+//! A running store skips too, after its servers were reverted: see [`TxnOp::skip`].
 
 use model::Version;
 
-use crate::command::PutOp;
-use crate::config_history::RESTORE_KEY;
+use crate::command::{Compare, CompareResult, CompareTarget, Op, PutOp, TxnOp};
+use crate::config_history::{RESTORE_KEY, REVERT_KEY};
 use crate::image::edit::Edit;
 use crate::image::{AgreedVersion, Image};
+use crate::key_range::KeyRange;
 use crate::key_value::KeyValue;
+
+impl TxnOp {
+    /// Skips to revision `to`, unless [`Image::last_skip`] has reached `covered_from`. It needs an
+    /// internal caller and cluster version [`Image::SKIPS_SINCE`], and is otherwise a plain write.
+    pub fn skip(to: i64, covered_from: i64) -> Self {
+        Self {
+            compares: vec![Compare {
+                range: KeyRange::key(RESTORE_KEY),
+                result: CompareResult::Less,
+                target: CompareTarget::Mod(covered_from),
+            }],
+            success: vec![Op::Put(PutOp::new(REVERT_KEY, to.to_string()))],
+            failure: Vec::new(),
+        }
+    }
+}
 
 impl Image {
     /// The first version that can read a history with a gap.
     pub const GAPS_SINCE: Version = Version { major: 0, minor: 4 };
+    /// The first version that applies [`TxnOp::skip`].
+    pub const SKIPS_SINCE: Version = Version { major: 0, minor: 5 };
+
+    /// The revision after the latest gap, even if that is compacted; 0 if there was none.
+    pub fn last_skip(&self) -> i64 {
+        self.get(RESTORE_KEY.as_bytes())
+            .map_or(0, |kv| kv.mod_revision)
+    }
+
+    /// The target of the latest [`TxnOp::skip`].
+    pub fn last_revert(&self) -> Option<i64> {
+        let record = self.get(REVERT_KEY.as_bytes())?;
+        str::from_utf8(&record.value).ok()?.parse().ok()
+    }
+
+    /// Makes the gap if `txn`, which has just succeeded, is a [`TxnOp::skip`].
+    pub(crate) fn apply_skip(&mut self, txn: &TxnOp) {
+        if matches!(&txn.success[..], [Op::Put(put)] if put.key == REVERT_KEY)
+            && self.cluster_version() >= Self::SKIPS_SINCE
+            && let Some(to) = self.last_revert()
+        {
+            *self = std::mem::take(self).skipped_to(to.max(1));
+        }
+    }
 
     /// Continues at `revision`, or at the next one if that is later, and keeps the history.
     #[must_use]
@@ -44,7 +87,7 @@ impl Image {
     }
 
     /// The revision after the gap, if `revision` is in one.
-    pub(crate) fn end_of_gap(&self, revision: i64) -> Option<i64> {
+    pub fn end_of_gap(&self, revision: i64) -> Option<i64> {
         if self.skipped_revisions() == 0 || revision < self.meta.history_start() {
             return None;
         }
@@ -77,7 +120,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{Command, KeyRange, Machine, Proposal, RangeOp};
+    use crate::{Command, Machine, Proposal, RangeOp, SetVersionOp};
 
     /// Each step writes the key `k`, after skipping that many revisions. Also returns the revisions.
     fn history(steps: &[i64]) -> (Image, BTreeSet<i64>) {
@@ -123,6 +166,26 @@ mod tests {
             let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), []);
             prop_assert_eq!(rebuilt, Ok(image));
         }
+    }
+
+    #[test]
+    fn a_skip_applies_once_and_only_from_its_cluster_version() {
+        let skip = |to| Proposal::internal(Command::Txn(TxnOp::skip(to, 500)));
+        let mut machine = Machine::new();
+        assert_eq!(machine.apply(&skip(1000)).revision, 2);
+        let upgrade = Command::SetClusterVersion(SetVersionOp {
+            version: Image::SKIPS_SINCE,
+            downgrade: false,
+        });
+        machine.apply(&Proposal::internal(upgrade)).result.unwrap();
+        assert_eq!(machine.apply(&skip(1000)).revision, 1000);
+        assert_eq!(machine.apply(&skip(2000)).revision, 1000);
+
+        let image = machine.image();
+        assert_eq!((image.last_skip(), image.last_revert()), (1000, Some(1000)));
+        assert!(image.changes_since(3).is_ok() && image.changes_since(237).is_err());
+        let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), []);
+        assert_eq!(rebuilt, Ok(image));
     }
 
     #[test]

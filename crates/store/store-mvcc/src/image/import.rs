@@ -19,7 +19,7 @@ use crate::auth::Caller;
 use crate::command::import::{ImportOp, ImportStep};
 use crate::command::{Command, Op, PutOp, TxnOp};
 use crate::config_history::IMPORT_KEY;
-use crate::error::{CommandError, ImportError, RebuildError};
+use crate::error::{CommandError, ImportError, RebuildError, printable};
 use crate::image::Image;
 use crate::image::builder::ImageBuilder;
 use crate::image::edit::Edit;
@@ -292,6 +292,7 @@ impl Image {
         for lease in imported.chain(self.leases().copied()) {
             merged.leases.set(lease);
         }
+        merged.key_history = self.key_history.after_import();
         merged.auth = self.auth.clone();
         merged.auth.add_all(&copy.auth);
         merged.meta.config_revision = self.meta.config_revision;
@@ -316,11 +317,4 @@ impl Image {
 
 fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED_PREFIX.as_bytes())
-}
-
-/// The start of a key or name, escaped for an error message.
-fn printable(bytes: &[u8]) -> String {
-    const SHOWN_BYTES: usize = 200;
-    let shown = bytes.get(..SHOWN_BYTES).unwrap_or(bytes);
-    shown.escape_ascii().to_string()
 }

@@ -3,7 +3,10 @@
 //! Apply checks them against the state that the command would change, so a permission cannot be
 //! revoked between the check and the write.
 
+use model::KEY_POLICY_PREFIX;
+
 use crate::auth::{AuthError, Caller, Privileges};
+use crate::command::keys::KeysOp;
 use crate::command::{Command, Op, PutOp, TxnOp};
 use crate::image::Image;
 use crate::key_range::KeyRange;
@@ -26,7 +29,9 @@ impl Image {
         }
         match command {
             Command::Put(put) => self.check_put(&privileges, put),
-            Command::Delete(delete) => check_delete(&privileges, delete.prev_kv, &delete.range),
+            Command::Delete(delete) => {
+                self.check_delete(&privileges, delete.prev_kv, &delete.range)
+            }
             Command::Txn(txn) => self.check_txn(&privileges, txn),
             Command::Revoke { lease } => self.check_lease_writes(&privileges, *lease),
             Command::Grant(_) | Command::KeepAlive(_) | Command::Tick(_) => Ok(()),
@@ -49,6 +54,11 @@ impl Image {
     fn check_put(&self, privileges: &Privileges<'_>, put: &PutOp) -> Result<(), AuthError> {
         let key = KeyRange::key(put.key.clone());
         privileges.require_write(&key)?;
+        if put.key.starts_with(KEY_POLICY_PREFIX.as_bytes())
+            && self.cluster_version() >= KeysOp::SINCE
+        {
+            privileges.require_all()?;
+        }
         if put.prev_kv {
             privileges.require_read(&key)?;
         }
@@ -69,21 +79,32 @@ impl Image {
             match op {
                 Op::Range(range) => privileges.require_read(&range.range)?,
                 Op::Put(put) => self.check_put(privileges, put)?,
-                Op::Delete(delete) => check_delete(privileges, delete.prev_kv, &delete.range)?,
+                Op::Delete(delete) => {
+                    self.check_delete(privileges, delete.prev_kv, &delete.range)?
+                }
                 Op::Txn(inner) => self.check_txn(privileges, inner)?,
             }
         }
         Ok(())
     }
-}
 
-fn check_delete(
-    privileges: &Privileges<'_>,
-    prev_kv: bool,
-    range: &KeyRange,
-) -> Result<(), AuthError> {
-    if prev_kv {
-        privileges.require_read(range)?;
+    fn check_delete(
+        &self,
+        privileges: &Privileges<'_>,
+        prev_kv: bool,
+        range: &KeyRange,
+    ) -> Result<(), AuthError> {
+        if prev_kv {
+            privileges.require_read(range)?;
+        }
+        if self
+            .key_policies()
+            .iter()
+            .any(|policy| range.contains(&policy.source.key))
+            && self.cluster_version() >= KeysOp::SINCE
+        {
+            privileges.require_all()?;
+        }
+        privileges.require_write(range)
     }
-    privileges.require_write(range)
 }

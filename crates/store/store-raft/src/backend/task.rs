@@ -38,13 +38,13 @@ pub(crate) struct BackendTask {
 
 impl BackendTask {
     pub(crate) fn new(
-        backend: Backend,
+        backend: Option<Backend>,
         written: Option<BackendState>,
         log: LogStore,
         config: &StoreConfig,
     ) -> Self {
         Self {
-            backend: Some(backend),
+            backend,
             written,
             data: config.data.clone(),
             log,
@@ -74,7 +74,7 @@ impl BackendTask {
                     false => pacing.is_due(position, lag, Instant::now()),
                 };
             let is_due = is_due && becomes_durable(&self.log, position.index).await;
-            let checked = tokio::task::spawn_blocking(move || {
+            let checked = host::spawn_blocking(move || {
                 self.check(state, is_due);
                 (!is_stopping).then_some(self)
             });
@@ -124,7 +124,7 @@ impl BackendTask {
         // Only a failed write reveals a quota.
         let is_full = self.log.failure().is_some_and(|error| is_disk_full(&error));
         Sizes {
-            data: state.image.resident_bytes(),
+            data: state.image.resident_bytes() + state.receipts.bytes(),
             lag: self.lag(state),
             free: if is_full {
                 0

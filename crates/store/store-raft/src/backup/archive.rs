@@ -106,7 +106,7 @@ pub enum ArchiveReadError {
 pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
     let archive = Archive::open(path)?;
     let info = ArchiveInfo::of(&archive)?;
-    Ok((info, snapshot::read(archive.snapshot()).map_err(corrupt)?))
+    Ok((info, snapshot::read(archive.snapshot()).map_err(corrupt)?.0))
 }
 
 impl ArchiveInfo {
@@ -159,7 +159,7 @@ impl Store {
         let (mesh, node) = (self.mesh_id(), self.id());
         let (store, taken) = (self.clone(), SystemTime::now());
         // Computing the size of a large store takes a while.
-        let measured = tokio::task::spawn_blocking(move || {
+        let measured = host::spawn_blocking(move || {
             let index = state.applied_index();
             // First, while the node still has the keys of this image.
             let envelope = store.envelope(&state.image).map(Bytes::from);
@@ -254,9 +254,9 @@ impl PendingArchive {
     }
 
     fn send(self, stall: Duration) -> mpsc::Receiver<Bytes> {
-        let (chunks, receiver) = mpsc::channel(CHUNKS_BUFFERED);
+        let (chunks, receiver) = host::blocking_channel(CHUNKS_BUFFERED);
         let runtime = Handle::current();
-        tokio::task::spawn_blocking(move || {
+        host::spawn_blocking(move || {
             let out = ChunkWriter {
                 chunks,
                 runtime,

@@ -14,7 +14,6 @@ use model::{MeshId, NodeId, Version};
 use openraft::EntryPayload;
 use openraft::storage::RaftLogStorage;
 use prost::Message;
-use store_api::skeinpb as pb;
 use store_disk::{
     Backend, DataDir, OpenError, SnapshotStore, StagingError, Wal, WalError, WalOptions,
 };
@@ -23,6 +22,7 @@ use store_mvcc::Image;
 use crate::backup::restore::{NewCluster, RestoreError, create_cluster};
 use crate::error::StartError;
 use crate::log::{LogStore, truncated_at};
+use crate::messages as pb;
 use crate::recovery::{self, open_snapshots};
 use crate::state_machine::{Published, State, StateMachine};
 use crate::status::{Member, members};
@@ -174,7 +174,7 @@ fn read(data: &DataDir, mesh_id: MeshId) -> Result<SurvivingState, StartError> {
     let snapshots = open_snapshots(data)?;
     // An interrupted earlier attempt must not cost the backend, which may be the last copy.
     Backend::allow_open_retry(data)?;
-    let recovered = recovery::recover(data, &snapshots, opened.as_ref().ok())?;
+    let recovered = recovery::recover(data, &snapshots, opened.as_ref().ok(), true)?;
     let applied = recovered.state.applied_index();
     let ((state, committed, uncommitted), log_error) = match opened {
         Ok(wal) => {

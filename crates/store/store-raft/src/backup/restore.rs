@@ -14,6 +14,7 @@ use store_mvcc::{Image, ImageMeta, KeyRange, KeyValue, SharedKeyValue};
 
 use crate::backup::archive::{ArchiveInfo, ArchiveReadError, read_archive};
 use crate::log::start_after;
+use crate::receipts::Receipts;
 use crate::snapshot;
 use crate::state_machine::check_version;
 use crate::types::{LeaderId, MemberInfo, Membership, SnapshotMeta, StoredMembership};
@@ -98,12 +99,22 @@ pub fn prepare_restore(image: Image, bump: Option<i64>) -> Result<Image, Restore
 /// Continues after every revision that the lost mesh can have issued, so that fencing tokens keep
 /// rising. A client that has seen a lost write gets a compaction error.
 pub fn skip_lost_revisions(image: Image, now: SystemTime) -> Image {
-    let elapsed = now.duration_since(SystemTime::UNIX_EPOCH + REVISION_EPOCH);
-    let next = match i64::try_from(elapsed.unwrap_or_default().as_micros() / REVISION_MICROS) {
-        Ok(by_clock) if by_clock > image.revision() => by_clock,
-        _ => image.revision().saturating_add(FALLBACK_GAP),
-    };
+    let next = revision_after_loss(image.revision(), now);
     image.skipped_to(next)
+}
+
+/// The revision at which a store continues if it has lost the history after `revision`.
+pub fn revision_after_loss(revision: i64, now: SystemTime) -> i64 {
+    match revision_at(now) {
+        by_clock if by_clock > revision => by_clock,
+        _ => revision.saturating_add(FALLBACK_GAP),
+    }
+}
+
+/// The lowest revision that a skip at `time` leads to; 0 if the time is out of range.
+pub fn revision_at(time: SystemTime) -> i64 {
+    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH + REVISION_EPOCH);
+    i64::try_from(elapsed.unwrap_or_default().as_micros() / REVISION_MICROS).unwrap_or(0)
 }
 
 /// The live keys at a later revision, without history. Every revision needs a write, so this one
@@ -132,7 +143,9 @@ fn bumped(image: &Image, bump: i64) -> Result<Image, RestoreError> {
     let bumped = Image::from_key_values(meta, kvs, leases);
     let bumped = bumped.map_err(|error| RestoreError::from(io::Error::other(error)))?;
     // Authentication stays in effect in the new mesh.
-    Ok(bumped.with_auth(image.auth().clone()))
+    Ok(bumped
+        .with_auth(image.auth().clone())
+        .with_key_history(image.key_history().clone()))
 }
 
 /// Creates `data_dir` for the only member of a new mesh, with `image` as the state at log index
@@ -153,7 +166,12 @@ pub fn create_cluster(
     data.save_mesh(mesh_id)?;
     let snapshots = SnapshotStore::open(data)?;
     let meta = first_meta(node_id, mesh_id, index);
-    snapshot::write(&snapshots, &meta, &image.clone().with_required_version())?;
+    snapshot::write(
+        &snapshots,
+        &meta,
+        &image.clone().with_required_version(),
+        &Receipts::default(),
+    )?;
     drop(snapshots);
     let (wal, _) = Wal::open(data, WalOptions::default()).map_err(io::Error::other)?;
     if let Some(last) = &meta.last_log_id {

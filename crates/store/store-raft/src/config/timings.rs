@@ -17,7 +17,7 @@ pub struct Timings {
     /// The interval between a leader's heartbeats. A response may take longer than this.
     pub heartbeat: Duration,
     /// The election timeout: how long after a leader's last call a follower supports no other
-    /// candidate, and the earliest time at which it campaigns. Also the timeout of a vote request.
+    /// candidate, and the earliest time at which it campaigns. Also the timeout of a pre-vote.
     pub election_min: Duration,
     /// The latest time at which such a follower campaigns, and how long a leader accepts proposals
     /// without responses from a quorum.
@@ -56,8 +56,8 @@ impl Timings {
 
     /// Timings from the two settings that etcd calls `--heartbeat-interval` and `--election-timeout`.
     ///
-    /// A follower campaigns after 1 to 1.5 election timeouts without a call from its leader. A vote
-    /// takes one round trip and one fsync, which together must fit into the election timeout.
+    /// A follower campaigns after 1 to 1.5 election timeouts without a call from its leader. A round
+    /// trip must fit into the election timeout.
     ///
     /// # Errors
     /// [`TimingsError`] names the value and its limit.
@@ -87,6 +87,12 @@ impl Timings {
     pub(crate) fn call(&self) -> Duration {
         two_elections(self.election_min)
     }
+
+    /// The timeout of a call whose response waits for the member's disk. It is far above any round
+    /// trip: keep-alives detect a vanished host, and a reset detects a dead process.
+    pub(crate) fn disk_call(&self) -> Duration {
+        self.call() * 5
+    }
 }
 
 /// Two election timeouts, but at least the default: fast elections do not make requests faster.
@@ -98,8 +104,7 @@ impl Default for Timings {
     /// 100 ms heartbeats, a 1 s election timeout and a 5 s request timeout.
     ///
     /// A leader whose host vanished is replaced within 2 s, and one whose process died in a
-    /// fraction of that (see `election::failover`). Round trips of 350 ms and fsyncs of 400 ms are
-    /// tolerated.
+    /// fraction of that (see `election::failover`). Round trips of 350 ms are tolerated.
     fn default() -> Self {
         Self::new(Self::HEARTBEAT_INTERVAL, Self::ELECTION_TIMEOUT).expect("the defaults are valid")
     }

@@ -9,11 +9,11 @@ use model::ConfigRevision;
 use prost::Message;
 use store_api::etcdserverpb as etcd;
 use store_api::etcdserverpb::request_op::Request;
-use store_api::skeinpb as pb;
 use store_api::skeinpb::proposal::Command as Encoded;
 use store_mvcc::{HistoryOp, VersionOp};
 
 use super::{ConvertError, txn_from_pb, txn_to_pb};
+use crate::messages as pb;
 
 /// Adds `attachment` to a proposal. A command that has no keys is left as it is.
 pub fn attach(proposal: &mut pb::Proposal, attachment: &pb::Attachment) {

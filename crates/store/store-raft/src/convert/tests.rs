@@ -193,6 +193,9 @@ fn proposals_round_trip() {
                     caller,
                     config_guard,
                     history: None,
+                    id: None,
+                    author: Some("ann".into()),
+                    keys: None,
                 };
                 let bytes = proposal_to_pb(&proposal).encode_to_vec();
                 let decoded = pb::Proposal::decode(&bytes[..]).unwrap();

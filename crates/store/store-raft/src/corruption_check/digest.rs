@@ -11,13 +11,13 @@
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 use std::{fmt, thread};
 
 use crc32fast::Hasher;
 use prost::Message;
 use store_api::skeinpb as pb;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::state_machine::State;
 use crate::{snapshot, wire};
@@ -60,6 +60,7 @@ impl Digest {
         };
         sum.write_all(&wire::meta_to_pb(&state.meta()).encode_to_vec())?;
         snapshot::write_records(&state.image, &mut sum)?;
+        snapshot::write_receipts(&state.receipts, &mut sum)?;
         Ok(Self {
             index: state.applied_index(),
             format: FORMAT,
@@ -173,7 +174,7 @@ pub(crate) async fn run(checkpoints: watch::Sender<Option<State>>, digests: Dige
         });
         let Some(state) = taken else { continue };
         let (generation, alive) = (state.generation, Arc::downgrade(&alive));
-        let walk = tokio::task::spawn_blocking(move || compute_paced(&state, &alive));
+        let walk = host::spawn_blocking(move || compute_paced(&state, &alive));
         let Ok(Ok(digest)) = walk.await else { return };
         digests.push(generation, digest);
     }

@@ -129,8 +129,8 @@ impl Repair {
         }
         let state = self.published.states.borrow().clone();
         let snapshots = self.snapshots.clone();
-        let written = tokio::task::spawn_blocking(move || {
-            snapshot::write(&snapshots, &state.meta(), &state.image).map(drop)
+        let written = host::spawn_blocking(move || {
+            snapshot::write(&snapshots, &state.meta(), &state.image, &state.receipts).map(drop)
         });
         let written = written.await.map_err(|join_error| join_error.to_string())?;
         written.map_err(|error| error.to_string())
@@ -204,7 +204,7 @@ impl Repair {
             .await
             .map_err(|error| error.to_string())?;
         let snapshots = self.snapshots.clone();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = host::spawn_blocking(move || {
             State::from_snapshot(&snapshot::persist(&snapshots, received.snapshot)?)
         });
         let read = read.await.map_err(|join_error| join_error.to_string())?;
@@ -231,8 +231,8 @@ pub(crate) fn chunks(
         vote: Some(wire::vote_to_pb(vote)),
         meta: Some(wire::meta_to_pb(&state.meta())),
     };
-    let (chunks, receiver) = mpsc::channel(CHUNKS_BUFFERED);
-    tokio::task::spawn_blocking(move || {
+    let (chunks, receiver) = host::blocking_channel(CHUNKS_BUFFERED);
+    host::spawn_blocking(move || {
         let out = ChunkWriter {
             chunks,
             chunk: BytesMut::new(),
@@ -262,7 +262,7 @@ impl ChunkWriter {
 
     fn put(&self, part: Part) -> io::Result<()> {
         let chunk = pb::SnapshotChunk { part: Some(part) };
-        let sent = self.chunks.blocking_send(chunk);
+        let sent = host::blocking_send(&self.chunks, chunk);
         sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }

@@ -97,7 +97,12 @@ impl Failover {
 
     /// Whether the leader's host is up but refuses connections to its peer port.
     async fn is_dead(&self, peer_addr: &str) -> bool {
-        let connect = TcpStream::connect(peer_addr);
+        let connect = async {
+            match host::simulated() {
+                Some(machine) => machine.connect(peer_addr).await.map(drop),
+                None => TcpStream::connect(peer_addr).await.map(drop),
+            }
+        };
         let connected = tokio::time::timeout(self.timings.election_min / 2, connect).await;
         matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
     }
@@ -139,9 +144,10 @@ impl Failover {
         }
         // An election may be in progress. Each of its steps takes an fsync and a round trip, and
         // another campaign would abort it.
-        let step = self.log.vote_time() + self.links.slowest_round_trip();
+        let step = self.links.slowest_round_trip();
         tokio::time::sleep(self.timings.heartbeat.saturating_mul(rank + 1) + step * 2).await;
-        if newest() == split && !self.links.awaits_votes() && self.liveness.may_lead() {
+        let is_in_progress = self.log.election.is_in_progress() || self.links.awaits_votes();
+        if newest() == split && !is_in_progress && self.liveness.may_lead() {
             tracing::debug!(
                 term = split.leader_id.term,
                 "no successor won the election; campaigning again"

@@ -17,18 +17,19 @@ use crate::types::Types;
 
 /// Disables openraft's lease for each leader that `me` follows. Runs until its task is aborted.
 pub(crate) async fn disable_builtin(raft: Raft, me: NodeId) {
-    let mut server = raft.server_metrics();
+    let mut votes = raft.watch_vote_progress();
     loop {
-        let vote = server.borrow_and_update().vote;
-        let leader = vote.leader_id.node_id;
-        if vote.committed && leader != me {
+        if let Some(vote) = votes
+            .get()
+            .filter(|it| it.committed && it.leader_id.node_id != me)
+        {
             // On a node other than its target, a transfer only ends the lease for this vote.
-            let request = TransferLeaderRequest::new(vote, leader, None);
+            let request = TransferLeaderRequest::new(vote, vote.leader_id.node_id, None);
             if raft.handle_transfer_leader(request).await.is_err() {
                 break;
             }
         }
-        if server.changed().await.is_err() {
+        if votes.changed().await.is_err() {
             break;
         }
     }
@@ -45,6 +46,6 @@ pub(crate) fn reject_vote(
 ) -> Option<VoteResponse<Types>> {
     let vote = raft.metrics().borrow_watched().vote;
     let silence = liveness.silence(vote.leader_id)?;
-    let is_leased = vote.committed && silence < lease && !request.leadership_transfer;
+    let is_leased = vote.committed && silence < lease && request.leadership_transfer_from.is_none();
     is_leased.then(|| VoteResponse::new(vote, None, false))
 }

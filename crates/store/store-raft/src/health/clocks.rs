@@ -4,9 +4,10 @@
 //! ones, and exclude each voter that loses one.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use model::NodeId;
+use tokio::time::Instant;
 
 use super::evidence::PeerEvidence;
 use crate::status::RaftStatus;

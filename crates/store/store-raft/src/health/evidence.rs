@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use model::NodeId;
 use prost::Message;
 use store_api::skeinpb::Observation;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
+
+use crate::status::RaftStatus;
 
 /// The pause between two probes of one member, unless this node's observation changes.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -103,10 +106,33 @@ impl Evidence {
     }
 }
 
+/// Counts the voters that report that they cannot call this member. A voter that this member cannot
+/// probe counts too, if one of those shows that it is running.
+pub(crate) fn unserved_voters(
+    status: &RaftStatus,
+    peers: &BTreeMap<NodeId, PeerEvidence>,
+) -> usize {
+    let voters = || {
+        status
+            .voters
+            .iter()
+            .filter_map(|it| peers.get_key_value(&it.id))
+    };
+    let reports = || {
+        let observations = voters()
+            .filter(|(_, peer)| !peer.is_failing)
+            .filter_map(|(_, peer)| Some(&peer.observed.as_ref()?.0));
+        observations.filter(|it| it.unreachable.contains(&status.id.0))
+    };
+    let cut_off = voters()
+        .filter(|(id, peer)| peer.is_failing && reports().any(|it| it.reached.contains(&id.0)));
+    reports().count() + cut_off.count()
+}
+
 /// The wall clock, in seconds since the Unix epoch.
 pub(crate) fn wall_clock() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
+    host::wall_clock()
+        .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default()
         .as_secs()
 }

@@ -1,10 +1,11 @@
 //! Decides from the evidence which voters are healthy. Takes the time as an argument.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use model::NodeId;
 use store_api::skeinpb::Observation;
+use tokio::time::Instant;
 
 use super::evidence::{PROBE_INTERVAL, PeerEvidence};
 use crate::config::timings::Timings;

@@ -1,6 +1,8 @@
 //! Decides whether this member makes entries durable and applies them.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::status::stall::Stall;
 use crate::status::{RaftStatus, Role};
@@ -12,6 +14,8 @@ pub(crate) struct Progress {
     waiting: Option<(u64, Instant)>,
     /// Since when this leader has a quorum that its probes do not reach.
     cut_off_since: Option<Instant>,
+    /// Since when the probes of a majority do not reach this leader.
+    unreachable_since: Option<Instant>,
     /// Since when this leader's clock is wrong.
     skewed_since: Option<Instant>,
 }
@@ -22,6 +26,12 @@ impl Progress {
         let is_cut_off =
             status.role == Role::Leader && status.quorum && unreachable * 2 >= status.voters.len();
         self.cut_off_since = is_cut_off.then_some(self.cut_off_since.unwrap_or(now));
+    }
+
+    /// Records the number of voters that cannot call this member.
+    pub(crate) fn was_probed(&mut self, status: &RaftStatus, failing: usize, now: Instant) {
+        let is_unreachable = status.role == Role::Leader && failing * 2 > status.voters.len();
+        self.unreachable_since = is_unreachable.then_some(self.unreachable_since.unwrap_or(now));
     }
 
     pub(crate) fn compared_clocks(&mut self, is_wrong: bool, now: Instant) {
@@ -44,6 +54,7 @@ impl Progress {
             (Stall::Apply, self.waiting.map(|(_, since)| since)),
             (Stall::Clock, self.skewed_since),
             (Stall::Network, self.cut_off_since),
+            (Stall::Unreachable, self.unreachable_since),
         ];
         pending
             .into_iter()

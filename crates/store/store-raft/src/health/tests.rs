@@ -1,10 +1,11 @@
 //! The judgement on a simulated network, in steps of one second. Node 0 leads.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use model::NodeId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
 use super::evidence::Evidence;

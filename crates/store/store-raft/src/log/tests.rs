@@ -73,7 +73,13 @@ async fn keeps_the_entries_after_the_older_snapshot() {
     for index in [5, 10] {
         let mut meta = State::empty().meta();
         meta.last_log_id = Some(blank(1, index).log_id);
-        snapshot::write(&log.snapshots, &meta, &store_mvcc::Image::default()).unwrap();
+        snapshot::write(
+            &log.snapshots,
+            &meta,
+            &store_mvcc::Image::default(),
+            &Default::default(),
+        )
+        .unwrap();
         if index == 5 {
             assert_eq!(purged(&mut log, 3).await, None, "only one snapshot");
         }

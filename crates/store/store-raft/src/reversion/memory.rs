@@ -1,12 +1,13 @@
 //! What members tell each other about their progress, and what follows from it. Does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use model::NodeId;
 use store_api::skeinpb as pb;
 use store_disk::{Sighting, Sightings};
+use tokio::time::Instant;
 
 use crate::status::{Member, RaftStatus, Role};
 use crate::types::LogId;
@@ -33,6 +34,9 @@ pub(super) struct Note {
     seen_starts: Vec<u64>,
     #[prost(uint64, repeated, tag = "6")]
     seen_indexes: Vec<u64>,
+    /// It has given up its log, and will return under a new id.
+    #[prost(bool, tag = "7")]
+    pub(super) has_diverged: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +55,7 @@ pub(super) struct Memory {
     voters: Arc<[Member]>,
     /// The end of each other member's log, and when it was reported.
     ends: BTreeMap<NodeId, (LogId, Instant)>,
+    diverged: BTreeSet<NodeId>,
 }
 
 impl Memory {
@@ -74,6 +79,7 @@ impl Memory {
             last: None,
             voters: Arc::default(),
             ends: BTreeMap::new(),
+            diverged: BTreeSet::new(),
         }
     }
 
@@ -85,6 +91,7 @@ impl Memory {
     pub(super) fn observe(&mut self, status: &RaftStatus, last: Option<LogId>, durable: u64) {
         (self.own.index, self.last) = (status.applied.min(durable).max(self.own.index), last);
         self.voters = status.voters.clone();
+        self.diverged.retain(|id| status.member(*id).is_some());
         self.ends.retain(|id, _| status.member(*id).is_some());
         self.sightings
             .peers
@@ -116,6 +123,7 @@ impl Memory {
             last: self.last.as_ref().map(wire::log_id_to_pb),
             seen_starts,
             seen_indexes,
+            has_diverged: false,
         }
     }
 
@@ -124,6 +132,8 @@ impl Memory {
         let end = note.last.as_ref().map(wire::log_id_from_pb);
         self.ends
             .extend(end.map(|end| (NodeId(note.sender), (end, now))));
+        self.diverged
+            .extend(note.has_diverged.then_some(NodeId(note.sender)));
         let known = self.sightings.peers.entry(note.sender).or_default();
         let is_new_start = note.start != 0 && known.iter().all(|it| it.start != note.start);
         if is_new_start {
@@ -159,6 +169,7 @@ impl Memory {
         let has_no_more = |voter: &Member| {
             let end = self.ends.get(&voter.id);
             voter.id == self.id
+                || self.diverged.contains(&voter.id)
                 || end
                     .is_some_and(|(end, at)| Some(*end) <= candidate && now - *at < REPORT_LIFETIME)
         };

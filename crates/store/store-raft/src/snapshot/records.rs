@@ -2,6 +2,7 @@
 //!
 //! The same bytes are stored in snapshots and archives, and are the input of the corruption
 //! check's digest. During an import, a row with its position and the records of its copy follow.
+//! Then comes the key history. The receipts come last, and are left out of archives.
 
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -10,14 +11,18 @@ use bytes::{Bytes, BytesMut};
 use model::ConfigRevision;
 use prost::Message;
 use prost::encoding::decode_varint;
-use store_api::skeinpb as pb;
 use store_api::skeinpb::snapshot_record::Kind;
-use store_mvcc::{AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Import, ImportMeta, Lease};
+use store_mvcc::{
+    AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Import, ImportMeta, KeyHistory, Lease,
+};
 
 use crate::convert;
 use crate::convert::auth::{auth_from_pb, auth_to_pb};
 use crate::convert::import::{meta_from_row, meta_to_row};
+use crate::convert::keys::{head_part, load_part, version_part};
 use crate::convert::leases::{LEASES_PER_PAGE, leases_from_pb, leases_to_pb};
+use crate::messages as pb;
+use crate::receipts::Receipts;
 
 pub(crate) fn image_meta_to_pb(meta: ImageMeta) -> pb::ImageMeta {
     let agreed = meta.version;
@@ -58,6 +63,19 @@ pub(crate) fn write_records(image: &Image, out: &mut impl Write) -> io::Result<(
     })
 }
 
+/// Continues the output of [`write_records`].
+pub(crate) fn write_receipts(receipts: &Receipts, out: &mut impl Write) -> io::Result<()> {
+    receipts
+        .parts_since(&Receipts::default())
+        .try_for_each(|(_, part)| {
+            let record = pb::SnapshotRecord {
+                receipts: Some(part),
+                ..Default::default()
+            };
+            out.write_all(&record.encode_length_delimited_to_vec())
+        })
+}
+
 /// The number of bytes that [`write_records`] writes.
 pub(crate) fn record_bytes(image: &Image) -> u64 {
     let mut bytes = 0;
@@ -80,7 +98,25 @@ fn each_record<E>(
         std::iter::once(position).chain(records_of(import.copy()))
     });
     let mut records = records_of(image).chain(import);
-    records.try_for_each(|kind| visit(pb::SnapshotRecord { kind: Some(kind) }))
+    records.try_for_each(|kind| {
+        visit(pb::SnapshotRecord {
+            kind: Some(kind),
+            ..Default::default()
+        })
+    })?;
+    let history = image.key_history();
+    let versions = history
+        .versions()
+        .map(|(key, version)| version_part(key, version));
+    head_part(history)
+        .into_iter()
+        .chain(versions)
+        .try_for_each(|part| {
+            visit(pb::SnapshotRecord {
+                key_history: Some(part),
+                ..Default::default()
+            })
+        })
 }
 
 fn records_of(image: &Image) -> impl Iterator<Item = Kind> {
@@ -100,21 +136,27 @@ fn records_of(image: &Image) -> impl Iterator<Item = Kind> {
 }
 
 /// Decodes the output of [`write_records`], however it is split into blocks.
-pub(crate) fn read_records(blocks: impl Iterator<Item = io::Result<Bytes>>) -> io::Result<Image> {
+pub(crate) fn read_records(
+    blocks: impl Iterator<Item = io::Result<Bytes>>,
+) -> io::Result<(Image, Receipts)> {
     let mut records = Records {
         blocks,
         buffer: BytesMut::new(),
+        receipts: Receipts::default(),
+        key_history: KeyHistory::default(),
     };
     let (builder, import) = read_image(&mut records)?;
-    let image = builder.finish().map_err(corrupt)?;
-    let Some(meta) = import else {
-        return Ok(image);
-    };
-    let (copy, None) = read_image(&mut records)? else {
-        return Err(corrupt("duplicate import"));
-    };
-    let import = Import::rebuild(meta, copy).map_err(corrupt)?;
-    Ok(image.with_import(Some(import)))
+    let mut image = builder.finish().map_err(corrupt)?;
+    if let Some(meta) = import {
+        let (copy, None) = read_image(&mut records)? else {
+            return Err(corrupt("duplicate import"));
+        };
+        image = image.with_import(Some(Import::rebuild(meta, copy).map_err(corrupt)?));
+    }
+    Ok((
+        image.with_key_history(records.key_history),
+        records.receipts,
+    ))
 }
 
 /// Reads one image, up to the end or to the position of an import.
@@ -157,10 +199,29 @@ pub(super) fn corrupt(reason: impl ToString) -> io::Error {
 struct Records<B> {
     blocks: B,
     buffer: BytesMut,
+    receipts: Receipts,
+    key_history: KeyHistory,
 }
 
 impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
+    /// The next record of an image. Receipts and the key history are collected on the way.
     fn next(&mut self) -> io::Result<Option<Kind>> {
+        while let Some(record) = self.next_record()? {
+            match (record.kind, record.receipts, record.key_history) {
+                (Some(kind), ..) => return Ok(Some(kind)),
+                (_, Some(part), _) => self.receipts.load(part).map_err(corrupt)?,
+                (.., Some(part)) => load_part(&mut self.key_history, part).map_err(corrupt)?,
+                _ => {
+                    return Err(corrupt(
+                        "unknown record type; run at least the version that wrote it",
+                    ));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_record(&mut self) -> io::Result<Option<pb::SnapshotRecord>> {
         let length = loop {
             if let Some(length) = self.take_length()? {
                 break length;
@@ -179,9 +240,9 @@ impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
                 return Err(corrupt("truncated record"));
             }
         }
-        let record = pb::SnapshotRecord::decode(self.buffer.split_to(length)).map_err(corrupt)?;
-        let unknown = || corrupt("unknown record type; run at least the version that wrote it");
-        record.kind.ok_or_else(unknown).map(Some)
+        pb::SnapshotRecord::decode(self.buffer.split_to(length))
+            .map(Some)
+            .map_err(corrupt)
     }
 
     /// The next record's length, once all of its bytes are buffered.

@@ -59,8 +59,14 @@ fn an_image_round_trips_through_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let store = SnapshotStore::open(&DataDir::open(dir.path()).unwrap()).unwrap();
     for image in [image(), Image::default()] {
-        let snapshot = write(&store, &SnapshotMeta::default(), &image).unwrap();
-        let back = read(&snapshot).unwrap();
+        let snapshot = write(
+            &store,
+            &SnapshotMeta::default(),
+            &image,
+            &Receipts::default(),
+        )
+        .unwrap();
+        let (back, _) = read(&snapshot).unwrap();
         assert_eq!(back, image);
         assert_eq!(meta(&snapshot).unwrap(), SnapshotMeta::default());
     }
@@ -116,7 +122,7 @@ fn rejects_truncated_and_unknown_records() {
 /// The messages of a snapshot of `image`, as a leader sends them.
 async fn sent(store: &SnapshotStore, image: &Image) -> Vec<Result<pb::SnapshotChunk, Status>> {
     let meta = SnapshotMeta::default();
-    let snapshot = write(store, &meta, image).unwrap();
+    let snapshot = write(store, &meta, image, &Receipts::default()).unwrap();
     let vote = VoteId::new(1, model::NodeId(1));
     let chunks = chunks(vote, &meta, SnapshotFile::Published(snapshot), || {});
     chunks.map(Ok).collect().await
@@ -142,7 +148,7 @@ async fn a_received_snapshot_is_complete_on_disk_before_it_is_installed() {
     let whole = leader.newest().unwrap().path().metadata().unwrap().len();
     assert_eq!(files(&dirs[1]), [whole]);
     let kept = persist(&follower, received.snapshot).unwrap();
-    assert!(read(&kept).unwrap().key_values().eq(image().key_values()));
+    assert!(read(&kept).unwrap().0.key_values().eq(image().key_values()));
     assert_eq!(files(&dirs[1]), [whole]);
 }
 

@@ -34,8 +34,8 @@ pub(crate) fn chunks(
         vote: Some(wire::vote_to_pb(&vote)),
         meta: Some(wire::meta_to_pb(meta)),
     };
-    let (sender, receiver) = mpsc::channel(BLOCKS_AHEAD);
-    tokio::task::spawn_blocking(move || {
+    let (sender, receiver) = host::blocking_channel(BLOCKS_AHEAD);
+    host::spawn_blocking(move || {
         if let Err(error) = send(head, &file, &sender) {
             tracing::error!(%error, "failed to read the snapshot that another member needs");
             on_unreadable();
@@ -54,10 +54,7 @@ fn send(
         return Err(io::Error::other("only a published snapshot can be sent"));
     };
     // A send fails when the receiver is gone, and then there is nothing left to do.
-    let put = |part| {
-        out.blocking_send(pb::SnapshotChunk { part: Some(part) })
-            .is_ok()
-    };
+    let put = |part| host::blocking_send(out, pb::SnapshotChunk { part: Some(part) }).is_ok();
     let mut checksum = Checksum::default();
     let mut connected = put(Part::Head(head));
     for block in snapshot.blocks() {
@@ -155,7 +152,7 @@ async fn next_part(
 async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = host::spawn_disk_io(work).await;
     into_status(done.unwrap_or_else(|join_error| Err(io::Error::other(join_error)))).await
 }
 

@@ -42,7 +42,8 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
                 let (state, snapshots) = (self.state.clone(), self.snapshots.clone());
                 blocking(move || {
                     let meta = state.meta();
-                    let snapshot = snapshot::write(&snapshots, &meta, &state.image)?;
+                    let snapshot =
+                        snapshot::write(&snapshots, &meta, &state.image, &state.receipts)?;
                     Ok((meta, snapshot))
                 })
             });
@@ -63,7 +64,5 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(io::Error::other)?
+    host::spawn_disk_io(work).await.map_err(io::Error::other)?
 }

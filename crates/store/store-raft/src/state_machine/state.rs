@@ -8,6 +8,7 @@ use planted::Bug;
 use store_mvcc::{Image, SCAN_BUDGET};
 use tokio::sync::{Mutex, watch};
 
+use crate::receipts::Receipts;
 use crate::snapshot;
 use crate::state_machine::uncompacted::Uncompacted;
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
@@ -16,6 +17,7 @@ use crate::types::{LogId, SnapshotMeta, StoredMembership};
 #[derive(Debug, Clone)]
 pub(crate) struct State {
     pub(crate) image: Image,
+    pub(crate) receipts: Receipts,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: Arc<StoredMembership>,
     /// The total size of the batches applied since the store started.
@@ -31,6 +33,7 @@ impl State {
     pub(crate) fn empty() -> Self {
         Self {
             image: Image::default(),
+            receipts: Receipts::default(),
             applied: None,
             membership: Arc::new(StoredMembership::default()),
             bytes: 0,
@@ -43,8 +46,10 @@ impl State {
     pub(crate) fn from_snapshot(snapshot: &store_disk::Snapshot) -> io::Result<Self> {
         let meta = snapshot::meta(snapshot)?;
         let base_index = meta.last_log_id.map_or(0, |id| id.index);
+        let (image, receipts) = snapshot::read(snapshot)?;
         Ok(Self {
-            image: snapshot::read(snapshot)?,
+            image,
+            receipts,
             applied: meta.last_log_id,
             membership: Arc::new(meta.last_membership),
             bytes: 0,

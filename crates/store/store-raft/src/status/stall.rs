@@ -12,7 +12,13 @@ pub enum Stall {
     /// A leader's probes of a majority, although small entries still get through.
     #[error("this leader's calls to most voters fail; check the MTU of this node's network")]
     Network,
+    /// The calls of a majority to their leader, so that they can forward no request.
+    #[error("most voters cannot call this leader; check the firewall of its peer port")]
+    Unreachable,
     /// A leader's new connections, which certificates prevent.
     #[error("this leader's clock differs from that of most voters; synchronize it")]
     Clock,
+    /// Writes to the logs of so many other voters that nothing can commit.
+    #[error("too few voters store new writes; check the disks of the other servers")]
+    Quorum,
 }

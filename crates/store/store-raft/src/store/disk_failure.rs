@@ -30,7 +30,7 @@ impl StoreConfig {
     /// Whether the disk works, and has enough space for the log of a store with these settings.
     pub async fn is_disk_usable(&self) -> bool {
         let (data, bytes) = (self.data.clone(), SEGMENTS_NEEDED * self.wal.segment_bytes);
-        let checked = tokio::task::spawn_blocking(move || data.has_space(bytes)).await;
+        let checked = host::spawn_disk_io(move || data.has_space(bytes)).await;
         checked
             .unwrap_or_else(|join_error| Err(io::Error::other(join_error)))
             .unwrap_or_else(|error| {

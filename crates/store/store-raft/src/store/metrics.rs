@@ -20,6 +20,17 @@ impl Store {
         self.inner.links.stats()
     }
 
+    /// Whether the last probe of a member reported that it has stalled.
+    pub(crate) fn is_peer_stalled(&self, id: NodeId) -> bool {
+        self.inner
+            .links
+            .evidence
+            .peers
+            .borrow()
+            .get(&id)
+            .is_some_and(|it| it.is_stalled)
+    }
+
     /// The backend's commit latency.
     pub fn commit_times(&self) -> Histogram {
         self.inner.commit_times.snapshot()

@@ -45,9 +45,8 @@ impl Store {
     }
 
     async fn open_and_join(config: StoreConfig) -> Result<Self, StartError> {
-        let raft_config = config.raft().validate();
+        let raft_config = config.raft().validate().map(Arc::new);
         let raft_config = raft_config.map_err(|error| StartError::Timings(error.to_string()))?;
-        let raft_config = Arc::new(raft_config);
         let identity = Arc::new(LocalIdentity::new(config.data.clone()));
         let Opened {
             log,
@@ -79,9 +78,8 @@ impl Store {
             reversion,
         );
         let links = Arc::new(links);
-        let marked_corrupt = recovered.marked_corrupt;
         let digests = Digests::new(published.states.subscribe());
-        let monitor = IntegrityMonitor::new(config.data.clone(), digests, marked_corrupt);
+        let monitor = IntegrityMonitor::new(config.data.clone(), digests, recovered.marked_corrupt);
         let (acks, signals): (Arc<LeaderAcks>, Arc<RetentionSignals>) = Default::default();
         let network = Network {
             links: links.clone(),
@@ -95,7 +93,9 @@ impl Store {
 
         let tasks = Tasks::default();
         let states = published.states.subscribe();
-        tasks.spawn("backend", backend.run(states.clone(), backend_stop));
+        if config.has_backend {
+            tasks.spawn("backend", backend.run(states.clone(), backend_stop));
+        }
         let newest = snapshots.newest().map_or(0, |snapshot| snapshot.index());
         let retention = Retention::new(raft.clone(), states, config.snapshots, newest, signals);
         tasks.spawn("log retention", retention.run());
@@ -119,7 +119,7 @@ impl Store {
 }
 
 async fn open_off_runtime(config: StoreConfig) -> Result<Opened, StartError> {
-    let opened = tokio::task::spawn_blocking(move || open(&config)).await;
+    let opened = host::spawn_blocking(move || open(&config)).await;
     opened.map_err(|error| StartError::Raft(error.to_string()))?
 }
 
@@ -130,7 +130,7 @@ fn open(config: &StoreConfig) -> Result<Opened, StartError> {
         tracing::info!(?torn, "discarded a torn write at the end of the log");
     }
     let snapshots = open_snapshots(&config.data)?;
-    let recovered = recovery::recover(&config.data, &snapshots, Some(&wal))?;
+    let recovered = recovery::recover(&config.data, &snapshots, Some(&wal), config.has_backend)?;
     recovered.check_no_gap(&wal)?;
     recovered.check_not_truncated(&wal)?;
     tracing::info!(recovery = ?recovered.recovery, "recovered the store");

@@ -14,18 +14,19 @@ use tokio::sync::watch;
 
 use crate::election::leader_liveness::LeaderLiveness;
 use crate::health::clocks;
-use crate::health::evidence::{PeerEvidence, wall_clock};
+use crate::health::evidence::{PeerEvidence, unserved_voters, wall_clock};
 use crate::health::judge::{Inputs, Judge};
 use crate::health::progress::Progress;
 use crate::log::LogStore;
 use crate::recovery::Recovery;
 use crate::status::counters::AtomicCounters;
 use crate::status::integrity::Integrity;
+use crate::status::stall::Stall;
 use crate::status::{Leader, RaftStatus, Role, members};
 use crate::transport::Links;
 use crate::transport::acks::LeaderAcks;
 use crate::transport::identity::LocalIdentity;
-use crate::types::{LeaderId, StoredMembership, Types};
+use crate::types::{LeaderId, StoredMembership, Types, VoteId};
 
 /// How often time-dependent fields, such as the leader's liveness, are refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,7 +44,7 @@ pub(crate) struct StatusTask {
     pub(crate) liveness: Arc<LeaderLiveness>,
     pub(crate) recovery: Recovery,
     pub(crate) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
-    /// The metrics that writes do not change.
+    /// The vote, the role and the membership.
     pub(crate) server: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     pub(crate) status: watch::Sender<RaftStatus>,
     pub(crate) counters: Arc<AtomicCounters>,
@@ -53,7 +54,8 @@ pub(crate) struct StatusTask {
     pub(crate) progress: Progress,
     /// The most recent known leader.
     pub(crate) last_leader: Option<NodeId>,
-    /// The membership in the last published status.
+    /// The vote, the role and the membership in the last published status.
+    pub(crate) last_vote: Option<(VoteId, ServerState)>,
     pub(crate) last_membership: Option<Arc<StoredMembership>>,
 }
 
@@ -90,8 +92,24 @@ impl StatusTask {
             tokio::time::sleep(PROGRESS_DELAY).await;
             changed.is_ok()
         };
+        // On a follower these metrics also change with each call from the leader.
+        let (published, membership) = (self.last_vote, &self.last_membership);
+        let is_news = |it: &RaftServerMetrics<Types>| {
+            Some((it.vote, it.state)) != published
+                || !membership
+                    .as_ref()
+                    .is_some_and(|last| Arc::ptr_eq(last, &it.membership_config))
+        };
+        let news = async {
+            while self.server.changed().await.is_ok() {
+                if is_news(&self.server.borrow_watched()) {
+                    return true;
+                }
+            }
+            false
+        };
         tokio::select! {
-            changed = self.server.changed() => changed.is_ok(),
+            is_running = news => is_running,
             is_running = progress => is_running,
             _ = self.evidence.changed() => true,
             () = tokio::time::sleep(REFRESH_INTERVAL) => true,
@@ -106,10 +124,17 @@ impl StatusTask {
             .as_ref()
             .is_some_and(|shown| Arc::ptr_eq(shown, membership));
         self.last_membership = Some(membership.clone());
+        self.last_vote = Some((metrics.vote, metrics.state));
         let leader = metrics.current_leader.or(self.last_leader);
         if leader != self.last_leader {
             self.last_leader = leader;
             self.counters.record_leader_change();
+        }
+        if !same || metrics.current_term != self.status.borrow().term {
+            self.acks.set_members(
+                metrics.current_term,
+                membership.nodes().map(|(id, _)| *id).collect(),
+            );
         }
         if !same {
             let recorded = membership.nodes();
@@ -143,6 +168,9 @@ impl StatusTask {
             .observe(&next, last, self.log.durable().index());
         self.judge_progress(&mut next);
         self.judge_voters(&metrics, &mut next);
+        next.misses_nothing = next.is_slow()
+            && matches!(next.stall, None | Some(Stall::Disk))
+            && metrics.cluster_committed <= metrics.local_committed;
         self.status.send_if_modified(|status| {
             let notify = !next.differs_only_in_progress(status);
             *status = next;
@@ -151,11 +179,13 @@ impl StatusTask {
     }
 
     fn judge_progress(&mut self, status: &mut RaftStatus) {
-        let (limit, now) = (self.links.timings.request, std::time::Instant::now());
+        let (limit, now) = (self.links.timings.request, tokio::time::Instant::now());
         let has_wrong_clock = status.role == Role::Leader
             && self.links.tls.is_some()
             && clocks::is_outvoted(status, &self.evidence.borrow(), wall_clock(), now);
         self.progress.compared_clocks(has_wrong_clock, now);
+        let failing = unserved_voters(status, &self.evidence.borrow());
+        self.progress.was_probed(status, failing, now);
         status.stall = self
             .progress
             .stall(status, self.log.busy_since(), limit, now);
@@ -183,12 +213,12 @@ impl StatusTask {
             has_caught_up: first_commit.is_some_and(|index| status.last_log >= index),
             is_corrupt,
             timings: self.links.timings,
-            now: std::time::Instant::now(),
+            now: tokio::time::Instant::now(),
         });
         status.unhealthy = problems;
         let unreachable = observation.unreachable.len();
         self.progress
-            .probed(status, unreachable, std::time::Instant::now());
+            .probed(status, unreachable, tokio::time::Instant::now());
         let membership = metrics.membership_config.log_id().map_or(0, |id| id.index);
         status.due = self.judge.recently_committed().max(membership);
         (self.links.evidence.own)

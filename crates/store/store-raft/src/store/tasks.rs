@@ -144,6 +144,7 @@ impl Components {
             judge: Judge::default(),
             progress: Progress::default(),
             last_leader: None,
+            last_vote: None,
             last_membership: None,
         };
         let probes = self
@@ -169,7 +170,11 @@ impl Components {
             "peer probes",
             probes::run(self.links.clone(), status.clone()),
         );
-        let handover = stalled_leader::hand_over(self.raft.clone(), status.clone());
+        let handover = stalled_leader::hand_over(
+            self.raft.clone(),
+            status.clone(),
+            self.links.timings.election_min,
+        );
         tasks.spawn("leader handover", handover);
         let failover = Failover {
             me: self.identity.node(),

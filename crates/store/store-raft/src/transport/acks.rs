@@ -12,6 +12,8 @@ use model::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::types::is_quorum;
+
 /// Metadata on the heartbeats of a leader that has lost its quorum. Skein 0.1 ignores it.
 pub(crate) const NO_QUORUM_KEY: &str = "skein-no-quorum";
 
@@ -30,9 +32,26 @@ pub(crate) struct LeaderAcks {
     acks: watch::Sender<BTreeMap<NodeId, Ack>>,
     /// The term in which this node is leader without a quorum, or 0 for none.
     quorum_lost_in: AtomicU64,
+    /// The current term and members.
+    members: watch::Sender<(u64, BTreeSet<NodeId>)>,
 }
 
 impl LeaderAcks {
+    pub(crate) fn set_members(&self, term: u64, members: BTreeSet<NodeId>) {
+        self.members.send_replace((term, members));
+    }
+
+    /// Resolves when `term` is over, or `member` is removed.
+    pub(crate) async fn obsolete(&self, member: NodeId, term: u64) {
+        // Replication to a new member starts a moment before the status has it.
+        let (mut receiver, mut was_member) = (self.members.subscribe(), false);
+        let is_over = receiver.wait_for(|(current, members)| {
+            was_member |= members.contains(&member);
+            *current > term || (was_member && !members.contains(&member))
+        });
+        is_over.await.expect("`self` holds the sender");
+    }
+
     /// Records the term in which this node still leads but has lost its quorum, if there is one.
     pub(crate) fn set_quorum_lost(&self, term: Option<u64>) {
         self.quorum_lost_in
@@ -73,14 +92,12 @@ impl LeaderAcks {
     ) {
         let mut receiver = self.acks.subscribe();
         let confirmed = receiver.wait_for(|acks| {
-            let follows = |id: &NodeId| {
-                let ack = acks.get(id);
-                *id == me || ack.is_some_and(|ack| ack.term == term && ack.sent_at >= since)
-            };
-            let agree = |voters: &BTreeSet<NodeId>| {
-                2 * voters.iter().filter(|id| follows(id)).count() > voters.len()
-            };
-            voters.iter().all(agree)
+            is_quorum(voters, |id| {
+                id == me
+                    || acks
+                        .get(&id)
+                        .is_some_and(|ack| ack.term == term && ack.sent_at >= since)
+            })
         });
         confirmed.await.expect("`self` holds the sender");
     }

@@ -1,9 +1,8 @@
 //! Heartbeats whose responses may take longer than the heartbeat interval.
 //!
-//! openraft sends one heartbeat at a time and abandons it after one interval, so on a slow link, or
-//! with a follower that waits for its disk, it would never see a response. Here each heartbeat is a
-//! separate task, and one whose response is late is credited with the response that has just
-//! arrived for an earlier one.
+//! openraft sends one heartbeat at a time, so on a slow link they would be a round trip apart, and a
+//! lost response would stop them. Here each heartbeat is a separate task, and one whose response is
+//! late is credited with the response that has just arrived for an earlier one.
 //!
 //! openraft then counts a follower as active from when its response arrived, as etcd does. That
 //! only decides whether the leader keeps accepting proposals. Commits never depend on heartbeats,
@@ -13,7 +12,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendError, AppendResult};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -27,7 +26,7 @@ const IN_FLIGHT_MAX: usize = 64;
 /// A response that arrived more than this many intervals ago is stale.
 const FRESH_INTERVALS: u32 = 3;
 
-type Response = AppendEntriesResponse<Types>;
+type Response = AppendResult<Types>;
 
 /// A completed heartbeat.
 struct Finished {
@@ -69,11 +68,11 @@ impl Heartbeats {
                 return finished.result;
             }
             match finished.result {
-                Ok(higher @ Response::HigherVote(_)) => return Ok(higher),
+                Ok(higher @ Err(AppendError::HigherVote(_))) => return Ok(higher),
                 // openraft would mistake it for a conflict at this heartbeat's entry.
-                Ok(Response::Conflict) if finished.previous != previous => {}
+                Ok(Err(AppendError::Conflict { .. })) if finished.previous != previous => {}
                 Ok(response) if finished.at.elapsed() < interval * FRESH_INTERVALS => {
-                    earlier = Some(response);
+                    earlier = Some(response.map(|_| previous));
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -105,6 +104,13 @@ mod tests {
         Some(LogId::new(leader, index))
     }
 
+    fn conflict() -> Response {
+        Err(AppendError::Conflict {
+            log_id: entry(1).unwrap(),
+            hint: None,
+        })
+    }
+
     /// Sends a heartbeat after entry 1 whose response comes just after its interval.
     async fn with_late(response: Response) -> Heartbeats {
         let mut heartbeats = Heartbeats::default();
@@ -118,26 +124,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_late_response_is_credited_to_the_next_heartbeat_only() {
-        let mut heartbeats = with_late(Response::Success).await;
+        let mut heartbeats = with_late(Ok(entry(1))).await;
         let next = heartbeats.send(entry(2), INTERVAL, pending()).await;
-        assert!(matches!(next, Ok(Response::Success)));
+        assert_eq!(next.unwrap(), Ok(entry(2)));
         let third = heartbeats.send(entry(2), INTERVAL, pending()).await;
         assert!(third.is_err());
     }
 
     #[tokio::test]
     async fn a_late_conflict_counts_only_for_the_same_entry() {
-        let mut heartbeats = with_late(Response::Conflict).await;
+        let mut heartbeats = with_late(conflict()).await;
         let same = heartbeats.send(entry(1), INTERVAL, pending()).await;
-        assert!(matches!(same, Ok(Response::Conflict)));
-        let mut heartbeats = with_late(Response::Conflict).await;
+        assert_eq!(same.unwrap(), conflict());
+        let mut heartbeats = with_late(conflict()).await;
         let other = heartbeats.send(entry(2), INTERVAL, pending()).await;
         assert!(other.is_err());
     }
 
     #[tokio::test]
     async fn a_response_from_before_a_pause_is_not_credited() {
-        let mut heartbeats = with_late(Response::Success).await;
+        let mut heartbeats = with_late(Ok(entry(1))).await;
         let interval = Duration::from_millis(4);
         tokio::task::yield_now().await;
         tokio::time::sleep(interval * (FRESH_INTERVALS + 10)).await;

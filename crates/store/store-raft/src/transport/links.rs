@@ -20,6 +20,7 @@ use tonic::{Response, Status};
 use super::{CallResult, connection, unreachable};
 use crate::config::timings::Timings;
 use crate::health::evidence::Evidence;
+use crate::provisional::Periods;
 use crate::reversion::ReversionMonitor;
 use crate::transport::addresses::Addresses;
 use crate::transport::identity::LocalIdentity;
@@ -80,6 +81,7 @@ pub(crate) struct Links {
     pub(crate) addresses: Arc<Addresses>,
     pub(crate) timings: Timings,
     pub(crate) evidence: Evidence,
+    pub(crate) provisional: Periods,
     pub(crate) reversion: Arc<ReversionMonitor>,
     pub(crate) tls: Option<Dialer>,
     /// At most one entry for each member.
@@ -100,6 +102,7 @@ impl Links {
             addresses: Arc::default(),
             timings,
             evidence: Evidence::default(),
+            provisional: Periods::default(),
             reversion: Arc::new(reversion),
             tls,
             links: Mutex::default(),

@@ -6,14 +6,13 @@
 use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::base::BoxStream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use store_api::skeinpb as pb;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::{CallResult, Peer, malformed, unreachable};
-use crate::reversion::divergence::attach_sample;
 use crate::types::Types;
 use crate::wire;
 
@@ -21,17 +20,12 @@ use crate::wire;
 /// larger.
 const APPENDS_IN_FLIGHT: usize = 4;
 
-/// The timeout of one response, in call timeouts. A response waits for the follower's disk, so this
-/// is far above any round trip. Keep-alives detect a vanished host, and a reset detects a dead
-/// process.
-const RESPONSE_TIMEOUTS: u32 = 5;
-
 impl Peer {
     /// Opens the stream once there is something to send. The responses end after the first error.
     pub(super) async fn pipeline<S>(
         &mut self,
         mut input: S,
-    ) -> CallResult<BoxStream<'_, CallResult<StreamAppendResult<Types>>>>
+    ) -> CallResult<BoxStream<'_, CallResult<AppendResult<Types>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -40,7 +34,18 @@ impl Peer {
         let Some(first) = input.next().await else {
             return Ok(stream::empty().boxed());
         };
-        let (term, commit) = (first.vote.leader_id.term, first.leader_commit);
+        let term = first.vote.leader_id.term;
+        if !self.acks.has_followed(self.target, term) {
+            // No entry may join the member's log before a heartbeat has compared the two.
+            let empty = AppendEntriesRequest {
+                prev_log_id: None,
+                entries: Vec::new(),
+                ..first
+            };
+            if let Err(rejection) = self.heartbeat(empty)?.await? {
+                return Ok(stream::iter([Ok(Err(rejection))]).boxed());
+            }
+        }
         let mut client = self.client()?;
         let peer: &Self = self;
         // Each request puts its send time into this channel and its response takes it out, so the
@@ -59,15 +64,14 @@ impl Peer {
                 request
             }
         });
-        let mut request = peer.metadata.request(requests);
-        if !peer.acks.has_followed(target, term) {
-            attach_sample(&peer.log, commit, request.metadata_mut());
-        }
-        let call = client.stream_append(request);
-        let responses = peer
-            .links
-            .call(target, peer.links.timings.call(), call)
-            .await?;
+        let call = client.stream_append(peer.metadata.request(requests));
+        // openraft reads a stream that it has closed to the end, and until then a purge blocks all of
+        // its commands, heartbeats included.
+        let mut obsolete = Box::pin(peer.acks.obsolete(target, term));
+        let responses = tokio::select! {
+            opened = peer.links.call(target, peer.links.timings.call(), call) => opened?,
+            () = &mut obsolete => return Err(unreachable("the stream is no longer needed")),
+        };
         let state = Responses {
             peer,
             term,
@@ -82,7 +86,7 @@ impl Peer {
             let keep_reading = matches!(response, Ok(Ok(_)));
             Some((response, keep_reading.then_some(state)))
         });
-        Ok(responses.boxed())
+        Ok(responses.take_until(obsolete).boxed())
     }
 }
 
@@ -98,7 +102,7 @@ struct Responses<'p> {
 }
 
 impl Responses<'_> {
-    async fn next(&mut self) -> Option<CallResult<StreamAppendResult<Types>>> {
+    async fn next(&mut self) -> Option<CallResult<AppendResult<Types>>> {
         loop {
             let timeout = self.peer.links.timings.call();
             let response = tokio::time::timeout(timeout, self.responses.message()).await;
@@ -125,11 +129,11 @@ impl Responses<'_> {
         &self,
         reply: pb::AppendEntriesReply,
         sent_at: Option<Instant>,
-    ) -> CallResult<StreamAppendResult<Types>> {
+    ) -> CallResult<AppendResult<Types>> {
         let target = self.peer.target;
         self.peer.links.received(target, &reply);
-        let response = wire::stream_response_from_pb(reply).map_err(malformed)?;
-        let follows = !matches!(response, Err(StreamAppendError::HigherVote(_)));
+        let response = wire::append_reply_from_pb(reply, None).map_err(malformed)?;
+        let follows = !matches!(response, Err(AppendError::HigherVote(_)));
         if let Some(sent_at) = sent_at.filter(|_| follows) {
             self.peer.acks.record_ack(target, self.term, sent_at);
         }
@@ -149,7 +153,7 @@ impl Responses<'_> {
         if self.oldest.is_none() {
             self.oldest = self.in_flight.try_recv().ok();
         }
-        let timeout = self.peer.links.timings.call() * RESPONSE_TIMEOUTS;
+        let timeout = self.peer.links.timings.disk_call();
         self.oldest.is_some_and(|sent| sent.elapsed() > timeout)
     }
 }

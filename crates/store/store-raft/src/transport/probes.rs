@@ -4,13 +4,13 @@
 //! for [`crate::health`]. Its response never counts in an election.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use model::{MeshId, NodeId};
 use store_api::skeinpb as pb;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Response;
 use tonic::metadata::MetadataValue;
 

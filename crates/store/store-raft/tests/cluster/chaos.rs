@@ -21,76 +21,78 @@ struct Outcomes {
     not_proposed: Vec<String>,
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn acknowledged_writes_survive_and_rejected_writes_never_appear() {
-    let request = Some(Duration::from_millis(700));
-    let mut mesh = Mesh::form(
-        3,
-        Options {
-            request,
-            ..Options::default()
-        },
-    )
-    .await;
-    let stores: Arc<RwLock<Vec<Store>>> = Arc::default();
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut writers = JoinSet::new();
-    for writer in 0..WRITERS {
-        writers.spawn(write(writer, stores.clone(), stop.clone()));
-    }
-    for kill in 0..KILLS {
-        *stores.write().await = mesh.running().map(|node| node.store.clone()).collect();
-        tokio::time::sleep(Duration::from_millis(400)).await;
-        // Usually the leader, and sometimes two nodes at once.
-        let mut victims = vec![if kill % 3 == 2 {
-            kill % 3
-        } else {
-            mesh.leader().await
-        }];
-        if kill % 4 == 3 {
-            victims.push((victims[0] + 1) % 3);
+#[test]
+fn acknowledged_writes_survive_and_rejected_writes_never_appear() {
+    store_sim::run(1, async {
+        let request = Some(Duration::from_millis(700));
+        let mut mesh = Mesh::form(
+            3,
+            Options {
+                request,
+                ..Options::with_backend()
+            },
+        )
+        .await;
+        let stores: Arc<RwLock<Vec<Store>>> = Arc::default();
+        let stop = Arc::new(AtomicBool::new(false));
+        let mut writers = JoinSet::new();
+        for writer in 0..WRITERS {
+            writers.spawn(write(writer, stores.clone(), stop.clone()));
         }
-        for victim in &victims {
-            mesh.kill(*victim);
+        for kill in 0..KILLS {
+            *stores.write().await = mesh.running().map(|node| node.store.clone()).collect();
+            tokio::time::sleep(Duration::from_millis(400)).await;
+            // Usually the leader, and sometimes two nodes at once.
+            let mut victims = vec![if kill % 3 == 2 {
+                kill % 3
+            } else {
+                mesh.leader().await
+            }];
+            if kill % 4 == 3 {
+                victims.push((victims[0] + 1) % 3);
+            }
+            for victim in &victims {
+                mesh.kill(*victim);
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            stores.write().await.clear();
+            for victim in victims {
+                mesh.restart(victim).await;
+            }
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        stores.write().await.clear();
-        for victim in victims {
-            mesh.restart(victim).await;
+        stop.store(true, Ordering::Relaxed);
+        let results = writers.join_all().await;
+        mesh.put("the", "end").await;
+        mesh.settle().await;
+        let image = mesh.leader_node().await.store.image();
+        for node in mesh.running() {
+            assert!(
+                node.store.image().key_values().eq(image.key_values()),
+                "{} differs",
+                node.addr
+            );
         }
-    }
-    stop.store(true, Ordering::Relaxed);
-    let results = writers.join_all().await;
-    mesh.put("the", "end").await;
-    mesh.settle().await;
-    let image = mesh.leader_node().await.store.image();
-    for node in mesh.running() {
-        assert!(
-            node.store.image().key_values().eq(image.key_values()),
-            "{} differs",
-            node.addr
+        let (mut written, mut not_proposed) = (0, 0);
+        for outcomes in results {
+            written += outcomes.written.len();
+            not_proposed += outcomes.not_proposed.len();
+            let lost = outcomes
+                .written
+                .iter()
+                .find(|key| image.get(key.as_bytes()).is_none());
+            assert_eq!(lost, None, "an acknowledged write was lost");
+            let ghost = outcomes
+                .not_proposed
+                .iter()
+                .find(|key| image.get(key.as_bytes()).is_some());
+            assert_eq!(ghost, None, "a rejected write was applied");
+        }
+        println!(
+            "{written} written, {not_proposed} not proposed, {} keys",
+            image.len()
         );
-    }
-    let (mut written, mut not_proposed) = (0, 0);
-    for outcomes in results {
-        written += outcomes.written.len();
-        not_proposed += outcomes.not_proposed.len();
-        let lost = outcomes
-            .written
-            .iter()
-            .find(|key| image.get(key.as_bytes()).is_none());
-        assert_eq!(lost, None, "an acknowledged write was lost");
-        let ghost = outcomes
-            .not_proposed
-            .iter()
-            .find(|key| image.get(key.as_bytes()).is_some());
-        assert_eq!(ghost, None, "a rejected write was applied");
-    }
-    println!(
-        "{written} written, {not_proposed} not proposed, {} keys",
-        image.len()
-    );
-    assert!(written > KILLS && not_proposed > 0);
+        assert!(written > KILLS && not_proposed > 0);
+    });
 }
 
 async fn write(writer: usize, stores: Arc<RwLock<Vec<Store>>>, stop: Arc<AtomicBool>) -> Outcomes {

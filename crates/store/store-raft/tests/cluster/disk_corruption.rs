@@ -14,10 +14,10 @@ use rand::{RngExt, SeedableRng};
 use store_disk::DataDir;
 use store_mvcc::Image;
 use store_raft::{Store, StoreConfig, SurvivingState};
+use store_sim::until;
 use tempfile::TempDir;
-use testkit::until;
 
-use crate::harness::{Mesh, Options};
+use crate::harness::{Mesh, Node, Options};
 
 /// How many truncation points one thread tries. Opening a store is mostly waiting.
 const CUTS_IN_A_ROW: usize = 256;
@@ -238,49 +238,55 @@ async fn cut_everywhere(past: &History) -> (usize, usize) {
     (shorter, refused)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn rejects_a_log_truncated_below_the_persisted_state() {
-    let past = History::new(0).await;
-    let (shorter, refused) = cut_everywhere(&past).await;
-    assert!(shorter == 0 && refused > 100, "{shorter} {refused}");
+#[test]
+fn rejects_a_log_truncated_below_the_persisted_state() {
+    store_sim::run(1, async {
+        let past = History::new(0).await;
+        let (shorter, refused) = cut_everywhere(&past).await;
+        assert!(shorter == 0 && refused > 100, "{shorter} {refused}");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_log_truncated_above_the_persisted_state_keeps_a_prefix() {
-    let past = History::new(20).await;
-    let (shorter, refused) = cut_everywhere(&past).await;
-    assert!(shorter > 3 && refused > 10, "{shorter} {refused}");
+#[test]
+fn a_log_truncated_above_the_persisted_state_keeps_a_prefix() {
+    store_sim::run(1, async {
+        let past = History::new(20).await;
+        let (shorter, refused) = cut_everywhere(&past).await;
+        assert!(shorter > 3 && refused > 10, "{shorter} {refused}");
+    });
 }
 
 /// openraft alone would continue past the gap, and forget entries that this member acknowledged.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_log_lacks_applied_entries_does_not_start_but_can_be_recovered() {
-    let past = History::new(0).await;
-    let dir = past.dir.path();
-    let last = files(&dir.join("wal")).pop().unwrap();
-    let mut bytes = fs::read(&last).unwrap();
-    let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-    bytes[used / 2 / 512 * 512..].fill(0);
-    fs::write(&last, bytes).unwrap();
-    let refused = start_error(dir).await;
-    assert!(
-        refused.contains("the log is corrupt: it ends at entry"),
-        "{refused}"
-    );
-    assert!(names_remedy(&refused), "{refused}");
+#[test]
+fn a_node_whose_log_lacks_applied_entries_does_not_start_but_can_be_recovered() {
+    store_sim::run(1, async {
+        let past = History::new(0).await;
+        let dir = past.dir.path();
+        let last = files(&dir.join("wal")).pop().unwrap();
+        let mut bytes = fs::read(&last).unwrap();
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        bytes[used / 2 / 512 * 512..].fill(0);
+        fs::write(&last, bytes).unwrap();
+        let refused = start_error(dir).await;
+        assert!(
+            refused.contains("the log is corrupt: it ends at entry"),
+            "{refused}"
+        );
+        assert!(names_remedy(&refused), "{refused}");
 
-    let left = until("the directory to be free", async || {
-        SurvivingState::open(dir).ok()
-    })
-    .await;
-    assert!(left.log_error.is_some());
-    left.force_new_cluster("kept").unwrap();
-    // The backend covers everything that the log lost.
-    assert!(same(&open(dir).unwrap(), past.last()));
-    let config = StoreConfig::new(DataDir::open(dir).unwrap());
-    let store = Store::start(config).await.unwrap();
-    assert!(same(&store.image(), past.last()));
-    store.shutdown().await;
+        let left = until("the directory to be free", async || {
+            SurvivingState::open(dir).ok()
+        })
+        .await;
+        assert!(left.log_error.is_some());
+        left.force_new_cluster("kept").unwrap();
+        // The backend covers everything that the log lost.
+        assert!(same(&open(dir).unwrap(), past.last()));
+        let node = Node::start(dir, &Options::with_backend()).await;
+        let store = &node.store;
+        assert!(same(&store.image(), past.last()));
+        store.shutdown().await;
+    });
 }
 
 /// Zeroes as few sectors at the end of the log as it takes to lose revision `newest` undetected.
@@ -301,55 +307,57 @@ fn forget_end(dir: &Path, newest: i64) {
 
 /// The disk loses synced entries that are newer than the backend and the snapshots, which no local
 /// check can detect. The leader remembers that this member had them.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_follower_whose_disk_lost_the_end_of_its_log_receives_it_again() {
-    let mut mesh = Mesh::form(3, Options::default()).await;
-    let follower = (mesh.leader().await + 1) % 3;
-    mesh.put("a", "1").await;
-    mesh.settle().await;
-    mesh.node(follower).store.shutdown().await;
-    mesh.kill(follower);
-    let (backend, aside) = (
-        mesh.dir(follower).join("rows"),
-        mesh.dir(follower).join("aside"),
-    );
-    until("the directory to be free", async || {
-        DataDir::open(mesh.dir(follower)).ok()
-    })
-    .await;
-    copy(&backend, &aside);
-    mesh.restart(follower).await;
-    for n in 0..20 {
-        mesh.put("b", &n.to_string()).await;
-    }
-    mesh.settle().await;
-    let (term, had) = {
-        let status = mesh.leader_node().await.store.status();
-        (status.term, status.last_log)
-    };
-    mesh.kill(follower);
-    until("the directory to be free", async || {
-        DataDir::open(mesh.dir(follower)).ok()
-    })
-    .await;
-    fs::remove_dir_all(&backend).unwrap();
-    fs::rename(&aside, &backend).unwrap();
-    let newest = mesh.leader_node().await.store.image().revision();
-    forget_end(mesh.dir(follower), newest);
+#[test]
+fn a_follower_whose_disk_lost_the_end_of_its_log_receives_it_again() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(3, Options::with_backend()).await;
+        let follower = (mesh.leader().await + 1) % 3;
+        mesh.put("a", "1").await;
+        mesh.settle().await;
+        mesh.node(follower).store.shutdown().await;
+        mesh.kill(follower);
+        let (backend, aside) = (
+            mesh.dir(follower).join("rows"),
+            mesh.dir(follower).join("aside"),
+        );
+        until("the directory to be free", async || {
+            DataDir::open(mesh.dir(follower)).ok()
+        })
+        .await;
+        copy(&backend, &aside);
+        mesh.restart(follower).await;
+        for n in 0..20 {
+            mesh.put("b", &n.to_string()).await;
+        }
+        mesh.settle().await;
+        let (term, had) = {
+            let status = mesh.leader_node().await.store.status();
+            (status.term, status.last_log)
+        };
+        mesh.kill(follower);
+        until("the directory to be free", async || {
+            DataDir::open(mesh.dir(follower)).ok()
+        })
+        .await;
+        fs::remove_dir_all(&backend).unwrap();
+        fs::rename(&aside, &backend).unwrap();
+        let newest = mesh.leader_node().await.store.image().revision();
+        forget_end(mesh.dir(follower), newest);
 
-    mesh.restart(follower).await;
-    until("it to catch up", async || {
-        (mesh.node(follower).store.status().applied >= had).then_some(())
-    })
-    .await;
-    mesh.put("c", "1").await;
-    mesh.settle().await;
-    assert_eq!(mesh.node(follower).value("b").as_deref(), Some("19"));
-    assert_eq!(
-        mesh.leader_node().await.store.status().term,
-        term,
-        "the same leader"
-    );
+        mesh.restart(follower).await;
+        until("it to catch up", async || {
+            (mesh.node(follower).store.status().applied >= had).then_some(())
+        })
+        .await;
+        mesh.put("c", "1").await;
+        mesh.settle().await;
+        assert_eq!(mesh.node(follower).value("b").as_deref(), Some("19"));
+        assert_eq!(
+            mesh.leader_node().await.store.status().term,
+            term,
+            "the same leader"
+        );
+    });
 }
 
 /// Waits until no snapshot is in progress or due, given [`Options::with_frequent_snapshots`].
@@ -362,77 +370,81 @@ async fn no_snapshot_due(mesh: &Mesh, index: usize) {
 }
 
 /// A snapshot goes bad after it was verified, and another member needs it.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_unreadable_snapshot_is_replaced_when_a_member_needs_it() {
-    let options = Options::with_frequent_snapshots();
-    let mut mesh = Mesh::form(3, options).await;
-    let leader = mesh.leader().await;
-    let index = (leader + 1) % 3;
-    mesh.kill(index);
-    for n in 0..150 {
-        mesh.put("k", &n.to_string()).await;
-    }
-    until("the log to be purged", async || {
-        (mesh.node(leader).store.status().purged > 50).then_some(())
-    })
-    .await;
-    no_snapshot_due(&mesh, leader).await;
-    for path in files(&mesh.dir(leader).join("snapshots")) {
-        let file = File::options().write(true).open(&path).unwrap();
-        file.write_all_at(&[0xff; 8], path.metadata().unwrap().len() / 2)
-            .unwrap();
-    }
-    mesh.restart(index).await;
-    until("it to catch up", async || {
-        (mesh.node(index).value("k").as_deref() == Some("149")).then_some(())
-    })
-    .await;
+#[test]
+fn an_unreadable_snapshot_is_replaced_when_a_member_needs_it() {
+    store_sim::run(1, async {
+        let options = Options::with_frequent_snapshots();
+        let mut mesh = Mesh::form(3, options).await;
+        let leader = mesh.leader().await;
+        let index = (leader + 1) % 3;
+        mesh.kill(index);
+        for n in 0..150 {
+            mesh.put("k", &n.to_string()).await;
+        }
+        until("the log to be purged", async || {
+            (mesh.node(leader).store.status().purged > 50).then_some(())
+        })
+        .await;
+        no_snapshot_due(&mesh, leader).await;
+        for path in files(&mesh.dir(leader).join("snapshots")) {
+            let file = File::options().write(true).open(&path).unwrap();
+            file.write_all_at(&[0xff; 8], path.metadata().unwrap().len() / 2)
+                .unwrap();
+        }
+        mesh.restart(index).await;
+        until("it to catch up", async || {
+            (mesh.node(index).value("k").as_deref() == Some("149")).then_some(())
+        })
+        .await;
+    });
 }
 
 /// The log starts after the snapshot from the leader, so the member's own older snapshot is
 /// useless.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_corrupt_snapshot_from_the_leader_is_replaced_at_the_next_start() {
-    let options = Options::with_frequent_snapshots();
-    let mut mesh = Mesh::form(3, options).await;
-    let leader = mesh.leader().await;
-    let index = (leader + 1) % 3;
-    let own = until("a snapshot of its own", async || {
-        mesh.put("k", "own").await;
-        let snapshot = mesh.node(index).store.status().snapshot;
-        (snapshot > 0).then_some(snapshot)
-    })
-    .await;
-    mesh.kill(index);
-    for n in 0..150 {
-        mesh.put("k", &n.to_string()).await;
-    }
-    until("the log to be purged", async || {
-        (mesh.node(leader).store.status().purged > own + 50).then_some(())
-    })
-    .await;
-    no_snapshot_due(&mesh, leader).await;
-    mesh.restart(index).await;
-    mesh.settle().await;
-    let sent = mesh.node(index).store.status().snapshot;
-    mesh.node(index).store.shutdown().await;
-    mesh.kill(index);
-    until("the directory to be free", async || {
-        DataDir::open(mesh.dir(index)).ok()
-    })
-    .await;
-    let snapshots = files(&mesh.dir(index).join("snapshots"));
-    assert_eq!(snapshots.len(), 2);
-    let newest = File::options().write(true).open(&snapshots[1]).unwrap();
-    newest.write_all_at(&[0xff; 8], 100).unwrap();
+#[test]
+fn a_corrupt_snapshot_from_the_leader_is_replaced_at_the_next_start() {
+    store_sim::run(1, async {
+        let options = Options::with_frequent_snapshots();
+        let mut mesh = Mesh::form(3, options).await;
+        let leader = mesh.leader().await;
+        let index = (leader + 1) % 3;
+        let own = until("a snapshot of its own", async || {
+            mesh.put("k", "own").await;
+            let snapshot = mesh.node(index).store.status().snapshot;
+            (snapshot > 0).then_some(snapshot)
+        })
+        .await;
+        mesh.kill(index);
+        for n in 0..150 {
+            mesh.put("k", &n.to_string()).await;
+        }
+        until("the log to be purged", async || {
+            (mesh.node(leader).store.status().purged > own + 50).then_some(())
+        })
+        .await;
+        no_snapshot_due(&mesh, leader).await;
+        mesh.restart(index).await;
+        mesh.settle().await;
+        let sent = mesh.node(index).store.status().snapshot;
+        mesh.node(index).store.shutdown().await;
+        mesh.kill(index);
+        until("the directory to be free", async || {
+            DataDir::open(mesh.dir(index)).ok()
+        })
+        .await;
+        let snapshots = files(&mesh.dir(index).join("snapshots"));
+        assert_eq!(snapshots.len(), 2);
+        let newest = File::options().write(true).open(&snapshots[1]).unwrap();
+        newest.write_all_at(&[0xff; 8], 100).unwrap();
 
-    // With the defaults, no snapshot is due for a long time.
-    mesh.options = Options::default();
-    mesh.restart(index).await;
-    mesh.settle().await;
-    let status = mesh.node(index).store.status();
-    assert_eq!(status.recovery.corruption.len(), 1, "{status:?}");
-    assert!(status.snapshot >= sent, "{status:?}");
+        // With the defaults, no snapshot is due for a long time.
+        mesh.options = Options::with_backend();
+        mesh.restart(index).await;
+        mesh.settle().await;
+        let status = mesh.node(index).store.status();
+        assert_eq!(status.recovery.corruption.len(), 1, "{status:?}");
+        assert!(status.snapshot >= sent, "{status:?}");
+    });
 }
 
 /// Where bits are flipped.
@@ -463,33 +475,36 @@ fn flip(dir: &Path, area: &str, random: &mut StdRng) -> String {
     flips
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn flipped_bits_are_repaired_or_rejected_and_never_served() {
-    let past = History::new(20).await;
-    let first: u64 = std::env::var("SKEIN_SEED").map_or(1, |seed| seed.parse().expect("a number"));
-    let mut refused = 0;
-    for seed in first..first + extent().0 {
-        let mut random = StdRng::seed_from_u64(seed);
-        let dir = testkit::scratch_dir();
-        copy(past.dir.path(), dir.path());
-        let areas = match random.random_range(0..=AREAS.len()) {
-            all if all == AREAS.len() => &AREAS[..],
-            one => &AREAS[one..=one],
-        };
-        let flips: String = areas
-            .iter()
-            .map(|area| flip(dir.path(), area, &mut random))
-            .collect();
-        let case = format!("SKEIN_SEED={seed}:{flips}");
-        match open(dir.path()) {
-            Ok(image) => assert!(same(&image, past.last()), "{case}: at {}", image.revision()),
-            Err(error) => {
-                assert!(areas.contains(&"wal"), "{case}: {error}");
-                let message = start_error(dir.path()).await;
-                assert!(names_remedy(&message), "{case}: {message}");
-                refused += 1;
+#[test]
+fn flipped_bits_are_repaired_or_rejected_and_never_served() {
+    store_sim::run(1, async {
+        let past = History::new(20).await;
+        let first: u64 =
+            std::env::var("SKEIN_SEED").map_or(1, |seed| seed.parse().expect("a number"));
+        let mut refused = 0;
+        for seed in first..first + extent().0 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let dir = testkit::scratch_dir();
+            copy(past.dir.path(), dir.path());
+            let areas = match random.random_range(0..=AREAS.len()) {
+                all if all == AREAS.len() => &AREAS[..],
+                one => &AREAS[one..=one],
+            };
+            let flips: String = areas
+                .iter()
+                .map(|area| flip(dir.path(), area, &mut random))
+                .collect();
+            let case = format!("SKEIN_SEED={seed}:{flips}");
+            match open(dir.path()) {
+                Ok(image) => assert!(same(&image, past.last()), "{case}: at {}", image.revision()),
+                Err(error) => {
+                    assert!(areas.contains(&"wal"), "{case}: {error}");
+                    let message = start_error(dir.path()).await;
+                    assert!(names_remedy(&message), "{case}: {message}");
+                    refused += 1;
+                }
             }
         }
-    }
-    assert!(refused > 0);
+        assert!(refused > 0);
+    });
 }

@@ -7,56 +7,28 @@ use std::time::Duration;
 
 use lifecycle::ShutdownTrigger;
 use model::{MeshId, NodeId};
-use rpc::{Port, Protocols, Services};
-use store_disk::{DataDir, Disk, WalOptions};
+use rpc::Services;
+use store_disk::{DataDir, WalOptions};
 use store_mvcc::{Command, Outcome, Proposal, PutOp};
 use store_raft::{Member, ProposeError, Role, SnapshotLimits, Store, StoreConfig, Timings};
+use store_sim::{Flow, Machine, network, until};
 use tempfile::TempDir;
-use testkit::until;
-use tokio::net::{TcpListener, TcpSocket};
-use tokio::runtime::Runtime;
-
-use crate::files::Files;
-
-/// Tests that a stall would fail, and whose own meshes are too idle to cause one.
-pub(crate) const IDLE: testkit::machine::Group = testkit::machine::Group {
-    name: "idle",
-    limit: 5,
-};
+use tonic::transport::{Channel, Endpoint};
 
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
 
-/// Far above what anything takes on an idle machine, because tests run concurrently.
+const PEER_PORT: u16 = 2380;
+/// A simulated address that refuses connections.
+pub(crate) const CLOSED_PORT: &str = "10.0.0.250:1";
+
+/// The timeout of [`until`].
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running node.
 pub(crate) struct Node {
     pub(crate) store: Store,
     pub(crate) addr: SocketAddr,
-    /// One for the store and one for its peer port.
-    runtimes: Vec<Runtime>,
-}
-
-fn runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
-        .unwrap()
-}
-
-/// Serves the peer port until the runtime is shut down.
-fn serve(store: &Store, listener: std::net::TcpListener) -> Runtime {
-    let service = store.peer_service();
-    let runtime = runtime();
-    runtime.spawn(async move {
-        let listener = TcpListener::from_std(listener).unwrap();
-        // Shutdown is never requested: the server ends with the runtime.
-        let (_stop, shutdown) = ShutdownTrigger::new();
-        let services = Arc::new(Services::default().with(service));
-        rpc::serve(listener, Port::plain(Protocols::Http2), services, shutdown).await;
-    });
-    runtime
+    pub(crate) machine: Machine,
 }
 
 /// How nodes of a test are set up.
@@ -66,11 +38,18 @@ pub(crate) struct Options {
     pub(crate) request: Option<Duration>,
     /// The minimum and maximum election timeout.
     pub(crate) election: Option<[Duration; 2]>,
-    pub(crate) disk: Option<Arc<dyn Disk>>,
+    pub(crate) has_backend: bool,
 }
 
 impl Options {
-    /// A snapshot every 30 entries, with only a short log retained.
+    pub(crate) fn with_backend() -> Self {
+        Self {
+            has_backend: true,
+            ..Self::default()
+        }
+    }
+
+    /// A backend, and a snapshot every 30 entries, with only a short log retained.
     pub(crate) fn with_frequent_snapshots() -> Self {
         Self {
             snapshots: SnapshotLimits {
@@ -78,67 +57,86 @@ impl Options {
                 keep_entries: 10,
                 ..SnapshotLimits::default()
             },
-            ..Self::default()
+            ..Self::with_backend()
         }
     }
 
-    fn config(&self, data: DataDir) -> StoreConfig {
+    fn config(&self, data: DataDir, machine: &Machine) -> StoreConfig {
         let mut timings = Timings::default();
         timings.request = self.request.unwrap_or(timings.request);
         if let Some(election) = self.election {
             [timings.election_min, timings.election_max] = election;
         }
-        let mut wal = WalOptions {
+        let wal = WalOptions {
+            disk: machine.disk(),
             segment_bytes: 256 * 1024,
             ..WalOptions::default()
         };
-        if let Some(disk) = &self.disk {
-            wal.disk = disk.clone();
-        }
         StoreConfig {
             timings,
             snapshots: self.snapshots,
             wal,
+            has_backend: self.has_backend,
             ..StoreConfig::new(data)
         }
     }
 }
 
 impl Node {
-    pub(crate) async fn start(dir: &Path, addr: Option<SocketAddr>, options: &Options) -> Self {
-        testkit::machine::share();
+    /// Starts a node on a new machine.
+    pub(crate) async fn start(dir: &Path, options: &Options) -> Self {
+        Self::start_on(Machine::at_next_address(), dir, options).await
+    }
+
+    async fn start_on(machine: Machine, dir: &Path, options: &Options) -> Self {
         let data = until("the directory to be free", async || DataDir::open(dir).ok()).await;
-        let addr = addr.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
-        let listener = until("the port to be free", async || {
-            TcpListener::bind(addr).await.ok()
+        let config = options.config(data, &machine);
+        let store = machine.spawn(Store::start(config)).await.unwrap().unwrap();
+        let (trigger, shutdown) = ShutdownTrigger::new();
+        let services = Arc::new(Services::default().with(store.peer_service()));
+        let serving = machine.serve(PEER_PORT, services, shutdown);
+        machine.spawn(async move {
+            let _trigger = trigger;
+            serving.await;
         });
-        let listener = listener.await.into_std().unwrap();
-        let addr = listener.local_addr().unwrap();
-        let core = runtime();
-        let config = options.config(data);
-        let store = core.spawn(Store::start(config)).await.unwrap().unwrap();
-        let port = serve(&store, listener);
         Self {
             store,
-            addr,
-            runtimes: vec![core, port],
+            addr: machine.address(PEER_PORT),
+            machine,
         }
     }
 
     /// Drops all incoming connections. Peers can reconnect.
-    pub(crate) async fn drop_connections(&mut self) {
-        self.runtimes.pop().unwrap().shutdown_background();
-        let listener = until("the port to be free", async || {
-            TcpListener::bind(self.addr).await.ok()
+    pub(crate) fn drop_connections(&self) {
+        network().reset_connections(self.machine.ip());
+    }
+
+    /// Sets how this node's requests reach `callee`.
+    pub(crate) fn set_requests(&self, callee: &Self, flow: Flow) {
+        network().change(self.machine.ip(), callee.machine.ip(), |link| {
+            link.requests = flow;
         });
-        let listener = listener.await.into_std().unwrap();
-        self.runtimes.push(serve(&self.store, listener));
+    }
+
+    /// Sets how the responses of `callee` reach this node.
+    pub(crate) fn set_responses(&self, callee: &Self, flow: Flow) {
+        network().change(self.machine.ip(), callee.machine.ip(), |link| {
+            link.responses = flow;
+        });
+    }
+
+    pub(crate) async fn channel(&self) -> Channel {
+        let endpoint = Endpoint::from_shared(format!("http://{}", self.addr)).unwrap();
+        endpoint
+            .connect_with_connector(tls::Dialer::plain())
+            .await
+            .unwrap()
     }
 
     pub(crate) fn member(&self) -> Member {
         Member {
             id: self.store.id(),
-            name: format!("node-{}", self.addr.port()),
+            name: format!("node-{}", self.addr.ip()),
             peer_addr: self.addr.to_string(),
             client_addr: self.addr.to_string(),
         }
@@ -166,18 +164,15 @@ impl Node {
 impl Drop for Node {
     /// As `kill -9` would: every task, connection and listener of the node is gone at once.
     fn drop(&mut self) {
-        for runtime in self.runtimes.drain(..) {
-            runtime.shutdown_background();
-        }
+        self.machine.kill();
     }
 }
 
 /// A mesh whose nodes can be killed and started again on their directory and address.
 pub(crate) struct Mesh {
     pub(crate) nodes: Vec<Option<Node>>,
-    files: Vec<Files>,
     dirs: Vec<TempDir>,
-    addrs: Vec<SocketAddr>,
+    machines: Vec<Machine>,
     /// Of the nodes that are started from now on.
     pub(crate) options: Options,
 }
@@ -194,12 +189,10 @@ impl Mesh {
 
     /// Starts `size` nodes without forming a cluster.
     pub(crate) async fn unformed(size: usize, options: Options) -> Self {
-        testkit::machine::admit(size);
         let mut mesh = Self {
             nodes: vec![],
-            files: vec![],
             dirs: vec![],
-            addrs: vec![],
+            machines: vec![],
             options,
         };
         for _ in 0..size {
@@ -210,11 +203,9 @@ impl Mesh {
 
     /// Starts a node that is not a member yet. Returns its index.
     pub(crate) async fn add(&mut self) -> usize {
-        testkit::machine::admit(self.nodes.len() + 1);
         let dir = testkit::scratch_dir();
-        let node = Node::start(dir.path(), None, &self.options).await;
-        self.addrs.push(node.addr);
-        self.files.push(Files(dir.path().to_owned()));
+        let node = Node::start(dir.path(), &self.options).await;
+        self.machines.push(node.machine.clone());
         self.dirs.push(dir);
         self.nodes.push(Some(node));
         self.nodes.len() - 1
@@ -238,14 +229,14 @@ impl Mesh {
 
     /// Starts a node on its directory, at another address.
     pub(crate) async fn restart_at_new_address(&mut self, index: usize) {
-        let node = Node::start(self.dirs[index].path(), None, &self.options).await;
-        self.addrs[index] = node.addr;
+        let node = Node::start(self.dirs[index].path(), &self.options).await;
+        self.machines[index] = node.machine.clone();
         self.nodes[index] = Some(node);
     }
 
     pub(crate) async fn restart(&mut self, index: usize) {
-        let addr = Some(self.addrs[index]);
-        let node = Node::start(self.dirs[index].path(), addr, &self.options).await;
+        let machine = self.machines[index].clone();
+        let node = Node::start_on(machine, self.dirs[index].path(), &self.options).await;
         self.nodes[index] = Some(node);
     }
 
@@ -282,13 +273,6 @@ impl Mesh {
         })
         .await;
     }
-}
-
-/// A port that refuses connections: it stays bound, without listening, until it is dropped.
-pub(crate) fn closed_port() -> TcpSocket {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    socket
 }
 
 pub(crate) fn id_of(node: &Node) -> NodeId {

@@ -5,7 +5,7 @@ use store_mvcc::{
     Proposal, SetVersionOp,
 };
 use store_raft::RecoverySource;
-use testkit::until;
+use store_sim::until;
 
 use crate::harness::{Mesh, Options};
 
@@ -66,68 +66,72 @@ async fn until_all_have(mesh: &Mesh, image: &Image) {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_import_outlives_its_leader_and_reaches_a_late_member_in_a_snapshot() {
-    let mut mesh = Mesh::form(3, Options::with_frequent_snapshots()).await;
-    mesh.put("/skein/own", "v").await;
-    begin(&mesh).await;
-    let first = mesh.leader().await;
-    let missed = mesh.node(first).store.status().last_log;
-    mesh.kill(first);
-    let (name, roles) = ("ann".to_owned(), vec!["root".to_owned()]);
-    let (roles, users) = (Vec::new(), vec![ImportedUser { name, roles }]);
-    step(&mesh, ImportStep::Accounts { roles, users }).await;
-    // All at the revision of the store's own key.
-    step(&mesh, ImportStep::Keys(vec![created(0, 2), created(1, 2)])).await;
-    let mut through = BASE;
-    while mesh.leader_node().await.store.status().purged <= missed + 1 {
-        // Each step ends within a revision.
-        let events = [1, 2].map(|n| created(2 * through + n, through + n));
+#[test]
+fn an_import_outlives_its_leader_and_reaches_a_late_member_in_a_snapshot() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(3, Options::with_frequent_snapshots()).await;
+        mesh.put("/skein/own", "v").await;
+        begin(&mesh).await;
+        let first = mesh.leader().await;
+        let missed = mesh.node(first).store.status().last_log;
+        mesh.kill(first);
+        let (name, roles) = ("ann".to_owned(), vec!["root".to_owned()]);
+        let (roles, users) = (Vec::new(), vec![ImportedUser { name, roles }]);
+        step(&mesh, ImportStep::Accounts { roles, users }).await;
+        // All at the revision of the store's own key.
+        step(&mesh, ImportStep::Keys(vec![created(0, 2), created(1, 2)])).await;
+        let mut through = BASE;
+        while mesh.leader_node().await.store.status().purged <= missed + 1 {
+            // Each step ends within a revision.
+            let events = [1, 2].map(|n| created(2 * through + n, through + n));
+            let changes = ImportedChanges {
+                after: through,
+                events: events.into(),
+                through: through + 1,
+            };
+            step(&mesh, ImportStep::Changes(changes)).await;
+            through += 1;
+        }
+        mesh.restart(first).await;
+        let image = mesh.leader_node().await.store.image();
+        assert_eq!(image.import().unwrap().meta().revision, through);
+        until_all_have(&mesh, &image).await;
+
         let changes = ImportedChanges {
             after: through,
-            events: events.into(),
+            events: Vec::new(),
             through: through + 1,
         };
         step(&mesh, ImportStep::Changes(changes)).await;
-        through += 1;
-    }
-    mesh.restart(first).await;
-    let image = mesh.leader_node().await.store.image();
-    assert_eq!(image.import().unwrap().meta().revision, through);
-    until_all_have(&mesh, &image).await;
-
-    let changes = ImportedChanges {
-        after: through,
-        events: Vec::new(),
-        through: through + 1,
-    };
-    step(&mesh, ImportStep::Changes(changes)).await;
-    finish(&mesh, through + 1).await;
-    let image = mesh.leader_node().await.store.image();
-    assert!(image.get(b"k0001").is_some() && image.get(b"/skein/own").is_some());
-    assert!(image.auth().user("ann").is_some());
-    until_all_have(&mesh, &image).await;
+        finish(&mesh, through + 1).await;
+        let image = mesh.leader_node().await.store.image();
+        assert!(image.get(b"k0001").is_some() && image.get(b"/skein/own").is_some());
+        assert!(image.auth().user("ann").is_some());
+        until_all_have(&mesh, &image).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_backend_gets_all_imported_keys() {
-    let mut mesh = Mesh::form(1, Options::default()).await;
-    let restart = async |mesh: &mut Mesh| {
-        let image = mesh.node(0).store.image();
-        mesh.node(0).store.shutdown().await;
-        mesh.kill(0);
-        mesh.restart(0).await;
-        until_all_have(mesh, &image).await;
-    };
-    mesh.put("/skein/own", "v").await;
-    restart(&mut mesh).await;
-    begin(&mesh).await;
-    step(&mesh, ImportStep::Keys(vec![created(0, 2), created(1, 2)])).await;
-    restart(&mut mesh).await;
-    finish(&mesh, BASE).await;
-    let applied = mesh.node(0).store.applied();
-    restart(&mut mesh).await;
-    let recovery = mesh.node(0).store.status().recovery;
-    assert_eq!(recovery.source, RecoverySource::Backend);
-    assert!(recovery.index >= applied && recovery.corruption.is_empty());
+#[test]
+fn the_backend_gets_all_imported_keys() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(1, Options::with_backend()).await;
+        let restart = async |mesh: &mut Mesh| {
+            let image = mesh.node(0).store.image();
+            mesh.node(0).store.shutdown().await;
+            mesh.kill(0);
+            mesh.restart(0).await;
+            until_all_have(mesh, &image).await;
+        };
+        mesh.put("/skein/own", "v").await;
+        restart(&mut mesh).await;
+        begin(&mesh).await;
+        step(&mesh, ImportStep::Keys(vec![created(0, 2), created(1, 2)])).await;
+        restart(&mut mesh).await;
+        finish(&mesh, BASE).await;
+        let applied = mesh.node(0).store.applied();
+        restart(&mut mesh).await;
+        let recovery = mesh.node(0).store.status().recovery;
+        assert_eq!(recovery.source, RecoverySource::Backend);
+        assert!(recovery.index >= applied && recovery.corruption.is_empty());
+    });
 }

@@ -5,7 +5,7 @@ use std::pin::pin;
 use futures_util::FutureExt;
 use model::NodeId;
 use store_raft::{MembershipError, Store};
-use testkit::until;
+use store_sim::until;
 
 use crate::harness::{Mesh, Options, id_of};
 
@@ -51,49 +51,55 @@ fn sorted<const N: usize>(mut ids: [NodeId; N]) -> Vec<NodeId> {
     ids.to_vec()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_change_can_be_finished() {
-    let (mesh, ids) = mesh(1).await;
-    let store = &mesh.leader_node().await.store;
-    interrupted(store, ids[2], ids[3]).await;
-    assert_eq!(voters(store).len(), 4);
-    store.finish_change().await.unwrap();
-    until("the change to show", async || {
-        (!store.status().joint).then_some(())
-    })
-    .await;
-    assert_eq!(voters(store), sorted([ids[0], ids[1], ids[3]]));
-    // Again, when there is nothing to finish.
-    store.finish_change().await.unwrap();
-    assert_eq!(voters(store), sorted([ids[0], ids[1], ids[3]]));
-    mesh.put("b", "2").await;
+#[test]
+fn an_interrupted_change_can_be_finished() {
+    store_sim::run(1, async {
+        let (mesh, ids) = mesh(1).await;
+        let store = &mesh.leader_node().await.store;
+        interrupted(store, ids[2], ids[3]).await;
+        assert_eq!(voters(store).len(), 4);
+        store.finish_change().await.unwrap();
+        until("the change to show", async || {
+            (!store.status().joint).then_some(())
+        })
+        .await;
+        assert_eq!(voters(store), sorted([ids[0], ids[1], ids[3]]));
+        // Again, when there is nothing to finish.
+        store.finish_change().await.unwrap();
+        assert_eq!(voters(store), sorted([ids[0], ids[1], ids[3]]));
+        mesh.put("b", "2").await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_later_change_preserves_an_interrupted_one() {
-    let (mesh, ids) = mesh(2).await;
-    let store = &mesh.leader_node().await.store;
-    interrupted(store, ids[2], ids[3]).await;
-    store.replace_voter(ids[1], ids[4]).await.unwrap();
-    until("the change to show", async || {
-        (!store.status().joint).then_some(())
-    })
-    .await;
-    // The removed voter stays removed, and the added voter stays added.
-    assert_eq!(voters(store), sorted([ids[0], ids[3], ids[4]]));
+#[test]
+fn a_later_change_preserves_an_interrupted_one() {
+    store_sim::run(1, async {
+        let (mesh, ids) = mesh(2).await;
+        let store = &mesh.leader_node().await.store;
+        interrupted(store, ids[2], ids[3]).await;
+        store.replace_voter(ids[1], ids[4]).await.unwrap();
+        until("the change to show", async || {
+            (!store.status().joint).then_some(())
+        })
+        .await;
+        // The removed voter stays removed, and the added voter stays added.
+        assert_eq!(voters(store), sorted([ids[0], ids[3], ids[4]]));
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_the_next_leader_can_finish_is_not_reported_as_rejected() {
-    let (mesh, ids) = mesh(1).await;
-    let store = &mesh.leader_node().await.store;
-    let mut change = pin!(store.replace_voter(ids[2], ids[3]));
-    assert!(change.as_mut().now_or_never().is_none());
-    first_step(store).await;
-    store.transfer_leadership(Some(ids[1])).await.unwrap();
-    let result = change.await;
-    assert!(
-        matches!(result, Err(MembershipError::TimedOut(_))),
-        "{result:?}"
-    );
+#[test]
+fn a_change_that_the_next_leader_can_finish_is_not_reported_as_rejected() {
+    store_sim::run(1, async {
+        let (mesh, ids) = mesh(1).await;
+        let store = &mesh.leader_node().await.store;
+        let mut change = pin!(store.replace_voter(ids[2], ids[3]));
+        assert!(change.as_mut().now_or_never().is_none());
+        first_step(store).await;
+        store.transfer_leadership(Some(ids[1])).await.unwrap();
+        let result = change.await;
+        assert!(
+            matches!(result, Err(MembershipError::TimedOut(_))),
+            "{result:?}"
+        );
+    });
 }

@@ -4,7 +4,7 @@ use store_mvcc::{
     Command, GrantOp, Image, KeepAliveOp, Outcome, Proposal, PutOp, Response, TickOp,
 };
 use store_raft::SnapshotLimits;
-use testkit::until;
+use store_sim::until;
 
 use crate::harness::{Mesh, Options};
 use crate::restart::restart_gracefully;
@@ -17,7 +17,7 @@ fn frequent_snapshots() -> Options {
     };
     Options {
         snapshots,
-        ..Options::default()
+        ..Options::with_backend()
     }
 }
 
@@ -66,27 +66,29 @@ async fn image(mesh: &Mesh, index: usize) -> Image {
     mesh.node(index).store.image()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leases_survive_crashes_and_graceful_restarts() {
-    let mut mesh = Mesh::form(1, frequent_snapshots()).await;
-    live(&mesh, 6).await;
-    let before = image(&mesh, 0).await;
-    assert!(before.lease_count() > 30, "{}", before.lease_count());
-    assert!(before.lease(5).is_none(), "the lease expired");
+#[test]
+fn leases_survive_crashes_and_graceful_restarts() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(1, frequent_snapshots()).await;
+        live(&mesh, 6).await;
+        let before = image(&mesh, 0).await;
+        assert!(before.lease_count() > 30, "{}", before.lease_count());
+        assert!(before.lease(5).is_none(), "the lease expired");
 
-    mesh.kill(0);
-    mesh.restart(0).await;
-    assert_eq!(image(&mesh, 0).await, before);
-    let last = mesh.node(0).store.status().applied;
-    restart_gracefully(&mut mesh, last).await;
-    assert_eq!(image(&mesh, 0).await, before);
+        mesh.kill(0);
+        mesh.restart(0).await;
+        assert_eq!(image(&mesh, 0).await, before);
+        let last = mesh.node(0).store.status().applied;
+        restart_gracefully(&mut mesh, last).await;
+        assert_eq!(image(&mesh, 0).await, before);
 
-    // The backend is updated incrementally from the state that was loaded.
-    live_on(&mesh).await;
-    let later = image(&mesh, 0).await;
-    let last = mesh.node(0).store.status().applied;
-    restart_gracefully(&mut mesh, last).await;
-    assert_eq!(image(&mesh, 0).await, later);
+        // The backend is updated incrementally from the state that was loaded.
+        live_on(&mesh).await;
+        let later = image(&mesh, 0).await;
+        let last = mesh.node(0).store.status().applied;
+        restart_gracefully(&mut mesh, last).await;
+        assert_eq!(image(&mesh, 0).await, later);
+    });
 }
 
 /// Runs more lease commands after [`live`].
@@ -98,33 +100,35 @@ async fn live_on(mesh: &Mesh) {
     propose(mesh, Command::Grant(GrantOp { id, ttl, age_ms })).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_far_behind_gets_the_leases_with_the_snapshot() {
-    let mut mesh = Mesh::form(3, frequent_snapshots()).await;
-    mesh.put("a", "1").await;
-    mesh.settle().await;
-    let behind = (mesh.leader().await + 1) % 3;
-    let had = mesh.node(behind).store.status().last_log;
-    mesh.kill(behind);
-    live(&mesh, 6).await;
-    let leader = mesh.leader_node().await;
-    until("the log to be purged", async || {
-        (leader.store.status().purged > had).then_some(())
-    })
-    .await;
-    mesh.restart(behind).await;
-    mesh.settle().await;
-    assert!(mesh.node(behind).store.status().snapshot > had);
-    let (theirs, ours) = (
-        mesh.leader_node().await.store.image(),
-        image(&mesh, behind).await,
-    );
-    assert_eq!(ours, theirs);
-    assert!(ours.lease_count() > 30);
-    // Its backend was rebuilt from the snapshot, and keeps being updated.
-    live_on(&mesh).await;
-    let later = image(&mesh, behind).await;
-    mesh.kill(behind);
-    mesh.restart(behind).await;
-    assert_eq!(image(&mesh, behind).await, later);
+#[test]
+fn a_node_far_behind_gets_the_leases_with_the_snapshot() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(3, frequent_snapshots()).await;
+        mesh.put("a", "1").await;
+        mesh.settle().await;
+        let behind = (mesh.leader().await + 1) % 3;
+        let had = mesh.node(behind).store.status().last_log;
+        mesh.kill(behind);
+        live(&mesh, 6).await;
+        let leader = mesh.leader_node().await;
+        until("the log to be purged", async || {
+            (leader.store.status().purged > had).then_some(())
+        })
+        .await;
+        mesh.restart(behind).await;
+        mesh.settle().await;
+        assert!(mesh.node(behind).store.status().snapshot > had);
+        let (theirs, ours) = (
+            mesh.leader_node().await.store.image(),
+            image(&mesh, behind).await,
+        );
+        assert_eq!(ours, theirs);
+        assert!(ours.lease_count() > 30);
+        // Its backend was rebuilt from the snapshot, and keeps being updated.
+        live_on(&mesh).await;
+        let later = image(&mesh, behind).await;
+        mesh.kill(behind);
+        mesh.restart(behind).await;
+        assert_eq!(image(&mesh, behind).await, later);
+    });
 }

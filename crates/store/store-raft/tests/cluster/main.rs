@@ -1,5 +1,4 @@
-//! Cluster tests with real nodes in one process. Each node has its own runtime, so killing it drops
-//! all of its tasks and connections.
+//! Cluster tests on simulated machines. Node ids and election timeouts differ from run to run.
 
 #[cfg(test)]
 mod bootstrap;
@@ -18,8 +17,6 @@ mod disk_failure;
 #[cfg(test)]
 mod failover;
 #[cfg(test)]
-mod files;
-#[cfg(test)]
 mod harness;
 #[cfg(test)]
 mod import;
@@ -32,8 +29,10 @@ mod leases;
 #[cfg(test)]
 mod peers;
 #[cfg(test)]
-mod relay;
+mod real_sockets;
 #[cfg(test)]
 mod restart;
 #[cfg(test)]
 mod restore;
+#[cfg(test)]
+mod stalls;

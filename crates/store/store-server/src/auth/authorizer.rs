@@ -13,11 +13,13 @@ use store_api::errors;
 use store_api::verdict::Proposed;
 use store_mvcc::{Auth, Caller, Command, Image};
 use store_raft::Store;
+use tokio::time::timeout_at;
 use tonic::Status;
 use tonic::codegen::http::{Extensions, HeaderMap, header};
 
 use crate::auth::requirement::Requirement;
-use crate::auth::tokens::{Tokens, now_ms};
+use crate::auth::token_sync::TokenSync;
+use crate::auth::tokens::{TokenHold, Tokens, now_ms};
 use crate::limits::Limits;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
@@ -33,17 +35,16 @@ const TOKEN: &str = "token";
 pub(crate) struct Authorizer {
     store: Store,
     reader: Reader,
-    tokens: Arc<Tokens>,
+    sync: Arc<TokenSync>,
     limits: Limits,
 }
 
 impl Authorizer {
-    pub(crate) fn new(store: Store, reader: Reader, limits: Limits) -> Self {
-        let tokens = Arc::new(Tokens::new(limits.auth_token_ttl));
+    pub(crate) fn new(store: Store, reader: Reader, sync: TokenSync, limits: Limits) -> Self {
         Self {
             store,
             reader,
-            tokens,
+            sync: Arc::new(sync),
             limits,
         }
     }
@@ -93,7 +94,7 @@ impl Authorizer {
     pub(super) fn allows_anonymous(&self, requirement: Requirement, call: &Call) -> bool {
         match requirement {
             Requirement::Open => true,
-            Requirement::PerMessage => self.store.check_image(|image| {
+            Requirement::PerMessage | Requirement::KeepAlive => self.store.check_image(|image| {
                 !image.auth().is_enabled()
                     && token(call.headers()).is_none()
                     && certificate_user(image.auth(), call.extensions().get()).is_none()
@@ -119,7 +120,10 @@ impl Authorizer {
                 return Err(status);
             }
         };
-        if requirement != Requirement::PerMessage {
+        if !matches!(
+            requirement,
+            Requirement::PerMessage | Requirement::KeepAlive
+        ) {
             // By the time the message arrives, auth may be enabled or the caller's permissions
             // revoked.
             call = rpc::buffer_request(call, MessageLimits::default().request).await?;
@@ -129,6 +133,26 @@ impl Authorizer {
         }
         call.extensions_mut().insert(caller);
         Ok(call)
+    }
+
+    /// Keeps the call's token from expiring, unless it already has.
+    pub(super) fn hold_token(&self, call: &Call) -> Option<TokenHold> {
+        let token = token(call.headers())?;
+        let key = self.store.check_image(|image| image.auth().token_key())?;
+        self.sync.tokens.hold(key, token, now_ms())
+    }
+
+    /// Waits until the token is known to be valid, or the other members have reported their uses.
+    async fn wait_for_sync(&self, token: &[u8], deadline: LeaderDeadline) -> Result<(), Status> {
+        let key = || self.store.check_image(|image| image.auth().token_key());
+        let open = |key| self.sync.tokens.open(key, token, now_ms());
+        let mut is_synced = self.sync.is_synced.subscribe();
+        let known = is_synced.wait_for(|is_synced| *is_synced || key().and_then(open).is_some());
+        if timeout_at(deadline.at, known).await.is_err() && key().is_some() {
+            // The client must try another node, not discard its token.
+            return Err(Proposed::No.mark(errors::no_leader()));
+        }
+        Ok(())
     }
 
     /// Returns the caller if it meets `requirement`.
@@ -143,8 +167,14 @@ impl Authorizer {
         }
         let leader_deadline = LeaderDeadline::of_headers(headers, &self.limits);
         let token = token(headers);
+        // A keep-alive does not depend on its token's last use.
+        let may_skip =
+            || requirement == Requirement::KeepAlive && self.store.image().auth().is_enabled();
+        if let Some(token) = token.filter(|_| !*self.sync.is_synced.borrow() && !may_skip()) {
+            Box::pin(self.wait_for_sync(token, leader_deadline)).await?;
+        }
         let check = |image: &Image| {
-            let caller = self.authenticate(image.auth(), token, extensions.get())?;
+            let caller = self.authenticate(requirement, image.auth(), token, extensions.get())?;
             if let (Some(observer), Caller::User { name, .. }) =
                 (rpc::observer(extensions), &caller)
             {
@@ -174,13 +204,17 @@ impl Authorizer {
 
     fn authenticate(
         &self,
+        requirement: Requirement,
         auth: &Auth,
         token: Option<&[u8]>,
         common_name: Option<&CommonName>,
     ) -> Result<Caller, Status> {
         match (auth.token_key(), token) {
             (Some(key), Some(token)) => {
-                let caller = self.tokens.open(key, token, now_ms());
+                let caller = match requirement {
+                    Requirement::KeepAlive => Tokens::unseal(key, token).map(|it| it.caller),
+                    _ => self.sync.tokens.open(key, token, now_ms()),
+                };
                 caller.ok_or_else(errors::invalid_auth_token)
             }
             (Some(_), None) if common_name.is_none() => Err(errors::user_empty()),

@@ -6,14 +6,26 @@
 
 use std::sync::Arc;
 
+use http_body_util::BodyExt;
 use rpc::{Answering, Call, Handler, Services};
 use store_mvcc::Caller;
-use tonic::Request;
+use tonic::body::Body;
+use tonic::{Request, Status};
 
 use crate::auth::authorizer::Authorizer;
 use crate::auth::requirement::requirement_for;
 use crate::corruption;
 use crate::request::require_leader::RequireLeader;
+use crate::request::write_id::add_position;
+
+/// The methods whose calls can outlast a token's TTL. Their token is in use until they end.
+const LONG_LIVED: [&str; 5] = [
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Watch/Watch",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+    "/v3lockpb.Lock/Lock",
+];
 
 /// The caller of a request that came through the client port.
 pub fn caller_of<T>(request: &Request<T>) -> Caller {
@@ -30,6 +42,26 @@ struct Inner {
     services: Services,
     authorizer: Authorizer,
     require_leader: RequireLeader,
+}
+
+impl Inner {
+    fn handle_authorized(&self, call: Call) -> Answering {
+        let is_long_lived = LONG_LIVED.contains(&call.uri().path());
+        let hold = is_long_lived.then(|| self.authorizer.hold_token(&call));
+        let responding = self.services.handle(call);
+        let Some(hold) = hold.flatten() else {
+            return responding;
+        };
+        Box::pin(async move {
+            let response = responding.await;
+            // The response body owns the hold through this closure.
+            let holding = move |status: Status| {
+                let _hold = &hold;
+                status
+            };
+            response.map(|body| Body::new(body.map_err(holding)))
+        })
+    }
 }
 
 impl GuardedServices {
@@ -54,7 +86,9 @@ impl GuardedServices {
 impl Handler for GuardedServices {
     fn handle(&self, call: Call) -> Answering {
         let inner = &self.0;
-        if let Err(status) = inner.require_leader.check(call.headers()) {
+        if let Err(mut status) = inner.require_leader.check(call.headers()) {
+            // A client may send its write all the same, to wait for a leader here.
+            add_position(inner.authorizer.store(), status.metadata_mut());
             return rpc::reject(status);
         }
         let path = call.uri().path();
@@ -69,7 +103,7 @@ impl Handler for GuardedServices {
         let inner = Arc::clone(inner);
         Box::pin(async move {
             match inner.authorizer.authorize_call(requirement, call).await {
-                Ok(call) => inner.services.handle(call).await,
+                Ok(call) => inner.handle_authorized(call).await,
                 Err(status) => status.into_http(),
             }
         })

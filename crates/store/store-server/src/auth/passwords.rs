@@ -144,7 +144,7 @@ impl Passwords {
         // Released when the work finishes, even if the caller was dropped.
         let permit = self.running.clone().acquire_owned();
         let permit = permit.await.map_err(|_| busy())?;
-        let done = tokio::task::spawn_blocking(move || {
+        let done = host::spawn_blocking(move || {
             let done = work();
             drop(permit);
             done

@@ -10,6 +10,9 @@ pub(super) enum Requirement {
     Open,
     /// An authenticated user. The service authorizes each message itself.
     PerMessage,
+    /// Like `PerMessage`, but the token may have expired. Some clients never log in again for a
+    /// stream, and would lose their locks when all members restart and forget the token's last use.
+    KeepAlive,
     /// An authenticated user.
     User,
     /// The role root, according to this node's image.
@@ -25,8 +28,8 @@ const AUTHORIZED_PER_MESSAGE: [&str; 10] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
     "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
     "/etcdserverpb.Lease/LeaseRevoke",
+    "/keyspb.Keys/Commit",
     "/skein.change.v1.Changes/Apply",
     "/skein.change.v1.Proposals/Submit",
     "/skein.v1.Config/Apply",
@@ -42,9 +45,11 @@ pub(super) fn requirement_for(path: &str) -> Requirement {
         {
             Requirement::PerMessage
         }
+        "/etcdserverpb.Lease/LeaseKeepAlive" => Requirement::KeepAlive,
         "/etcdserverpb.Auth/Authenticate"
         | "/grpc.health.v1.Health/Check"
         | "/grpc.health.v1.Health/Watch" => Requirement::Open,
+        "/etcdserverpb.Auth/AuthStatus" => Requirement::User,
         // These services make further checks themselves.
         "/etcdserverpb.Auth/UserGet"
         | "/etcdserverpb.Auth/RoleGet"
@@ -82,7 +87,7 @@ impl Requirement {
     pub(super) fn check(self, auth: &Auth, caller: &Caller) -> Result<(), AuthError> {
         match self {
             Self::Open => Ok(()),
-            Self::PerMessage | Self::User => auth.check_user(caller),
+            Self::PerMessage | Self::KeepAlive | Self::User => auth.check_user(caller),
             Self::Root | Self::RootLinearizable => auth.check_root(caller),
             Self::ReadConfig => auth.check_read(caller, &KeyRange::prefix(CONFIG_PREFIX)),
         }
@@ -113,7 +118,7 @@ mod tests {
         );
         assert_eq!(
             requirement_for("/etcdserverpb.Auth/AuthStatus"),
-            Requirement::Root
+            Requirement::User
         );
         assert_eq!(
             requirement_for("/grpc.health.v1.Health/Other"),

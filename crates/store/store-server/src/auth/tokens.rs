@@ -1,15 +1,16 @@
 //! Auth tokens, issued in exchange for a password.
 //!
 //! A token is sealed under a replicated key, so every member can verify it. It is valid for the TTL
-//! after it was issued and, on a node where it is used, for the TTL after its last use. Whether the
-//! user has changed since is checked by the state machine.
+//! after it was issued or last used, and an open stream counts as use. The members exchange the last
+//! uses (see `token_sync`). Whether the user has changed since is checked by the state machine.
 //!
 //! ```text
 //! base64url(nonce (24)  sealed(issued at, Unix ms (8)  auth revision (8)  user name)  tag (16))
 //! ```
 
 use std::collections::HashMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -25,20 +26,65 @@ const NONCE: usize = 24;
 const TOKEN_BYTES_MAX: usize = 8 * 1024;
 /// The most tokens whose last use is tracked. Further tokens are valid only from their issue time.
 const REMEMBERED_MAX: usize = 65_536;
+/// How often per TTL the members exchange the last uses.
+const SYNCS_PER_TTL: u64 = 10;
 
-type Nonce = [u8; NONCE];
+/// Identifies a token, but cannot be used in its place.
+pub(super) type Nonce = [u8; NONCE];
 
-/// Verifies tokens and tracks their use on this node.
+/// Verifies tokens and tracks their use.
 #[derive(Debug)]
 pub(crate) struct Tokens {
     ttl_ms: u64,
-    /// When each token was last used on this node.
-    used: Mutex<HashMap<Nonce, u64>>,
+    used: Mutex<HashMap<Nonce, Usage>>,
+}
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// The last known use on any member, in Unix milliseconds.
+    last_ms: u64,
+    /// The open streams on this node.
+    streams: usize,
+    /// Unset while the token was used only right after the login, as most are. Its issue time is
+    /// then all that other members need.
+    is_shared: bool,
+}
+
+impl Usage {
+    fn last_use(&self, now_ms: u64) -> u64 {
+        if self.streams > 0 {
+            now_ms
+        } else {
+            self.last_ms
+        }
+    }
+}
+
+/// The contents of an authentic token, which may have expired.
+pub(super) struct Claims {
+    pub(super) caller: Caller,
+    nonce: Nonce,
+    issued_ms: u64,
+}
+
+/// Keeps a token in use until it is dropped.
+pub(super) struct TokenHold {
+    tokens: Arc<Tokens>,
+    nonce: Nonce,
+}
+
+impl Drop for TokenHold {
+    fn drop(&mut self) {
+        if let Some(usage) = self.tokens.used.lock().get_mut(&self.nonce) {
+            usage.streams = usage.streams.saturating_sub(1);
+            usage.last_ms = now_ms();
+        }
+    }
 }
 
 /// The Unix time in milliseconds. The members' clocks must agree only within a fraction of the TTL.
 pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
+    let since = host::wall_clock().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     })
@@ -72,6 +118,34 @@ impl Tokens {
 
     /// Returns the user of a valid, unexpired token, and extends the token's lifetime.
     pub(crate) fn open(&self, key: TokenKey, token: &[u8], now_ms: u64) -> Option<Caller> {
+        let claims = Self::unseal(key, token)?;
+        self.touch(claims.nonce, claims.issued_ms, now_ms)
+            .then_some(claims.caller)
+    }
+
+    /// Keeps a valid, unexpired token from expiring.
+    pub(super) fn hold(
+        self: &Arc<Self>,
+        key: TokenKey,
+        token: &[u8],
+        now_ms: u64,
+    ) -> Option<TokenHold> {
+        let Claims {
+            nonce, issued_ms, ..
+        } = Self::unseal(key, token)?;
+        if !self.touch(nonce, issued_ms, now_ms) {
+            return None;
+        }
+        let mut used = self.used.lock();
+        let usage = used.get_mut(&nonce)?;
+        usage.streams += 1;
+        usage.is_shared = true;
+        let tokens = Arc::clone(self);
+        Some(TokenHold { tokens, nonce })
+    }
+
+    /// Verifies a token, regardless of its age.
+    pub(super) fn unseal(key: TokenKey, token: &[u8]) -> Option<Claims> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
@@ -88,23 +162,63 @@ impl Tokens {
         let (revision, name) = text.split_first_chunk()?;
         let name = std::str::from_utf8(name).ok()?.to_owned();
         let revision = u64::from_be_bytes(*revision);
-        self.touch(*nonce, u64::from_be_bytes(*issued), now_ms)
-            .then_some(Caller::User { name, revision })
+        Some(Claims {
+            caller: Caller::User { name, revision },
+            nonce: *nonce,
+            issued_ms: u64::from_be_bytes(*issued),
+        })
+    }
+
+    pub(super) fn sync_interval(&self) -> Duration {
+        Duration::from_millis(self.ttl_ms / SYNCS_PER_TTL)
+    }
+
+    /// The last uses that other members need, in a reproducible order.
+    pub(super) fn last_uses(&self, now_ms: u64) -> Vec<(Nonce, u64)> {
+        let used = self.used.lock();
+        let shared = used.iter().filter(|(_, usage)| usage.is_shared);
+        let mut uses: Vec<_> = shared
+            .map(|(nonce, usage)| (*nonce, usage.last_use(now_ms)))
+            .filter(|(_, last_ms)| self.is_fresh(*last_ms, now_ms))
+            .collect();
+        drop(used);
+        uses.sort_unstable();
+        uses
+    }
+
+    /// Adds another member's last uses.
+    pub(super) fn merge(&self, uses: impl IntoIterator<Item = (Nonce, u64)>, now_ms: u64) {
+        let mut used = self.used.lock();
+        used.retain(|_, usage| self.is_fresh(usage.last_use(now_ms), now_ms));
+        for (nonce, last_ms) in uses {
+            if used.len() < REMEMBERED_MAX || used.contains_key(&nonce) {
+                let usage = used.entry(nonce).or_default();
+                // That member's clock may be ahead.
+                usage.last_ms = usage.last_ms.max(last_ms.min(now_ms));
+                usage.is_shared = true;
+            }
+        }
+    }
+
+    fn is_fresh(&self, from_ms: u64, now_ms: u64) -> bool {
+        now_ms < from_ms.saturating_add(self.ttl_ms)
     }
 
     fn touch(&self, nonce: Nonce, issued_ms: u64, now_ms: u64) -> bool {
-        let is_fresh = |from: u64| now_ms < from.saturating_add(self.ttl_ms);
+        let is_fresh = |from: u64| self.is_fresh(from, now_ms);
         let mut used = self.used.lock();
-        let last = used.get(&nonce).copied();
+        let last = used.get(&nonce).map(|usage| usage.last_use(now_ms));
         if !is_fresh(issued_ms) && !last.is_some_and(is_fresh) {
             used.remove(&nonce);
             return false;
         }
         if last.is_none() && used.len() >= REMEMBERED_MAX {
-            used.retain(|_, last| is_fresh(*last));
+            used.retain(|_, usage| is_fresh(usage.last_use(now_ms)));
         }
         if last.is_some() || used.len() < REMEMBERED_MAX {
-            used.insert(nonce, now_ms);
+            let usage = used.entry(nonce).or_default();
+            usage.last_ms = now_ms;
+            usage.is_shared |= now_ms.saturating_sub(issued_ms) > self.ttl_ms / SYNCS_PER_TTL;
         }
         true
     }
@@ -171,6 +285,21 @@ mod tests {
             open(&used, 1_099_999).is_none(),
             "a rejected use does not extend it"
         );
+    }
+
+    #[test]
+    fn a_merged_use_counts_from_when_it_happened() {
+        let token = Tokens::issue(KEY, "ann", 9, START);
+        let open = |node: &Tokens, after: u64| node.open(KEY, token.as_bytes(), START + after);
+        let used = tokens();
+        assert!(open(&used, 1).is_some());
+        assert!(used.last_uses(START + 1).is_empty());
+        assert!(open(&used, 200_000).is_some());
+        for (after, is_valid) in [(499_999, true), (500_000, false)] {
+            let other = tokens();
+            other.merge(used.last_uses(START + 400_000), START + 400_000);
+            assert_eq!(open(&other, after).is_some(), is_valid, "{after}");
+        }
     }
 
     #[test]

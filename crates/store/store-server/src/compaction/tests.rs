@@ -28,6 +28,7 @@ impl Sim {
             skipped: 0,
             history_bytes: (self.revision - start) as u64 * self.bytes_each,
             live_bytes: self.live_bytes,
+            key_history_bytes: 0,
         }
     }
 

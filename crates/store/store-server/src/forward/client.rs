@@ -186,11 +186,11 @@ impl LeaderClient {
             return Ok(relay.clone());
         }
         senders.retain(|_, relay| !relay.has_ended());
-        let client = self.client(peer_addr)?;
+        let channel = self.channels.get(peer_addr)?;
         let request = self.request(());
         let _entered = self.channels.enter();
         let sender =
-            ProposalSender::open(peer_addr.to_owned(), client, self.status.clone(), request);
+            ProposalSender::open(peer_addr.to_owned(), channel, self.status.clone(), request);
         senders.insert(peer_addr.to_owned(), sender.clone());
         Ok(sender)
     }

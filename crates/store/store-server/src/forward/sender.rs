@@ -8,20 +8,27 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::stream;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rpc::Channel;
-use store_api::skeinpb as pb;
-use store_api::skeinpb::forward_client::ForwardClient;
+
+use http::uri::PathAndQuery;
 use store_api::verdict::{Proposed, never_processed};
+use store_raft::messages as pb;
 use store_raft::{PROPOSALS_MAX, RaftStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
+use tonic::client::Grpc;
 use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
 
-use crate::limits::{FORWARD_BATCH_BYTES, FORWARD_BATCH_PROPOSALS};
+use crate::limits::{FORWARD_BATCH_BYTES, FORWARD_BATCH_PROPOSALS, FORWARD_RESPONSE_BYTES_MAX};
+
+/// How long the replies of a former leader are awaited once another one leads.
+const REPLACED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a forwarded proposal got no reply.
 #[derive(Debug, Clone)]
@@ -59,12 +66,13 @@ impl ProposalSender {
     /// leader. `call` supplies the metadata.
     pub(crate) fn open(
         peer_addr: String,
-        mut client: ForwardClient<Channel>,
+        channel: Channel,
         status: watch::Receiver<RaftStatus>,
         call: Request<()>,
     ) -> Self {
         let (queue, queued) = mpsc::channel(PROPOSALS_MAX);
         let in_flight = InFlight::default();
+        let replaced = replaced(status.clone(), peer_addr.clone());
         let outgoing = Outgoing {
             peer_addr,
             status,
@@ -76,7 +84,12 @@ impl ProposalSender {
         tokio::spawn(async move {
             let messages = Box::pin(stream::unfold(outgoing, Outgoing::next));
             let request = Request::from_parts(metadata, extensions, messages);
-            if let Err(status) = dispatch_replies(&mut client, request, &in_flight).await {
+            let ended = tokio::select! {
+                biased;
+                ended = dispatch_replies(channel, request, &in_flight) => ended,
+                () = replaced => Ok(()),
+            };
+            if let Err(status) = ended {
                 tracing::debug!(%status, "the proposal stream to the leader failed");
                 if was_never_read(&status) {
                     for (_, response) in lock(&in_flight).drain() {
@@ -206,16 +219,31 @@ fn is_leader(status: &RaftStatus, peer_addr: &str) -> bool {
     leader.is_some_and(|leader| leader.peer_addr == peer_addr)
 }
 
+/// Returns soon after another leader has taken over. One that is cut off would never reply.
+async fn replaced(mut status: watch::Receiver<RaftStatus>, peer_addr: String) {
+    let _ = status
+        .wait_for(|now| now.leader.is_some() && !is_leader(now, &peer_addr))
+        .await;
+    tokio::time::sleep(REPLACED_TIMEOUT).await;
+}
+
 /// Runs the call and passes each reply to its caller, until either side closes the stream.
 async fn dispatch_replies<S>(
-    client: &mut ForwardClient<Channel>,
+    channel: Channel,
     request: Request<S>,
     in_flight: &InFlight,
 ) -> Result<(), Status>
 where
     S: futures_util::Stream<Item = pb::ProposeManyRequest> + Send + 'static,
 {
-    let mut replies = client.propose_many(request).await?.into_inner();
+    let mut client = Grpc::new(channel).max_decoding_message_size(FORWARD_RESPONSE_BYTES_MAX);
+    client
+        .ready()
+        .await
+        .map_err(|error| Status::from_error(error.into()))?;
+    let path = PathAndQuery::from_static("/skeinpb.Forward/ProposeMany");
+    let codec = ProstCodec::<_, pb::ProposeManyReply>::default();
+    let mut replies = client.streaming(request, path, codec).await?.into_inner();
     while let Some(message) = replies.message().await? {
         let mut sent = lock(in_flight);
         for numbered in message.replies {

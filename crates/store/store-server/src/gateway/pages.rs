@@ -158,7 +158,7 @@ impl Pages {
             let _permit = permit;
             exposition.body(metrics())
         };
-        match tokio::task::spawn_blocking(work).await {
+        match host::spawn_blocking(work).await {
             Ok(body) => {
                 let mut response = error::full_response(StatusCode::OK, TEXT, body.into());
                 for (name, value) in exposition.headers() {
@@ -241,7 +241,7 @@ impl Pages {
             }
             Check::LinearizableRead => {
                 // A read needs no disk.
-                if let Some(stall) = self.store.status().stall {
+                if let Some(stall) = self.store.status().write_stall() {
                     return Err(stall.to_string());
                 }
                 let read = self

@@ -4,13 +4,15 @@
 //! committed and so cannot expire a lease.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use lifecycle::Shutdown;
 use parking_lot::Mutex;
-use store_mvcc::{Command, GrantOp, Image, KeepAliveOp, Proposal, Response};
-use store_raft::{RaftStatus, Role, Store};
+use store_mvcc::{Caller, Command, GrantOp, Image, KeepAliveOp, Outcome, Proposal, Response};
+use store_raft::{ProposeError, RaftStatus, Role, Store};
+use tokio::time::{Instant, sleep};
 
+use super::provisional::ProvisionalRenewals;
 use super::stopwatch::{Step, Stopwatch};
 use crate::limits::Limits;
 
@@ -18,11 +20,14 @@ use crate::limits::Limits;
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a tick that was not committed.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// How long a keep-alive waits for the log: far above a healthy commit, and far below the shortest TTL.
+const PROVISIONAL_AFTER: Duration = Duration::from_millis(250);
 
 /// Drives the lease clock while this node is the leader. Clones share the stopwatch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LeaseClock {
     stopwatch: Arc<Mutex<Stopwatch>>,
+    provisional: Arc<ProvisionalRenewals>,
 }
 
 impl LeaseClock {
@@ -41,35 +46,67 @@ impl LeaseClock {
         }
     }
 
+    /// Proposes a keep-alive. If that takes long, its leases are renewed provisionally.
+    pub(crate) async fn keep_alive(
+        &self,
+        store: &Store,
+        caller: Caller,
+        op: KeepAliveOp,
+    ) -> Result<Outcome, ProposeError> {
+        let ids = self.provisional.protect(&op.ids);
+        let proposal = Proposal {
+            caller,
+            ..Proposal::new(Command::KeepAlive(op))
+        };
+        let provisional = async {
+            sleep(PROVISIONAL_AFTER).await;
+            self.provisional.renew(store, &ids).await
+        };
+        tokio::select! {
+            biased;
+            outcome = store.propose(&proposal) => outcome,
+            Some(outcome) = provisional => Ok(outcome),
+        }
+    }
+
     /// Proposes ticks while this node is the leader and leases exist. Runs until shutdown.
     pub(crate) async fn run(self, store: Store, mut shutdown: Shutdown) {
         let mut status = store.status_watch();
         loop {
             let term = leading_term(&status.borrow_and_update());
-            let now = Instant::now();
-            let pause = match self.next_action(term, &store.image(), now) {
-                Action::Propose(step) => {
-                    tokio::select! {
-                        pause = self.tick(&store, step) => pause,
-                        () = shutdown.requested() => return,
-                    }
-                }
-                Action::Wait(pause) => pause,
-            };
-            let term_changed = status.wait_for(|now| leading_term(now) != term);
             tokio::select! {
-                _ = tokio::time::timeout(pause, term_changed) => {}
+                () = self.lead(&store, term.unwrap_or(0)), if term.is_some() => {}
+                true = async { status.wait_for(|now| leading_term(now) != term).await.is_ok() } => {}
                 () = shutdown.requested() => return,
             }
+            self.stopwatch.lock().stop();
         }
     }
 
-    /// Decides what to do now. `term` is `None` unless this node is the leader.
-    fn next_action(&self, term: Option<u64>, image: &Image, now: Instant) -> Action {
+    /// Never returns.
+    async fn lead(&self, store: &Store, term: u64) {
+        self.provisional.take_over(store, term).await;
+        let ticks = async {
+            loop {
+                let action = self.next_action(term, &store.image(), Instant::now());
+                let pause = match action {
+                    Action::Propose(step) => self.tick(store, step).await,
+                    Action::Wait(pause) => pause,
+                };
+                sleep(pause).await;
+            }
+        };
+        let age_ms = || self.stopwatch.lock().age_ms(Instant::now());
+        tokio::join!(self.provisional.commit(store, age_ms), ticks);
+    }
+
+    fn next_action(&self, term: u64, image: &Image, now: Instant) -> Action {
         let mut stopwatch = self.stopwatch.lock();
         // No lease expires during an import.
-        let term = term.filter(|_| image.import().is_none());
-        let Some((term, first)) = term.zip(image.first_lease_to_expire()) else {
+        let Some(first) = image
+            .first_lease_to_expire()
+            .filter(|_| image.import().is_none())
+        else {
             stopwatch.stop();
             return Action::Wait(IDLE_INTERVAL);
         };
@@ -82,6 +119,9 @@ impl LeaseClock {
 
     /// Proposes a tick and returns how long to wait before the next.
     async fn tick(&self, store: &Store, step: Step) -> Duration {
+        if !self.provisional.admit_tick(store, step.op) {
+            return RETRY_AFTER;
+        }
         let outcome = store
             .propose(&Proposal::internal(Command::Tick(step.op)))
             .await;

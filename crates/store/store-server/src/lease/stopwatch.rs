@@ -4,10 +4,11 @@
 //! observed the value in its own term counts, so a new leader starts from zero. A tick advances the
 //! lease clock only in that term, and only if the clock still has that value.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use planted::Bug;
 use store_mvcc::{TickOp, TickResult};
+use tokio::time::Instant;
 
 /// While leases exist, the clock advances at least this often.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);

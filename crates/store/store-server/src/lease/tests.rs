@@ -1,13 +1,14 @@
 //! The lease clock under leader changes, pauses and lost ticks.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use store_mvcc::{
     Command, GrantOp, KeepAliveOp, LEASE_STEP_MAX_MS, Machine, Proposal, Response, TickResult,
 };
+use tokio::time::Instant;
 
 use super::stopwatch::{Step, Stopwatch};
 

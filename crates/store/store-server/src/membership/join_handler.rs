@@ -1,7 +1,8 @@
 //! The leader's side of `Join`: adds a node as a learner, or updates a member's addresses.
 //!
-//! It enforces three rules: meshes never merge, a name or address belongs to one live node, and the
-//! id of a removed member is never reused. Promotion and removal are left to the autopilot.
+//! It enforces three rules: meshes never merge, an id, name or address belongs to one live node,
+//! and the id of a removed member is never reused. Promotion and removal are left to the
+//! autopilot.
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use tonic::Status;
 
 use crate::membership::autopilot::{Liveness, MemberState};
 use crate::membership::cluster_version::ClusterVersion;
+use crate::membership::duplicate::is_duplicate;
 
 /// Why a join request failed.
 pub(crate) enum JoinRejection {
@@ -79,12 +81,16 @@ impl JoinHandler {
             Some(recorded) if *recorded == member => {
                 if returning {
                     self.confirm_leadership().await?;
+                } else if !status.is_committed_member(member.id) {
+                    // An earlier request has added it, but that entry can still be lost.
+                    return Err(JoinRejection::NotLeader(None));
                 }
             }
             recorded => {
                 let state_of = |id| self.liveness.state(id);
                 check_unique(&status, &member, state_of).map_err(|reason| rejected(&reason))?;
-                if recorded.is_some() {
+                if let Some(recorded) = recorded {
+                    self.check_move(recorded, &member).await?;
                     self.store.update_member(member).await?;
                 } else {
                     let compatible = self.versions.check_node(version.unwrap_or(Version::FIRST));
@@ -100,6 +106,18 @@ impl JoinHandler {
             mesh_id: mesh_id.0,
             members: members.collect(),
         })
+    }
+
+    /// Refuses to give a running member's place to a copy of it.
+    async fn check_move(&self, recorded: &Member, moved: &Member) -> Result<(), JoinRejection> {
+        if is_duplicate(self.store.peer_tls(), recorded, &moved.peer_addr).await {
+            return Err(rejected(&format!(
+                "the member `{}` ({}) still responds at {}, so its data directory was copied; \
+                 stop the copy and empty its data directory",
+                recorded.name, recorded.id, recorded.peer_addr
+            )));
+        }
+        Ok(())
     }
 
     /// Confirms that a majority still follows this leader. A deposed leader may have a stale member

@@ -1,8 +1,8 @@
 //! etcd's `hasleader: true` metadata, with which a client requires that its node has a leader.
 //!
-//! Such calls are rejected immediately while no leader is known. Such watch streams are closed
-//! after a grace period without a leader, so that the client moves to another node. A node that
-//! has stalled or lags far behind counts as having no leader.
+//! Such calls are rejected immediately while no leader is known. Such watch and keep-alive streams
+//! are closed after a grace period without a leader, so that the client moves to another node. A
+//! node that has stalled or lags far behind counts as having no leader.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tonic::Status;
 use tonic::codegen::http::HeaderMap;
 
 const KEY: &str = "hasleader";
-/// Streams are closed after this many election timeouts without a leader, as in etcd.
+/// Watch streams are closed after this many election timeouts without a leader, as in etcd.
 const ELECTIONS: u32 = 3;
 
-/// How long streams stay open without a leader.
+/// How long watch streams stay open without a leader.
 pub(crate) fn grace_period(timings: Timings) -> Duration {
     timings.election_min * ELECTIONS
 }
@@ -54,6 +54,22 @@ impl RequireLeader {
     }
 }
 
+/// Completes once `condition` has been false for `grace_period` without interruption.
+pub(crate) async fn lost(
+    mut status: watch::Receiver<RaftStatus>,
+    condition: fn(&RaftStatus) -> bool,
+    grace_period: Duration,
+) {
+    loop {
+        if status.wait_for(|now| !condition(now)).await.is_err() {
+            return std::future::pending().await;
+        }
+        let Ok(Ok(_)) = timeout(grace_period, status.wait_for(condition)).await else {
+            return;
+        };
+    }
+}
+
 /// Sets `leaderless` once there has been no leader for `grace_period`, and clears it when there is
 /// one again. One task does this for all streams, because the status changes with every write. Runs
 /// until dropped.
@@ -63,13 +79,7 @@ pub(crate) async fn monitor(
     leaderless: &watch::Sender<bool>,
 ) {
     loop {
-        if status.wait_for(|now| !now.is_progressing()).await.is_err() {
-            return std::future::pending().await;
-        }
-        if let Ok(Ok(_)) = timeout(grace_period, status.wait_for(RaftStatus::is_progressing)).await
-        {
-            continue;
-        }
+        lost(status.clone(), RaftStatus::is_progressing, grace_period).await;
         leaderless.send_replace(true);
         if status.wait_for(RaftStatus::is_progressing).await.is_err() {
             return std::future::pending().await;

@@ -4,12 +4,12 @@
 //! nested responses of a transaction.
 
 use model::ConfigRevision;
-use store_api::errors;
 use store_api::etcdserverpb as pb;
 use store_api::verdict::Proposed;
+use store_api::{errors, write_id};
 use store_mvcc::{
-    AuthError, CommandError, DeleteResult, GrantResult, ImportError, PutResult, RangeResult,
-    Response, TxnResult,
+    AuthError, CommandError, DeleteResult, GrantResult, ImportError, Outcome, PutResult,
+    RangeResult, Response, TxnResult,
 };
 use store_raft::convert;
 use tonic::Status;
@@ -25,6 +25,24 @@ pub struct WriteOutcome {
     pub config_revision: ConfigRevision,
     /// The response, without a header.
     pub response: CommandResponse,
+}
+
+impl WriteOutcome {
+    pub(crate) fn new(outcome: Outcome) -> Result<Self, Status> {
+        let Outcome {
+            revision,
+            config_revision,
+            result,
+        } = outcome;
+        let response = result.map_err(|error| command_error(&error))?;
+        let response = CommandResponse::new(response, revision)
+            .ok_or_else(|| Status::internal("skein: the outcome does not match the command"))?;
+        Ok(Self {
+            revision,
+            config_revision,
+            response,
+        })
+    }
 }
 
 /// The response to a command.
@@ -208,7 +226,9 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
         CommandError::FutureRevision { .. } => errors::future_revision(),
         CommandError::DuplicateKey => errors::duplicate_key(),
         CommandError::TooManyOps { .. } => errors::too_many_ops(),
-        CommandError::ConfigGuardMismatch { .. }
+        CommandError::ExpiredId => write_id::expired(),
+        CommandError::RepeatedId
+        | CommandError::ConfigGuardMismatch { .. }
         | CommandError::VersionConflict { .. }
         | CommandError::Import(ImportError::SessionEnded) => {
             Status::aborted(format!("skein: {error}"))
@@ -216,7 +236,9 @@ pub(crate) fn command_error(error: &CommandError) -> Status {
         CommandError::Importing => {
             Proposed::No.mark(Status::unavailable(format!("skein: {error}")))
         }
-        CommandError::Import(_) => Status::failed_precondition(format!("skein: {error}")),
+        CommandError::Import(_) | CommandError::KeyChanged(_) => {
+            Status::failed_precondition(format!("skein: {error}"))
+        }
     }
 }
 

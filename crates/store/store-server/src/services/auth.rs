@@ -74,6 +74,9 @@ impl AuthService {
         op: AuthOp,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
         if crate::auth::lockout::is_possible(&op) {
+            if call.common_name.is_some() {
+                self.writer.wait_for_cluster_version().await;
+            }
             let image = self.reader.linearizable(call.leader_deadline).await;
             let image = image.map_err(|status| Proposed::No.mark(status))?;
             let common_name = call.common_name.as_ref().map(|name| &*name.0);
@@ -135,7 +138,7 @@ impl Auth for AuthService {
         let (_, call) = self.split_request(request);
         let (image, header) = self.read(&call).await?;
         let auth = image.auth();
-        auth.check_root(&call.caller).map_err(auth_error)?;
+        auth.check_user(&call.caller).map_err(auth_error)?;
         Ok(Response::new(pb::AuthStatusResponse {
             header,
             enabled: auth.is_enabled(),

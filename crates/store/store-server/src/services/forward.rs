@@ -9,14 +9,14 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use model::MeshId;
 use prost::Message;
-use rpc::MessageLimits;
+use rpc::{Answering, Call, MessageLimits, Service};
 use store_api::errors;
-use store_api::skeinpb as pb;
 use store_api::skeinpb::failure;
-use store_api::skeinpb::forward_server::{Forward, ForwardServer};
+
 use store_api::skeinpb::propose_reply::Result as Reply;
 use store_api::verdict::Proposed;
 use store_mvcc::Caller;
+use store_raft::messages as pb;
 use store_raft::{Leader, Member, ReadError, Store, convert};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -81,11 +81,8 @@ impl ForwardService {
         }
     }
 
-    pub(crate) fn into_server(self) -> ForwardServer<Self> {
-        ForwardServer::new(self).with_limits(MessageLimits {
-            request: FORWARD_BYTES_MAX,
-            ..MessageLimits::default()
-        })
+    pub(crate) fn into_server(self) -> ForwardServer {
+        ForwardServer(Arc::new(self))
     }
 
     /// Rejects a call for another mesh, which comes from a node with outdated addresses.
@@ -107,13 +104,47 @@ fn mesh_name(mesh: Option<MeshId>) -> String {
     mesh.map_or_else(|| "none".to_owned(), |mesh| mesh.to_string())
 }
 
-impl Forward for ForwardService {
-    type ProposeManyStream = BoxStream<'static, Result<pb::ProposeManyReply, Status>>;
+/// Not the generated server, because a proposal has more fields than its released type.
+pub(crate) struct ForwardServer(Arc<ForwardService>);
 
-    async fn propose_many(
+impl Service for ForwardServer {
+    const NAME: &'static str = "skeinpb.Forward";
+
+    fn call(&self, call: Call) -> Answering {
+        let service = Arc::clone(&self.0);
+        let limits = MessageLimits {
+            request: FORWARD_BYTES_MAX,
+            ..MessageLimits::default()
+        };
+        match rpc::method(&call) {
+            "ProposeMany" => {
+                rpc::both_stream(call, limits, |it| async move { service.propose_many(it) })
+            }
+            "ReadIndex" => rpc::unary(
+                call,
+                limits,
+                |it| async move { service.read_index(it).await },
+            ),
+            "Join" => rpc::unary(call, limits, |it| async move { service.join(it).await }),
+            "ChangeMembers" => rpc::unary(call, limits, |it| async move {
+                service.change_members(it).await
+            }),
+            "Introduce" => rpc::unary(call, limits, |it| async move { service.introduce(it) }),
+            "ShareKeys" => rpc::unary(
+                call,
+                limits,
+                |it| async move { service.share_keys(it).await },
+            ),
+            _ => rpc::no_such_method(&call),
+        }
+    }
+}
+
+impl ForwardService {
+    fn propose_many(
         &self,
         request: Request<Streaming<pb::ProposeManyRequest>>,
-    ) -> Result<Response<Self::ProposeManyStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<pb::ProposeManyReply, Status>>>, Status> {
         self.check_mesh(&request)
             .map_err(|status| Proposed::No.mark(status))?;
         let service = Arc::new(self.clone());
@@ -188,7 +219,7 @@ impl Forward for ForwardService {
     }
 
     /// Needs no mesh check: nothing in the response is secret to a peer.
-    async fn introduce(
+    fn introduce(
         &self,
         _: Request<pb::IntroduceRequest>,
     ) -> Result<Response<pb::IntroduceReply>, Status> {
@@ -210,7 +241,7 @@ impl Forward for ForwardService {
     ) -> Result<Response<pb::DataKeys>, Status> {
         self.check_mesh(&request)?;
         let (keys, received) = (Arc::clone(&self.keys), request.into_inner().sealed);
-        let shared = tokio::task::spawn_blocking(move || keys.share(&received)).await;
+        let shared = host::spawn_blocking(move || keys.share(&received)).await;
         let shared = shared.map_err(|error| Status::internal(format!("skein: {error}")))?;
         let sealed =
             shared.map_err(|reason| Status::failed_precondition(format!("skein: {reason}")))?;
@@ -249,17 +280,14 @@ impl ForwardService {
             request: attachment.request,
             is_rollback: attachment.rollback,
         });
-        let proposal = convert::proposal_from_pb(proposal).map_err(unknown)?;
+        let mut proposal = convert::proposal_from_pb(proposal).map_err(unknown)?;
         // Apart from writes of internal keys, only the leader itself acts as the system caller.
         let is_own_write =
             context.is_none() && internal::is_own_write(&proposal.caller, &proposal.command);
-        let caller = match proposal.caller {
-            Caller::Internal if !is_own_write => Caller::Anonymous,
-            caller => caller,
-        };
-        self.writer
-            .submit_as_leader(caller, proposal.command, context)
-            .await
+        if proposal.caller == Caller::Internal && !is_own_write {
+            proposal.caller = Caller::Anonymous;
+        }
+        self.writer.submit_as_leader(proposal, context).await
     }
 }
 

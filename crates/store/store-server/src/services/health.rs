@@ -7,9 +7,11 @@
 use futures_util::{Stream, stream};
 use lifecycle::Shutdown;
 use rpc::{Answering, Call, MessageLimits, Service};
-use store_raft::{Integrity, RaftStatus, Role};
+use store_raft::{Integrity, RaftStatus, Role, Store};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
+
+use crate::request::write_id::add_position;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
@@ -29,22 +31,20 @@ pub(crate) struct HealthCheckResponse {
     pub(crate) status: i32,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(crate) struct HealthService {
+    store: Store,
     status: watch::Receiver<RaftStatus>,
     integrity: watch::Receiver<Integrity>,
     shutdown: Shutdown,
 }
 
 impl HealthService {
-    pub(crate) fn new(
-        status: watch::Receiver<RaftStatus>,
-        integrity: watch::Receiver<Integrity>,
-        shutdown: Shutdown,
-    ) -> Self {
+    pub(crate) fn new(store: Store, shutdown: Shutdown) -> Self {
         Self {
-            status,
-            integrity,
+            status: store.status_watch(),
+            integrity: store.integrity(),
+            store,
             shutdown,
         }
     }
@@ -67,7 +67,9 @@ impl HealthService {
             return Err(Status::not_found("unknown service"));
         }
         let status = self.current_status();
-        Ok(Response::new(HealthCheckResponse { status }))
+        let mut response = Response::new(HealthCheckResponse { status });
+        add_position(&self.store, response.metadata_mut());
+        Ok(response)
     }
 
     /// Streams the current status and then each change, until the client leaves or the node shuts

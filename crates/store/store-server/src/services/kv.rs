@@ -8,7 +8,7 @@ use store_api::etcdserverpb::kv_server::Kv;
 use store_api::etcdserverpb::request_op::Request as Op;
 use store_api::verdict::Proposed;
 use store_api::{errors, etcdserverpb as pb};
-use store_mvcc::{Caller, Command, Image, RangeResult, SharedKeyValue};
+use store_mvcc::{Caller, Command, Image, ProposalId, RangeResult, SharedKeyValue};
 use store_raft::{Store, convert};
 use tonic::{Extensions, Request, Response, Status};
 
@@ -21,8 +21,9 @@ use crate::request::header::HeaderBuilder;
 use crate::request::response::{
     self, CommandResponse, WriteOutcome, auth_error, command_error, unexpected_response,
 };
+use crate::request::write_id::write_id_of;
 use crate::request::{held, offload};
-use crate::write::{TxnLimit, Writer};
+use crate::write::{Submission, TxnLimit, Writer};
 
 /// The first chunk of a streamed range is small, so that the client gets data early.
 const FIRST_CHUNK_KEYS: usize = 10;
@@ -41,6 +42,7 @@ pub(crate) struct KvService {
 
 /// The parts of a write request besides its message.
 struct WriteCall {
+    id: Option<ProposalId>,
     caller: Caller,
     extensions: Extensions,
     leader_deadline: LeaderDeadline,
@@ -71,16 +73,18 @@ impl KvService {
     }
 
     /// Like [`Self::split_request`], and also returns the extensions, which identify the author.
-    fn split_write<T>(&self, request: Request<T>) -> (T, WriteCall) {
+    fn split_write<T>(&self, request: Request<T>) -> Result<(T, WriteCall), Status> {
+        let id = write_id_of(request.metadata())?;
         let leader_deadline = LeaderDeadline::of(request.metadata(), &self.limits);
         let caller = caller_of(&request);
         let (_, extensions, message) = request.into_parts();
         let call = WriteCall {
+            id,
             caller,
             extensions,
             leader_deadline,
         };
-        (message, call)
+        Ok((message, call))
     }
 
     fn check_size(&self, request: &impl Message) -> Result<(), Status> {
@@ -136,11 +140,14 @@ impl KvService {
         call: &WriteCall,
         command: Command,
     ) -> Result<(CommandResponse, pb::ResponseHeader), Status> {
-        let (caller, leader_deadline) = (&call.caller, call.leader_deadline);
         let context = self.writer.context_of(&command, &call.extensions);
+        let mut write = Submission::new(&call.caller, command, call.leader_deadline);
+        (write.context, write.proposal.id) = (context, call.id.clone());
+        self.writer
+            .set_author(&mut write.proposal, &call.extensions);
         let outcome = self
             .writer
-            .submit_limited(caller, command, context, TxnLimit::Client, leader_deadline)
+            .submit_limited(&mut write, TxnLimit::Client)
             .await?;
         let WriteOutcome {
             revision, response, ..
@@ -226,7 +233,7 @@ impl Kv for KvService {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
-        let (request, call) = self.split_write(request);
+        let (request, call) = self.split_write(request)?;
         self.check_size(&request)?;
         match self
             .write(&call, Command::Put(convert::put_from_pb(request)))
@@ -247,7 +254,7 @@ impl Kv for KvService {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (request, call) = self.split_write(request);
+        let (request, call) = self.split_write(request)?;
         self.check_size(&request)?;
         match self
             .write(&call, Command::Delete(convert::delete_from_pb(request)))
@@ -268,7 +275,7 @@ impl Kv for KvService {
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        let (request, call) = self.split_write(request);
+        let (request, call) = self.split_write(request)?;
         self.check_size(&request)?;
         let consistency = Consistency::of_txn(&request);
         let txn = convert::txn_from_pb(request).map_err(|error| {
@@ -311,9 +318,11 @@ impl Kv for KvService {
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         // Compaction is always physical: apply drops the old versions.
-        let (request, call) = self.split_write(request);
+        let (request, call) = self.split_write(request)?;
         let revision = request.revision;
         let command = Command::Compact { revision };
+        // It runs in steps, which have no receipt.
+        let call = WriteCall { id: None, ..call };
         match self.write(&call, command).await? {
             (CommandResponse::Compact(_), header) => Ok(Response::new(pb::CompactionResponse {
                 header: Some(header),
@@ -324,7 +333,7 @@ impl Kv for KvService {
 }
 
 fn is_streamable(request: &pb::RangeRequest) -> bool {
-    request.sort_order == 0
+    request.sort_order <= pb::range_request::SortOrder::Ascend.into()
         && request.sort_target == 0
         && request.min_mod_revision == 0
         && request.max_mod_revision == 0

@@ -5,6 +5,8 @@
 
 mod renewals;
 
+use std::time::Duration;
+
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, Fuse, StreamExt};
 use lifecycle::Shutdown;
@@ -12,6 +14,8 @@ use store_api::errors;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::lease_server::Lease;
 use store_mvcc::{Caller, Command, CommandError, GrantOp, Image};
+use store_raft::RaftStatus;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::renewals::{Renewal, Renewals};
@@ -20,7 +24,9 @@ use crate::limits::Limits;
 use crate::read::Reader;
 use crate::request::deadline::LeaderDeadline;
 use crate::request::header::HeaderBuilder;
+use crate::request::require_leader::{self, has_leader};
 use crate::request::response::{CommandResponse, auth_error, command_error, unexpected_response};
+use crate::request::write_id::write_id_of;
 use crate::write::Writer;
 
 /// The most keep-alives of one stream that are renewed and acknowledged together. A stream gets one
@@ -28,11 +34,15 @@ use crate::write::Writer;
 /// or more rounds per TTL, one stream keeps over 200,000 leases alive.
 const KEEP_ALIVE_BATCH_MAX: usize = 32 * 1024;
 
+/// A waiting keep-alive fails after this many election timeouts without a leader, even if its client
+/// does not require one. Such a client may not retry, so this leaves time for a second election.
+const RENEWAL_ELECTIONS: u32 = 2;
+
 /// The TTL that etcd reports for a lease that does not exist.
 const EXPIRED_TTL: i64 = -1;
 
-/// In a call's extensions: the caller may renew only the leases that it may revoke, and inspect only
-/// those whose keys it may read. etcd allows both to every user.
+/// In a call's extensions: the caller may inspect only the leases whose keys it may read. etcd
+/// reports a lease's TTL to every user.
 #[derive(Debug, Clone, Copy)]
 pub struct OwnLeasesOnly;
 
@@ -43,6 +53,7 @@ pub(crate) struct LeaseService {
     renewals: Renewals,
     headers: HeaderBuilder,
     limits: Limits,
+    election_timeout: Duration,
     shutdown: Shutdown,
 }
 
@@ -52,6 +63,7 @@ impl LeaseService {
         reader: Reader,
         headers: HeaderBuilder,
         limits: Limits,
+        election_timeout: Duration,
         shutdown: Shutdown,
     ) -> Self {
         Self {
@@ -60,8 +72,16 @@ impl LeaseService {
             reader,
             headers,
             limits,
+            election_timeout,
             shutdown,
         }
+    }
+
+    /// Completes when a keep-alive stream that requires a leader must close. One election timeout
+    /// outlasts an ordinary election, and leaves time to renew a short lease on another node.
+    fn leader_loss(&self) -> impl Future<Output = ()> + Send + use<> {
+        let status = self.writer.status();
+        require_leader::lost(status, RaftStatus::is_progressing, self.election_timeout)
     }
 
     /// Splits a request into its message, caller and deadline.
@@ -79,6 +99,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        let id = write_id_of(request.metadata())?;
         let (request, caller, leader_deadline) = self.split_request(request);
         let command = Command::Grant(GrantOp {
             id: request.id,
@@ -87,7 +108,7 @@ impl Lease for LeaseService {
         });
         let outcome = self
             .writer
-            .submit(&caller, command, leader_deadline)
+            .submit_change(&caller, command, None, id, leader_deadline)
             .await?;
         let CommandResponse::Grant(response) = outcome.response else {
             return Err(unexpected_response());
@@ -102,11 +123,12 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        let id = write_id_of(request.metadata())?;
         let (request, caller, leader_deadline) = self.split_request(request);
         let command = Command::Revoke { lease: request.id };
         let outcome = self
             .writer
-            .submit(&caller, command, leader_deadline)
+            .submit_change(&caller, command, None, id, leader_deadline)
             .await?;
         let CommandResponse::Revoke(_) = outcome.response else {
             return Err(unexpected_response());
@@ -120,9 +142,13 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        let leader_loss = Box::pin(self.leader_loss());
         let session = KeepAliveStream {
+            requires_leader: require_leader::is_required(request.metadata().as_ref()),
+            status: self.writer.status(),
+            grace_period: self.election_timeout * RENEWAL_ELECTIONS,
             caller: caller_of(&request),
-            is_confined: request.extensions().get::<OwnLeasesOnly>().is_some(),
+            limits: self.limits.clone(),
             reader: self.reader.clone(),
             requests: request.into_inner().fuse(),
             renewals: self.renewals.clone(),
@@ -132,10 +158,16 @@ impl Lease for LeaseService {
         };
         // The next batch is read only when the previous responses were taken, so a client that does
         // not read blocks only its own stream.
-        let responses = stream::unfold(Some(session), async |session| {
-            let mut session = session?;
-            match session.next_response().await {
-                Ok(Some(response)) => Some((Ok(response), Some(session))),
+        let responses = stream::unfold(Some((session, leader_loss)), async |state| {
+            let (mut session, mut leader_loss) = state?;
+            let requires_leader = session.requires_leader;
+            let response = tokio::select! {
+                biased;
+                response = session.next_response() => response,
+                () = &mut leader_loss, if requires_leader => Err(errors::no_leader()),
+            };
+            match response {
+                Ok(Some(response)) => Some((Ok(response), Some((session, leader_loss)))),
                 Ok(None) => None,
                 Err(status) => Some((Err(status), None)),
             }
@@ -180,9 +212,14 @@ impl Lease for LeaseService {
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let (_, _, leader_deadline) = self.split_request(request);
+        let (_, caller, leader_deadline) = self.split_request(request);
         let image = self.reader.linearizable(leader_deadline).await?;
         check_no_import(&image)?;
+        // As in etcd, one unreadable key denies the whole list.
+        for lease in image.leases() {
+            let authorized = image.check_lease_read(&caller, lease.id);
+            authorized.map_err(auth_error)?;
+        }
         let leases = image.leases().map(|lease| pb::LeaseStatus { id: lease.id });
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: Some(self.headers.at(image.revision())),
@@ -201,9 +238,12 @@ fn check_no_import(image: &Image) -> Result<(), Status> {
 
 /// One stream of keep-alives.
 struct KeepAliveStream {
+    requires_leader: bool,
+    status: watch::Receiver<RaftStatus>,
+    /// How long a keep-alive waits while there is no leader.
+    grace_period: Duration,
     caller: Caller,
-    /// See [`OwnLeasesOnly`].
-    is_confined: bool,
+    limits: Limits,
     reader: Reader,
     requests: Fuse<Streaming<pb::LeaseKeepAliveRequest>>,
     renewals: Renewals,
@@ -259,17 +299,30 @@ impl KeepAliveStream {
         Ok(Some(ids))
     }
 
-    async fn renew(&self, ids: Vec<i64>) -> Result<RenewedBatch, Status> {
-        // The user may have been deleted since the stream started.
-        let authorized = self.reader.local().auth().check_user(&self.caller);
-        authorized.map_err(auth_error)?;
-        if self.is_confined {
-            let image = self.reader.local();
-            let check =
-                |&lease: &i64| image.check_command(&self.caller, &Command::Revoke { lease });
-            ids.iter().try_for_each(check).map_err(auth_error)?;
+    /// Checks that the caller may still write every key of these leases, as for a revocation.
+    async fn authorize(&self, ids: &[i64]) -> Result<(), Status> {
+        let check = |image: &Image| {
+            ids.iter().try_for_each(|&lease| {
+                image.check_command(&self.caller, &Command::Revoke { lease })
+            })
+        };
+        if check(&self.reader.local()).is_ok() {
+            return Ok(());
         }
-        let renewal = self.renewals.keep_alive(&ids).await?;
+        // This node may lag behind a granted permission or a deleted key.
+        let leader_deadline = LeaderDeadline::internal(&self.limits);
+        let image = Box::pin(self.reader.linearizable(leader_deadline)).await?;
+        check(&image).map_err(auth_error)
+    }
+
+    async fn renew(&self, ids: Vec<i64>) -> Result<RenewedBatch, Status> {
+        self.authorize(&ids).await?;
+        let leader_loss = require_leader::lost(self.status.clone(), has_leader, self.grace_period);
+        let renewal = tokio::select! {
+            biased;
+            renewal = self.renewals.keep_alive(&ids) => renewal?,
+            () = leader_loss => return Err(errors::no_leader()),
+        };
         if renewal.ttls().contains(&0) {
             // The cut-over may also have followed the renewal.
             let image = self.reader.local();

@@ -166,7 +166,7 @@ impl Maintenance for MaintenanceService {
         let bytes = i64::try_from(image.resident_bytes()).unwrap_or(i64::MAX);
         let in_use = i64::try_from(image.live_bytes()).unwrap_or(i64::MAX);
         let mut problems: Vec<String> = status.fatal.iter().cloned().collect();
-        problems.extend(status.stall.map(|stall| format!("skein: {stall}")));
+        problems.extend(status.write_stall().map(|stall| format!("skein: {stall}")));
         let leader = status.leader.as_ref().filter(|_| has_leader(&status));
         if leader.is_none() {
             problems.push(errors::no_leader().message().to_owned());

@@ -134,6 +134,12 @@ pub(crate) fn queue_range(name: &Bytes) -> KeyRange {
     KeyRange::prefix([&name[..], b"/"].concat())
 }
 
+/// What follows the name in a waiter's key.
+pub(crate) fn entry_suffix(lease: i64) -> String {
+    let sign = if lease < 0 { "-" } else { "" };
+    format!("/{sign}{:x}", lease.unsigned_abs())
+}
+
 /// The key-value that was created first, whose owner holds the lock.
 pub(crate) fn holder<'a>(image: &'a Image, queue: &KeyRange) -> Option<&'a SharedKeyValue> {
     image.live(queue).min_by_key(|kv| kv.create_revision)
@@ -350,8 +356,7 @@ impl WaitQueues {
     ) -> Result<QueueEntry, Status> {
         use pb::response_op::Response as Part;
         let WaitRequest { name, lease, value } = request;
-        let sign = if lease < 0 { "-" } else { "" };
-        let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
+        let suffix = entry_suffix(lease);
         let key = Bytes::from([&name[..], suffix.as_bytes()].concat());
         let put = PutOp {
             lease,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lifecycle::{Shutdown, block_in_place};
 use parking_lot::{Mutex, MutexGuard};
-use store_mvcc::Image;
+use store_mvcc::{Image, KeyRange};
 use store_raft::{RaftStatus, Role, Uncompacted};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep_until};
@@ -216,6 +216,13 @@ impl WatchHub {
         Arc::strong_count(&self.live_watchers) - 1
     }
 
+    /// The ranges of the watchers that have caught up, with their numbers. A range may repeat.
+    pub(crate) async fn watched_ranges(&self) -> Vec<(KeyRange, usize)> {
+        let mut registry = self.registry.lock().await;
+        self.remove_departed(&mut registry);
+        block_in_place(|| registry.ranges())
+    }
+
     /// Counts a watcher for as long as it holds the result.
     pub(crate) fn count_watcher(&self) -> Arc<()> {
         Arc::clone(&self.live_watchers)
@@ -284,6 +291,11 @@ impl WatchHub {
             return 0;
         }
         let woken = match image.changes_since(first) {
+            // A watcher that waits for a skipped revision finds that out when it reads history.
+            Ok(_) if image.last_skip() >= first => {
+                registry.send_all_behind(first);
+                0
+            }
             Ok(changes) => {
                 let (mut touched, mut bytes) = (HashSet::new(), 0);
                 for change in changes {

@@ -156,6 +156,13 @@ impl Registry {
         }
     }
 
+    /// The range of each group, and its number of watchers.
+    pub(super) fn ranges(&self) -> Vec<(KeyRange, usize)> {
+        (self.groups.values().flatten())
+            .map(|(filter, group)| (filter.range.clone(), group.subscribers.len()))
+            .collect()
+    }
+
     fn remove_if_empty(&mut self, index_key: &IndexKey) {
         let Entry::Occupied(groups) = self.groups.entry(index_key.clone()) else {
             return;

@@ -1,5 +1,8 @@
 //! The interface through which the node validates config changes before they are proposed.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use store_api::verdict::{CONFIG_REFUSED, Proposed};
 use store_mvcc::{Command, HistoryOp, Image};
 use tonic::{Extensions, Status};
@@ -47,9 +50,33 @@ pub trait Admission: Send + Sync + 'static {
         None
     }
 
+    /// The name of the mesh's login that made a call. All administrators share one etcd user.
+    fn login_of<'a>(&self, _call: &'a Extensions) -> Option<&'a str> {
+        None
+    }
+
+    /// Compiles a stored `KeyPolicy`. It is called on a blocking thread.
+    fn key_rules(&self, _stored: &[u8]) -> KeyRules {
+        KeyRules::default()
+    }
+
     /// Seals the secrets in a command for its way to the leader, which will admit it.
     fn seal_for_forwarding(&self, command: Command) -> Command;
 }
+
+/// The part of a `KeyPolicy` that the leader enforces.
+#[derive(Clone, Default)]
+pub struct KeyRules {
+    /// How long the history keeps a value after it was replaced.
+    pub max_age: Option<Duration>,
+    /// The limit on the total length of the keys and their values.
+    pub max_size: Option<u64>,
+    /// The format and the schema.
+    pub check: Option<ValueCheck>,
+}
+
+/// Returns the problem with a value, and its position. It is called on a blocking thread.
+pub type ValueCheck = Arc<dyn Fn(&[u8]) -> Result<(), String> + Send + Sync>;
 
 /// A change that passed admission.
 #[derive(Debug, Clone, PartialEq, Eq)]

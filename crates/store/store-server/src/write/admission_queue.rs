@@ -11,13 +11,13 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use host::spawn_blocking;
 use model::{ConfigRevision, ENDPOINT_PREFIX, MODULE_PREFIX};
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, CommandError, Image, Outcome, Proposal, touches_config};
+use store_mvcc::{Command, CommandError, Image, Outcome, Proposal, touches_config};
 use store_raft::Store;
 use tokio::sync::{Mutex, Semaphore};
-use tokio::task::spawn_blocking;
 use tonic::{Extensions, Status};
 
 use crate::limits::{ADMISSION_ATTEMPTS_MAX, ADMISSION_QUEUE_MAX, REGISTRATION_QUEUE_MAX};
@@ -82,14 +82,14 @@ impl AdmissionQueue {
         &self,
         store: &Store,
         quota: &Quota,
-        caller: Caller,
-        command: Command,
+        proposal: Proposal,
         context: Option<ChangeContext>,
     ) -> Result<Outcome, WriteError> {
+        let command = &proposal.command;
         let busy = || WriteError::Final(Proposed::No.mark(errors::too_many_requests()));
         // Whether a module may change depends on the config too.
         let is_guarded = context.is_some()
-            || touches_config(&command)
+            || touches_config(command)
             || command.writes_below(MODULE_PREFIX.as_bytes());
         let is_registration = !is_guarded && command.writes_below(ENDPOINT_PREFIX.as_bytes());
         let queue = if is_registration {
@@ -99,8 +99,8 @@ impl AdmissionQueue {
         };
         let slot = queue.slots.clone().try_acquire_owned();
         let slot = Arc::new(slot.map_err(|_| busy())?);
-        if self.admission.may_be_slow(&command) {
-            let check = self.check(store.image(), quota, &command, context.as_ref());
+        if self.admission.may_be_slow(command) {
+            let check = self.check(store.image(), quota, command, context.as_ref());
             let slot = Arc::clone(&slot);
             // Only the verdict inside the queue counts. The slot limits abandoned checks too.
             drop(spawn_blocking(move || (check(), slot)).await);
@@ -110,7 +110,7 @@ impl AdmissionQueue {
             let image = store.image();
             let config_guard = is_guarded.then(|| image.config_revision());
             let has_version = image.meta().version.is_some();
-            let check = self.check(image, quota, &command, context.as_ref());
+            let check = self.check(image, quota, command, context.as_ref());
             // Validation continues if the caller is dropped, and holds the lock until it finishes.
             let result = spawn_blocking(move || (check(), guard));
             let (result, returned_guard) = result.await.map_err(|error| panicked(&error))?;
@@ -130,9 +130,12 @@ impl AdmissionQueue {
             let history = history.or_else(|| internal::hide_history(store, &command));
             let proposal = Proposal {
                 command,
-                caller: caller.clone(),
+                caller: proposal.caller.clone(),
                 config_guard,
                 history: history.map(Box::new),
+                id: proposal.id.clone(),
+                author: proposal.author.clone(),
+                keys: proposal.keys.clone(),
             };
             if is_registration {
                 drop(guard);
@@ -170,7 +173,7 @@ fn panicked(error: &tokio::task::JoinError) -> WriteError {
     WriteError::Final(Proposed::No.mark(Status::internal(text)))
 }
 
-async fn wait_for_cluster_version(store: &Store) -> bool {
+pub(super) async fn wait_for_cluster_version(store: &Store) -> bool {
     let mut images = store.images();
     let agreed = images.wait_for(|image| image.meta().version.is_some());
     matches!(

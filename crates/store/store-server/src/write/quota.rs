@@ -4,10 +4,14 @@
 //! Writes that do not grow the store are always accepted, and the quota lifts as soon as space is
 //! free, so there is no alarm to disarm. The store can exceed the quota by the writes that are in
 //! flight together.
+//!
+//! Config and users can grow in a full store, so that applications cannot freeze the mesh. The key
+//! history causes no refusal, because `key_retention` shrinks it.
 
+use model::{CONFIG_PREFIX, MODULE_PREFIX};
 use store_api::errors;
 use store_api::verdict::Proposed;
-use store_mvcc::{Caller, Command, Image};
+use store_mvcc::{Caller, Command, Image, KeyRange};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -19,6 +23,14 @@ pub const SERVICE_USER_PREFIX: &str = "skein-service/";
 /// Services cannot write once this much of the quota is used, without the history. The rest is left
 /// for config, certificates and instances.
 const SERVICES_PERCENT_MAX: u64 = 75;
+
+/// In a full store, config and users can grow to this much of the quota.
+const CONFIG_PERCENT_MAX: u64 = 25;
+
+/// The size without any history.
+pub(crate) fn current_bytes(image: &Image) -> u64 {
+    image.resident_bytes() - image.history_bytes() - image.key_history_bytes()
+}
 
 /// A limit on the bytes of live key-values and history together.
 #[derive(Debug, Clone)]
@@ -51,7 +63,11 @@ impl Quota {
             self.is_full_with(&image).then(|| image.clone())
         };
         match full {
-            Some(image) if image.could_grow(command) && !alarms::is_change(command) => {
+            Some(image)
+                if image.could_grow(command)
+                    && !alarms::is_change(command)
+                    && !self.fits_reserve(&image, command) =>
+            {
                 Err(Proposed::No.mark(errors::no_space()))
             }
             _ => Ok(()),
@@ -69,9 +85,7 @@ impl Quota {
         if !is_service || !alarms::adds_data(command) {
             return Ok(());
         }
-        let image = self.images.borrow();
-        let used = image.resident_bytes() - image.history_bytes();
-        if used < self.bytes / 100 * SERVICES_PERCENT_MAX {
+        if current_bytes(&self.images.borrow()) < self.bytes / 100 * SERVICES_PERCENT_MAX {
             return Ok(());
         }
         Err(Proposed::No.mark(Status::resource_exhausted(format!(
@@ -82,7 +96,24 @@ impl Quota {
     }
 
     fn is_full_with(&self, image: &Image) -> bool {
-        image.resident_bytes() >= self.bytes
+        image.resident_bytes() - image.key_history_bytes() >= self.bytes
+    }
+
+    fn fits_reserve(&self, image: &Image, command: &Command) -> bool {
+        let prefixes = [CONFIG_PREFIX, MODULE_PREFIX];
+        let is_config = |key: &[u8]| prefixes.iter().any(|it| key.starts_with(it.as_bytes()));
+        let bytes_below = |prefix| {
+            image
+                .live(&KeyRange::prefix(prefix))
+                .map(|kv| kv.resident_bytes())
+                .sum::<u64>()
+        };
+        matches!(
+            command,
+            Command::Put(_) | Command::Txn(_) | Command::Auth(_)
+        ) && !command.any_put(|put| !is_config(&put.key))
+            && prefixes.into_iter().map(bytes_below).sum::<u64>() + image.auth().resident_bytes()
+                < self.bytes / 100 * CONFIG_PERCENT_MAX
     }
 }
 

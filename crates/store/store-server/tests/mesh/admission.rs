@@ -10,7 +10,7 @@ use store_api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RequestOp
 use store_api::verdict::Proposed;
 use store_mvcc::{Caller, Command, Proposal, PutOp};
 use store_server::{LeaderDeadline, Limits};
-use testkit::until;
+use store_sim::until;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
@@ -39,123 +39,131 @@ fn txn(puts: &[(&str, &str)]) -> TxnRequest {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rejected_change_leaves_the_store_unchanged() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let mut kv = node.kv();
-    kv.put(put(WEB, "good")).await.unwrap();
-    let before = node.store.image();
-    assert_eq!(before.config_revision(), ConfigRevision(1));
-
-    assert_refused(
-        &kv.put(put(WEB, "bad")).await.unwrap_err(),
-        "endpoints: empty",
-    );
-    // The branch that would not be taken is validated too.
-    let hidden = txn(&[("free", "1"), (WEB, "bad")]);
-    assert_refused(&kv.txn(hidden).await.unwrap_err(), "endpoints: empty");
-    let leased = PutRequest {
-        lease: 3,
-        ..put(WEB, "good")
-    };
-    assert_refused(&kv.put(leased).await.unwrap_err(), "lease");
-    let foreign = put("/skein/secret", "x");
-    assert_refused(&kv.put(foreign).await.unwrap_err(), "another prefix");
-    assert_refused(
-        &kv.delete_range(delete("/skein/secret")).await.unwrap_err(),
-        "/skein/",
-    );
-
-    let after = node.store.image();
-    assert_eq!(after.revision(), before.revision());
-    assert_eq!(after.config_revision(), before.config_revision());
-    assert_eq!(node.value(WEB).unwrap(), "good");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_compare_with_a_secret_is_rejected_before_it_is_forwarded() {
-    let mut mesh = Mesh::form(2).await;
-    let (leader, follower) = (mesh.leader().await, mesh.follower().await);
-    let compare = Compare {
-        key: "/skein/config/default/Secret/shop".into(),
-        target: CompareTarget::Value.into(),
-        target_union: Some(TargetUnion::Value("a private key".into())),
-        ..Default::default()
-    };
-    let request = TxnRequest {
-        compare: vec![compare],
-        ..txn(&[("free", "1")])
-    };
-    let refused = mesh.node(leader).kv().txn(request.clone()).await;
-    assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
-    // Without a leader, only the follower itself can reject it.
-    mesh.kill(leader);
-    let refused = mesh.node(follower).kv().txn(request).await;
-    assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
-    assert_eq!(mesh.node(follower).value("free"), None);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn accepted_changes_advance_the_config_revision_through_every_api() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let mut kv = node.kv();
-    kv.put(put(WEB, "1")).await.unwrap();
-    kv.txn(txn(&[("free", "1")])).await.unwrap();
-    kv.put(put("/skein/endpoints/default/web/1", "10.0.0.1:80"))
-        .await
-        .unwrap();
-    assert_eq!(node.store.image().config_revision(), ConfigRevision(1));
-    let everything = DeleteRangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..Default::default()
-    };
-    let deleted = kv
-        .delete_range(everything)
-        .await
-        .unwrap()
-        .into_inner()
-        .deleted;
-    assert_eq!(deleted, 2, "an empty transaction branch wrote nothing");
-    assert_eq!(node.store.image().config_revision(), ConfigRevision(2));
-    assert_eq!(
-        node.admission.checks(),
-        3,
-        "writes outside /skein/ skip admission"
-    );
-    let written = node
-        .server
-        .writer()
-        .submit(
-            &Caller::Anonymous,
-            Command::Put(PutOp::new(WEB, "2")),
-            LeaderDeadline::internal(&Limits::default()),
-        )
-        .await
-        .unwrap();
-    assert_eq!(written.config_revision, ConfigRevision(3));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn concurrent_changes_all_succeed() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let mut writers = JoinSet::new();
-    for n in 0..40 {
+#[test]
+fn a_rejected_change_leaves_the_store_unchanged() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
         let mut kv = node.kv();
-        writers.spawn(async move { kv.put(put(&format!("{WEB}{n}"), "v")).await });
-    }
-    while let Some(written) = writers.join_next().await {
-        written.unwrap().unwrap();
-    }
-    assert_eq!(node.store.image().config_revision(), ConfigRevision(40));
-    assert_eq!(
-        node.admission.checks(),
-        40,
-        "serial admission checks each change once"
-    );
+        kv.put(put(WEB, "good")).await.unwrap();
+        let before = node.store.image();
+        assert_eq!(before.config_revision(), ConfigRevision(1));
+
+        assert_refused(
+            &kv.put(put(WEB, "bad")).await.unwrap_err(),
+            "endpoints: empty",
+        );
+        // The branch that would not be taken is validated too.
+        let hidden = txn(&[("free", "1"), (WEB, "bad")]);
+        assert_refused(&kv.txn(hidden).await.unwrap_err(), "endpoints: empty");
+        let leased = PutRequest {
+            lease: 3,
+            ..put(WEB, "good")
+        };
+        assert_refused(&kv.put(leased).await.unwrap_err(), "lease");
+        let foreign = put("/skein/secret", "x");
+        assert_refused(&kv.put(foreign).await.unwrap_err(), "another prefix");
+        assert_refused(
+            &kv.delete_range(delete("/skein/secret")).await.unwrap_err(),
+            "/skein/",
+        );
+
+        let after = node.store.image();
+        assert_eq!(after.revision(), before.revision());
+        assert_eq!(after.config_revision(), before.config_revision());
+        assert_eq!(node.value(WEB).unwrap(), "good");
+    });
+}
+
+#[test]
+fn a_compare_with_a_secret_is_rejected_before_it_is_forwarded() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(2).await;
+        let (leader, follower) = (mesh.leader().await, mesh.follower().await);
+        let compare = Compare {
+            key: "/skein/config/default/Secret/shop".into(),
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value("a private key".into())),
+            ..Default::default()
+        };
+        let request = TxnRequest {
+            compare: vec![compare],
+            ..txn(&[("free", "1")])
+        };
+        let refused = mesh.node(leader).kv().txn(request.clone()).await;
+        assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
+        // Without a leader, only the follower itself can reject it.
+        mesh.kill(leader);
+        let refused = mesh.node(follower).kv().txn(request).await;
+        assert_refused(&refused.unwrap_err(), "compare `mod_revision`");
+        assert_eq!(mesh.node(follower).value("free"), None);
+    });
+}
+
+#[test]
+fn accepted_changes_advance_the_config_revision_through_every_api() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let mut kv = node.kv();
+        kv.put(put(WEB, "1")).await.unwrap();
+        kv.txn(txn(&[("free", "1")])).await.unwrap();
+        kv.put(put("/skein/endpoints/default/web/1", "10.0.0.1:80"))
+            .await
+            .unwrap();
+        assert_eq!(node.store.image().config_revision(), ConfigRevision(1));
+        let everything = DeleteRangeRequest {
+            key: "\0".into(),
+            range_end: "\0".into(),
+            ..Default::default()
+        };
+        let deleted = kv
+            .delete_range(everything)
+            .await
+            .unwrap()
+            .into_inner()
+            .deleted;
+        assert_eq!(deleted, 2, "an empty transaction branch wrote nothing");
+        assert_eq!(node.store.image().config_revision(), ConfigRevision(2));
+        assert_eq!(
+            node.admission.checks(),
+            3,
+            "writes outside /skein/ skip admission"
+        );
+        let written = node
+            .server
+            .writer()
+            .submit(
+                &Caller::Anonymous,
+                Command::Put(PutOp::new(WEB, "2")),
+                LeaderDeadline::internal(&Limits::default()),
+            )
+            .await
+            .unwrap();
+        assert_eq!(written.config_revision, ConfigRevision(3));
+    });
+}
+
+#[test]
+fn concurrent_changes_all_succeed() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let mut writers = JoinSet::new();
+        for n in 0..40 {
+            let mut kv = node.kv();
+            writers.spawn(async move { kv.put(put(&format!("{WEB}{n}"), "v")).await });
+        }
+        while let Some(written) = writers.join_next().await {
+            written.unwrap().unwrap();
+        }
+        assert_eq!(node.store.image().config_revision(), ConfigRevision(40));
+        assert_eq!(
+            node.admission.checks(),
+            40,
+            "serial admission checks each change once"
+        );
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,24 +239,26 @@ async fn a_change_fails_as_not_proposed_if_the_config_keeps_changing() {
     assert_eq!(node.value(WEB), None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_panic_in_admission_rejects_the_change_and_the_queue_continues() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let panics = Arc::new(std::sync::atomic::AtomicBool::new(true));
-    node.admission.on_check(move |_, _| {
-        assert!(
-            !panics.swap(false, std::sync::atomic::Ordering::SeqCst),
-            "a deliberate panic in a check"
+#[test]
+fn a_panic_in_admission_rejects_the_change_and_the_queue_continues() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let panics = Arc::new(std::sync::atomic::AtomicBool::new(true));
+        node.admission.on_check(move |_, _| {
+            assert!(
+                !panics.swap(false, std::sync::atomic::Ordering::SeqCst),
+                "a deliberate panic in a check"
+            );
+        });
+        let error = node.kv().put(put(WEB, "1")).await.unwrap_err();
+        assert_eq!(
+            (error.code(), Proposed::of(&error)),
+            (Code::Internal, Some(Proposed::No))
         );
+        assert_eq!(node.value(WEB), None);
+        node.kv().put(put(WEB, "2")).await.unwrap();
     });
-    let error = node.kv().put(put(WEB, "1")).await.unwrap_err();
-    assert_eq!(
-        (error.code(), Proposed::of(&error)),
-        (Code::Internal, Some(Proposed::No))
-    );
-    assert_eq!(node.value(WEB), None);
-    node.kv().put(put(WEB, "2")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -59,47 +59,51 @@ impl DelayedCalls {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_call_started_before_auth_was_enabled_is_rejected() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let mut paths = methods();
-    // An empty watch request is ignored, so it would get no response.
-    paths.retain(|path| path != "/etcdserverpb.Watch/Watch");
-    assert!(paths.len() > 40, "{}", paths.len());
-    paths.push("/skein.v1.Mesh/Explain".to_owned());
-    let delayed = DelayedCalls::open(node, &paths, None).await;
-    enable_auth(node).await;
-    let others = delayed.not_refused(|refused| {
-        // Some methods first reject the empty message as invalid.
-        let text = refused.message();
-        text == errors::user_empty().message() || text.ends_with("provided")
+#[test]
+fn a_call_started_before_auth_was_enabled_is_rejected() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let mut paths = methods();
+        // An empty watch request is ignored, so it would get no response.
+        paths.retain(|path| path != "/etcdserverpb.Watch/Watch");
+        assert!(paths.len() > 40, "{}", paths.len());
+        paths.push("/skein.v1.Mesh/Explain".to_owned());
+        let delayed = DelayedCalls::open(node, &paths, None).await;
+        enable_auth(node).await;
+        let others = delayed.not_refused(|refused| {
+            // Some methods first reject the empty message as invalid.
+            let text = refused.message();
+            text == errors::user_empty().message() || text.ends_with("provided")
+        });
+        assert_eq!(others.await, [""; 0]);
     });
-    assert_eq!(others.await, [""; 0]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_call_started_as_root_is_rejected_after_the_role_is_revoked() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let (root, ann) = enable_auth(node).await;
-    grant(node, &root, "ann", "root").await.unwrap();
-    let methods = [
-        "/etcdserverpb.Cluster/MemberAdd",
-        "/etcdserverpb.Cluster/MemberPromote",
-        "/etcdserverpb.Cluster/MemberRemove",
-        "/etcdserverpb.Cluster/MemberUpdate",
-        "/etcdserverpb.Maintenance/Defragment",
-        "/etcdserverpb.Maintenance/Downgrade",
-        "/etcdserverpb.Maintenance/Hash",
-        "/etcdserverpb.Maintenance/HashKV",
-        "/etcdserverpb.Maintenance/MoveLeader",
-        "/etcdserverpb.Maintenance/Snapshot",
-        "/skein.v1.Mesh/Explain",
-    ];
-    let delayed = DelayedCalls::open(node, &methods.map(str::to_owned), Some(&ann)).await;
-    revoke(node, &root, "ann", "root").await.unwrap();
-    let denied = errors::permission_denied();
-    let others = delayed.not_refused(|refused| refused.message() == denied.message());
-    assert_eq!(others.await, [""; 0]);
+#[test]
+fn a_call_started_as_root_is_rejected_after_the_role_is_revoked() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let (root, ann) = enable_auth(node).await;
+        grant(node, &root, "ann", "root").await.unwrap();
+        let methods = [
+            "/etcdserverpb.Cluster/MemberAdd",
+            "/etcdserverpb.Cluster/MemberPromote",
+            "/etcdserverpb.Cluster/MemberRemove",
+            "/etcdserverpb.Cluster/MemberUpdate",
+            "/etcdserverpb.Maintenance/Defragment",
+            "/etcdserverpb.Maintenance/Downgrade",
+            "/etcdserverpb.Maintenance/Hash",
+            "/etcdserverpb.Maintenance/HashKV",
+            "/etcdserverpb.Maintenance/MoveLeader",
+            "/etcdserverpb.Maintenance/Snapshot",
+            "/skein.v1.Mesh/Explain",
+        ];
+        let delayed = DelayedCalls::open(node, &methods.map(str::to_owned), Some(&ann)).await;
+        revoke(node, &root, "ann", "root").await.unwrap();
+        let denied = errors::permission_denied();
+        let others = delayed.not_refused(|refused| refused.message() == denied.message());
+        assert_eq!(others.await, [""; 0]);
+    });
 }

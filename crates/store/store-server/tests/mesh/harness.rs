@@ -10,28 +10,29 @@ use lifecycle::{Shutdown, ShutdownTrigger};
 use model::{CONFIG_PREFIX, MeshId, NodeId, Version};
 use parking_lot::Mutex;
 use rpc::{Answering, Call, Handler, MessageLimits, Port, Protocols, Service, Services};
+use serde_json::Value;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use store_client::{Client, ClientOptions};
-use store_disk::{DataDir, WalOptions};
+use store_disk::DataDir;
 use store_mvcc::{Command, Image, Op};
 use store_raft::{Member, Role, Store, StoreConfig};
 use store_server::{
-    Admission, AdmissionError, DataKeyStore, Limits, Liveness, MemberState, MetricsText,
+    Admission, AdmissionError, DataKeyStore, KeyRules, Limits, Liveness, MemberState, MetricsText,
     NodeDescription, StoreServer, request_rejoin,
 };
+use store_sim::{Machine, until};
 use tempfile::TempDir;
-use testkit::until;
+use tls::{ClientStream, Dialer};
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response};
 
-use crate::files::Files;
-
 pub(crate) const MESH: MeshId = MeshId(0x5ee);
-/// Generous, because tests run in parallel on loaded machines.
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The forwarded form of the value "wrapped".
@@ -80,6 +81,25 @@ impl Admission for FakeAdmission {
             put.value = "wrapped".into();
         }
         Ok(command)
+    }
+
+    /// `max_age` is a number of seconds here, and `max_size` a number of bytes.
+    fn key_rules(&self, stored: &[u8]) -> KeyRules {
+        let policy: Value = serde_json::from_slice(stored).unwrap_or_default();
+        let mut rules = KeyRules {
+            max_age: policy["history"]["max_age"]
+                .as_u64()
+                .map(Duration::from_secs),
+            max_size: policy["max_size"].as_u64(),
+            check: None,
+        };
+        if policy["format"] == "json" {
+            rules.check = Some(Arc::new(|value: &[u8]| {
+                let parsed = serde_json::from_slice::<Value>(value);
+                parsed.map(drop).map_err(|error| error.to_string())
+            }));
+        }
+        rules
     }
 
     fn may_be_slow(&self, command: &Command) -> bool {
@@ -177,33 +197,31 @@ pub(crate) struct Node {
     pub(crate) client: SocketAddr,
     name: String,
     shutdown: ShutdownTrigger,
-    runtime: Option<Runtime>,
+    host: Host,
 }
 
 impl Node {
-    async fn start(name: &str, dir: &TempDir, settings: &NodeSettings) -> Self {
+    async fn start(host: Host, name: &str, dir: &TempDir, settings: &NodeSettings) -> Self {
         let NodeSettings {
             gossip,
             limits,
             version,
             gossiped_version,
+            has_backend,
+            keep_entries,
         } = settings.clone();
         let data = DataDir::open(dir.path()).unwrap();
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
-        let wal = WalOptions {
-            segment_bytes: 1 << 20,
-            ..WalOptions::default()
-        };
-        let config = StoreConfig {
-            wal,
+        let mut config = StoreConfig {
             version,
+            has_backend,
             ..StoreConfig::new(data)
         };
-        let store = runtime.spawn(Store::start(config)).await.unwrap().unwrap();
+        config.wal.segment_bytes = 1 << 20;
+        config.snapshots.keep_entries = keep_entries.unwrap_or(config.snapshots.keep_entries);
+        if let Host::Simulated(machine) = &host {
+            config.wal.disk = machine.disk();
+        }
+        let store = host.spawn(Store::start(config)).await.unwrap().unwrap();
         gossip.set_version(store.id(), gossiped_version.unwrap_or(version));
         let (shutdown, requested) = ShutdownTrigger::new();
         let admission = Arc::new(FakeAdmission::default());
@@ -215,38 +233,37 @@ impl Node {
             requested.clone(),
             store_server::PeerChannels::new(store.peer_tls().cloned()),
         );
-        runtime.spawn(server.watch_task());
-        runtime.spawn(server.autopilot_task());
-        runtime.spawn(server.lease_task());
+        host.spawn(server.watch_task());
+        host.spawn(server.autopilot_task());
+        host.spawn(server.lease_task());
         let metrics: MetricsText = Arc::new(|| "skein_up 1\n# EOF\n".to_owned());
         let clients = server.client_services(metrics, Services::default().with(FakeMeshService));
-        let port = Port::plain(Protocols::Http1Or2);
-        let client = serve(&runtime, port, clients, requested.clone(), listener());
-        let listening = listener();
-        let peer = listening.local_addr().unwrap();
-        let description = NodeDescription {
-            node: Member {
-                id: store.id(),
-                name: name.to_owned(),
-                peer_addr: peer.to_string(),
-                client_addr: client.to_string(),
-            },
-            is_bootstrapping: false,
+        let client = host
+            .serve(CLIENT_PORT, |_| clients, requested.clone())
+            .await;
+        let peers = |peer: SocketAddr| -> Arc<dyn Handler> {
+            let description = NodeDescription {
+                node: Member {
+                    id: store.id(),
+                    name: name.to_owned(),
+                    peer_addr: peer.to_string(),
+                    client_addr: client.to_string(),
+                },
+                is_bootstrapping: false,
+            };
+            let describe = Arc::new(move || description.clone());
+            Arc::new(server.peer_services(describe, Arc::new(NoKeys)))
         };
-        let describe = Arc::new(move || description.clone());
-        let peers = server.peer_services(describe, Arc::new(NoKeys));
-        let port = Port::plain(Protocols::Http2);
-        serve(&runtime, port, Arc::new(peers), requested, listening);
-        let (name, runtime) = (name.to_owned(), Some(runtime));
+        let peer = host.serve(PEER_PORT, peers, requested).await;
         Self {
             store,
             server,
             admission,
             peer,
             client,
-            name,
+            name: name.to_owned(),
             shutdown,
-            runtime,
+            host,
         }
     }
 
@@ -260,9 +277,13 @@ impl Node {
     }
 
     pub(crate) fn channel(&self) -> Channel {
-        Endpoint::from_shared(format!("http://{}", self.client))
-            .unwrap()
-            .connect_lazy()
+        channel_to(self.client)
+    }
+
+    /// Opens a raw connection to the client port.
+    pub(crate) async fn connect(&self) -> std::io::Result<ClientStream> {
+        let uri = format!("http://{}", self.client).parse().unwrap();
+        Dialer::plain().dial(uri).await
     }
 
     pub(crate) fn kv(&self) -> KvClient<Channel> {
@@ -280,7 +301,7 @@ impl Node {
     pub(crate) async fn stop(&self) -> bool {
         self.shutdown.request();
         let closed = async {
-            while TcpListener::bind(self.client).await.is_err() {
+            while self.connect().await.is_ok() {
                 sleep(Duration::from_millis(10)).await;
             }
         };
@@ -288,32 +309,61 @@ impl Node {
     }
 }
 
-fn listener() -> std::net::TcpListener {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.set_nonblocking(true).unwrap();
-    listener
+pub(crate) fn channel_to(address: SocketAddr) -> Channel {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    endpoint.connect_with_connector_lazy(Dialer::plain())
 }
 
-fn serve(
-    runtime: &Runtime,
-    port: Port,
-    services: Arc<dyn Handler>,
-    shutdown: Shutdown,
-    listener: std::net::TcpListener,
-) -> SocketAddr {
-    let addr = listener.local_addr().unwrap();
-    runtime.spawn(async move {
-        let listener = TcpListener::from_std(listener).unwrap();
-        rpc::serve(listener, port, services, shutdown).await;
-    });
-    addr
+/// Where a node runs.
+#[derive(Clone)]
+enum Host {
+    Simulated(Machine),
+    TestRuntime,
+}
+
+impl Host {
+    fn new() -> Self {
+        match store_sim::current_ip() {
+            Some(_) => Self::Simulated(Machine::at_next_address()),
+            None => Self::TestRuntime,
+        }
+    }
+
+    fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
+        match self {
+            Self::Simulated(machine) => machine.spawn(task),
+            Self::TestRuntime => tokio::spawn(task),
+        }
+    }
+
+    /// Serves `port`, or any free port on loopback, and returns the address.
+    async fn serve(
+        &self,
+        port: u16,
+        handler: impl FnOnce(SocketAddr) -> Arc<dyn Handler>,
+        shutdown: Shutdown,
+    ) -> SocketAddr {
+        if let Self::Simulated(machine) = self {
+            let address = machine.address(port);
+            machine.spawn(machine.serve(port, handler(address), shutdown));
+            return address;
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let port = Port::plain(Protocols::Http1Or2);
+        tokio::spawn(rpc::serve(listener, port, handler(address), shutdown));
+        address
+    }
 }
 
 impl Drop for Node {
     /// Like `kill -9`: drops every task, connection and listener of the node at once.
     fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+        if let Host::Simulated(machine) = &self.host {
+            machine.kill();
         }
     }
 }
@@ -324,7 +374,7 @@ pub(crate) struct Mesh {
     names: Vec<String>,
     pub(crate) gossip: Arc<FakeGossip>,
     settings: NodeSettings,
-    files: Vec<Files>,
+    hosts: Vec<Host>,
     pub(crate) dirs: Vec<TempDir>,
 }
 
@@ -335,6 +385,9 @@ pub(crate) struct NodeSettings {
     pub(crate) version: Version,
     /// A version to gossip instead of the real one.
     pub(crate) gossiped_version: Option<Version>,
+    pub(crate) has_backend: bool,
+    /// The log entries to keep after a snapshot, instead of the default.
+    pub(crate) keep_entries: Option<u64>,
 }
 
 impl Default for NodeSettings {
@@ -344,6 +397,8 @@ impl Default for NodeSettings {
             limits: Limits::default(),
             version: Version::CURRENT,
             gossiped_version: None,
+            has_backend: false,
+            keep_entries: None,
         }
     }
 }
@@ -351,6 +406,14 @@ impl Default for NodeSettings {
 impl Mesh {
     pub(crate) async fn form(size: usize) -> Self {
         Self::form_with_settings(size, NodeSettings::default()).await
+    }
+
+    pub(crate) async fn form_with_backend(size: usize) -> Self {
+        let settings = NodeSettings {
+            has_backend: true,
+            ..NodeSettings::default()
+        };
+        Self::form_with_settings(size, settings).await
     }
 
     pub(crate) async fn form_with(size: usize, limits: Limits) -> Self {
@@ -362,13 +425,12 @@ impl Mesh {
     }
 
     pub(crate) async fn form_with_settings(size: usize, settings: NodeSettings) -> Self {
-        testkit::machine::admit(size);
         let mut mesh = Self {
             nodes: vec![],
             names: vec![],
             gossip: settings.gossip.clone(),
             settings,
-            files: vec![],
+            hosts: vec![],
             dirs: vec![],
         };
         for index in 0..size {
@@ -400,9 +462,9 @@ impl Mesh {
             version,
             ..self.settings.clone()
         };
-        let node = Node::start(name, &dir, &settings).await;
+        let node = Node::start(Host::new(), name, &dir, &settings).await;
         self.names.push(name.to_owned());
-        self.files.push(Files(dir.path().to_owned()));
+        self.hosts.push(node.host.clone());
         self.dirs.push(dir);
         self.nodes.push(Some(node));
         self.nodes.len() - 1
@@ -416,6 +478,13 @@ impl Mesh {
         self.nodes.iter().flatten()
     }
 
+    pub(crate) fn machine(&self, index: usize) -> &Machine {
+        match &self.hosts[index] {
+            Host::Simulated(machine) => machine,
+            Host::TestRuntime => panic!("this test is not simulated"),
+        }
+    }
+
     pub(crate) fn kill(&mut self, index: usize) {
         self.nodes[index].take().expect("this node is running");
     }
@@ -426,15 +495,20 @@ impl Mesh {
         self.start_again(index).await;
     }
 
-    /// Starts a node that was killed.
+    /// Starts a node that was killed, with new addresses.
     pub(crate) async fn start_again(&mut self, index: usize) {
-        let name = self.names[index].clone();
-        // The old node's threads release their files one by one.
+        self.hosts[index] = Host::new();
+        self.start_in_place(index).await;
+    }
+
+    /// Starts a node that was killed, on the same machine.
+    pub(crate) async fn start_in_place(&mut self, index: usize) {
+        let (host, name) = (self.hosts[index].clone(), self.names[index].clone());
         until("the data directory to be free", async || {
             DataDir::open(self.dirs[index].path()).ok().map(drop)
         })
         .await;
-        let node = Node::start(&name, &self.dirs[index], &self.settings).await;
+        let node = Node::start(host, &name, &self.dirs[index], &self.settings).await;
         self.nodes[index] = Some(node);
     }
 

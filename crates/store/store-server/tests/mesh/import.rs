@@ -15,7 +15,7 @@ use store_api::importpb::{self as pb};
 use store_api::mvccpb::{Event, KeyValue};
 use store_api::verdict::Proposed;
 use store_server::{HistoryLimits, Limits, import_warning};
-use testkit::until;
+use store_sim::until;
 use tonic::{Code, Status};
 
 use crate::harness::{Mesh, Node, NodeSettings, get, put};
@@ -108,112 +108,119 @@ async fn read_copy(node: &Node) -> Vec<Vec<KeyValue>> {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn clients_wait_for_the_cut_over_and_no_watcher_misses_an_event() {
-    let mesh = Mesh::form(3).await;
-    let node = mesh.node(mesh.follower().await);
-    node.kv().put(put("/skein/config/a", "1")).await.unwrap();
-    let mut from_now = watch(node, everything(0)).await;
-    write(node, BEGIN).await.unwrap();
-    let mut early = watch(node, everything(102)).await;
-    let (a, b) = (created("a", 2, 600_000), created("b", 50, 600_000));
-    let (c, d) = (created("c", 101, 1), created("d", 102, 1));
-    write(node, keys(a.clone())).await.unwrap();
-    let progress = write(node, keys(b.clone())).await.unwrap().progress;
-    assert_eq!(progress.unwrap().last_key, "b");
-    write(node, change(c.clone())).await.unwrap();
-    write(node, change(d.clone())).await.unwrap();
-    for node in mesh.running() {
-        assert_closed(node).await;
-    }
-    let client = mesh.client(0);
-    let refused = client.write(|channel| async { KvClient::new(channel).put(put("a", "1")).await });
-    let refused = refused.await.unwrap_err().to_string();
-    assert!(refused.starts_with("an import from etcd"), "{refused}");
-    let pages = [vec![a.clone()], vec![b, c.clone(), d.clone()]];
-    assert!(read_copy(node).await == pages);
+#[test]
+fn clients_wait_for_the_cut_over_and_no_watcher_misses_an_event() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(3).await;
+        let node = mesh.node(mesh.follower().await);
+        node.kv().put(put("/skein/config/a", "1")).await.unwrap();
+        let mut from_now = watch(node, everything(0)).await;
+        write(node, BEGIN).await.unwrap();
+        let mut early = watch(node, everything(102)).await;
+        let (a, b) = (created("a", 2, 600_000), created("b", 50, 600_000));
+        let (c, d) = (created("c", 101, 1), created("d", 102, 1));
+        write(node, keys(a.clone())).await.unwrap();
+        let progress = write(node, keys(b.clone())).await.unwrap().progress;
+        assert_eq!(progress.unwrap().last_key, "b");
+        write(node, change(c.clone())).await.unwrap();
+        write(node, change(d.clone())).await.unwrap();
+        for node in mesh.running() {
+            assert_closed(node).await;
+        }
+        let client = mesh.client(0);
+        let refused =
+            client.write(|channel| async { KvClient::new(channel).put(put("a", "1")).await });
+        let refused = refused.await.unwrap_err().to_string();
+        assert!(refused.starts_with("an import from etcd"), "{refused}");
+        let pages = [vec![a.clone()], vec![b, c.clone(), d.clone()]];
+        assert!(read_copy(node).await == pages);
 
-    let status = write(node, Action::Finish(pb::Finish { revision: 102 })).await;
-    let expected = pb::ImportStatus {
-        progress: None,
-        store_revision: 103,
-        compact_revision: 101,
-        finished_session: SESSION,
-    };
-    assert_eq!(status.unwrap(), expected);
-    let ended = write(node, change(d.clone())).await.unwrap_err();
-    assert_eq!(ended.code(), Code::Aborted);
-    assert_eq!(next(&mut from_now).await.compact_revision, 101);
-    let mut late = watch(node, everything(100)).await;
-    assert_eq!(next(&mut late).await.compact_revision, 101);
-    let events = next(&mut early).await.events.into_iter();
-    assert_eq!(events.map(|it| it.kv).collect::<Vec<_>>(), [Some(d)]);
-    for node in mesh.running() {
-        let read = node.kv().range(get("a")).await.unwrap().into_inner();
-        assert!(read.kvs == std::slice::from_ref(&a));
-        assert_eq!(import_warning(&node.store), None);
-    }
-    let all = RangeRequest {
-        range_end: "\0".into(),
-        count_only: true,
-        ..get("\0")
-    };
-    assert_eq!(node.kv().range(all).await.unwrap().into_inner().count, 5);
-    node.kv().put(put("e", "1")).await.unwrap();
-    let events = next(&mut early).await.events;
-    assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, 104);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_copy_is_compacted_counts_against_the_quota_and_is_not_backed_up() {
-    let limits = Limits {
-        quota_bytes: 1 << 20,
-        history: HistoryLimits {
-            retention: Duration::from_secs(3_600),
-            min_revisions: 1_000,
-            max_bytes: 1_000,
-        },
-        ..Limits::default()
-    };
-    let mesh = Mesh::form_with(1, limits).await;
-    let node = mesh.node(0);
-    write(node, BEGIN).await.unwrap();
-    for version in 1..=5 {
-        let kv = KeyValue {
-            create_revision: 101,
-            version,
-            ..created("a", 100 + version, 10_000)
+        let status = write(node, Action::Finish(pb::Finish { revision: 102 })).await;
+        let expected = pb::ImportStatus {
+            progress: None,
+            store_revision: 103,
+            compact_revision: 101,
+            finished_session: SESSION,
         };
-        write(node, change(kv)).await.unwrap();
-    }
-    until("the copy to be compacted", async || {
-        let compacted = node.store.image().import()?.copy().compact_revision();
-        (compacted == 105).then_some(())
-    })
-    .await;
-    write(node, change(created("b", 106, 1 << 20)))
-        .await
-        .unwrap();
-    let full = write(node, change(created("c", 107, 1))).await.unwrap_err();
-    assert_eq!(full.message(), errors::no_space().message());
-    assert!(node.store.archive().await.bytes() < 10_000);
-
-    let status = write(node, Action::Abort(pb::Abort {})).await.unwrap();
-    assert_eq!((status.progress, status.store_revision), (None, 1));
-    node.kv().put(put("a", "1")).await.unwrap();
-    let refused = write(node, BEGIN).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("such as `a`"), "{refused}");
+        assert_eq!(status.unwrap(), expected);
+        let ended = write(node, change(d.clone())).await.unwrap_err();
+        assert_eq!(ended.code(), Code::Aborted);
+        assert_eq!(next(&mut from_now).await.compact_revision, 101);
+        let mut late = watch(node, everything(100)).await;
+        assert_eq!(next(&mut late).await.compact_revision, 101);
+        let events = next(&mut early).await.events.into_iter();
+        assert_eq!(events.map(|it| it.kv).collect::<Vec<_>>(), [Some(d)]);
+        for node in mesh.running() {
+            let read = node.kv().range(get("a")).await.unwrap().into_inner();
+            assert!(read.kvs == std::slice::from_ref(&a));
+            assert_eq!(import_warning(&node.store), None);
+        }
+        let all = RangeRequest {
+            range_end: "\0".into(),
+            count_only: true,
+            ..get("\0")
+        };
+        assert_eq!(node.kv().range(all).await.unwrap().into_inner().count, 5);
+        node.kv().put(put("e", "1")).await.unwrap();
+        let events = next(&mut early).await.events;
+        assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, 104);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn an_import_waits_for_the_upgrade() {
-    let settings = NodeSettings {
-        version: Version::FIRST,
-        ..NodeSettings::default()
-    };
-    let mesh = Mesh::form_with_settings(1, settings).await;
-    let refused = write(mesh.node(0), BEGIN).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().contains("0.2"), "{refused}");
+#[test]
+fn the_copy_is_compacted_counts_against_the_quota_and_is_not_backed_up() {
+    store_sim::run(1, async {
+        let limits = Limits {
+            quota_bytes: 1 << 20,
+            history: HistoryLimits {
+                retention: Duration::from_secs(3_600),
+                min_revisions: 1_000,
+                max_bytes: 1_000,
+            },
+            ..Limits::default()
+        };
+        let mesh = Mesh::form_with(1, limits).await;
+        let node = mesh.node(0);
+        write(node, BEGIN).await.unwrap();
+        for version in 1..=5 {
+            let kv = KeyValue {
+                create_revision: 101,
+                version,
+                ..created("a", 100 + version, 10_000)
+            };
+            write(node, change(kv)).await.unwrap();
+        }
+        until("the copy to be compacted", async || {
+            let compacted = node.store.image().import()?.copy().compact_revision();
+            (compacted == 105).then_some(())
+        })
+        .await;
+        write(node, change(created("b", 106, 1 << 20)))
+            .await
+            .unwrap();
+        let full = write(node, change(created("c", 107, 1))).await.unwrap_err();
+        assert_eq!(full.message(), errors::no_space().message());
+        assert!(node.store.archive().await.bytes() < 10_000);
+
+        let status = write(node, Action::Abort(pb::Abort {})).await.unwrap();
+        assert_eq!((status.progress, status.store_revision), (None, 1));
+        node.kv().put(put("a", "1")).await.unwrap();
+        let refused = write(node, BEGIN).await.unwrap_err();
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        assert!(refused.message().contains("such as `a`"), "{refused}");
+    });
+}
+
+#[test]
+fn an_import_waits_for_the_upgrade() {
+    store_sim::run(1, async {
+        let settings = NodeSettings {
+            version: Version::FIRST,
+            ..NodeSettings::default()
+        };
+        let mesh = Mesh::form_with_settings(1, settings).await;
+        let refused = write(mesh.node(0), BEGIN).await.unwrap_err();
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        assert!(refused.message().contains("0.2"), "{refused}");
+    });
 }

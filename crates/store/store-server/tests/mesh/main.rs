@@ -1,4 +1,7 @@
-//! Store clusters on loopback, with each node on its own runtime.
+//! Store clusters on simulated machines. Node ids and election timeouts differ from run to run.
+//!
+//! A simulation has one thread, so tests that hold up blocking work are `#[tokio::test]`s. Their node
+//! runs on the test's runtime and on loopback, and cannot be killed.
 
 #[cfg(test)]
 mod admission;
@@ -7,14 +10,15 @@ mod alarms;
 #[cfg(test)]
 mod auth;
 #[cfg(test)]
+mod client;
+#[cfg(test)]
 mod corruption;
 #[cfg(test)]
 mod delayed_messages;
 #[cfg(test)]
 mod etcd_api;
 #[cfg(test)]
-#[path = "../../../store-raft/tests/cluster/files.rs"]
-mod files;
+mod exactly_once;
 #[cfg(test)]
 mod forwarding;
 #[cfg(test)]
@@ -25,6 +29,8 @@ mod harness;
 mod import;
 #[cfg(test)]
 mod joining;
+#[cfg(test)]
+mod key_history;
 #[cfg(test)]
 mod leases;
 #[cfg(test)]
@@ -37,6 +43,8 @@ mod members;
 mod metrics;
 #[cfg(test)]
 mod snapshots;
+#[cfg(test)]
+mod stalls;
 #[cfg(test)]
 mod versions;
 #[cfg(test)]

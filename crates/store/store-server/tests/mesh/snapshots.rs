@@ -5,7 +5,7 @@ use store_api::etcdserverpb::lease_client::LeaseClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use store_api::etcdserverpb::*;
 use store_raft::read_archive;
-use testkit::until;
+use store_sim::until;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
@@ -46,36 +46,38 @@ fn read(bytes: &[u8]) -> (store_raft::ArchiveInfo, store_mvcc::Image) {
     read_archive(&path).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_complete_and_reports_its_length() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let grant = LeaseGrantRequest { ttl: 600, id: 77 };
-    let mut leases = LeaseClient::new(node.channel());
-    leases.lease_grant(grant).await.unwrap();
-    let leased = PutRequest {
-        lease: 77,
-        ..put("a", "1")
-    };
-    node.kv().put(leased).await.unwrap();
-    node.kv().put(put("a", "2")).await.unwrap();
-    let mut responses = open(node.channel()).await.unwrap();
-    let first = responses.message().await.unwrap().unwrap();
-    assert_eq!(first.header.unwrap().member_id, node.store.id().0);
-    assert_eq!(first.version, "3.7.0");
-    let all = first.remaining_bytes + first.blob.len() as u64;
-    let bytes = rest(first.blob.to_vec(), responses).await.unwrap();
-    assert_eq!(bytes.len() as u64, all);
-    // etcd's clients check this to detect a truncated file.
-    assert_eq!(bytes.len() % 512, 32);
-    let (info, image) = read(&bytes);
-    assert_eq!((info.node_id, info.bytes), (node.store.id(), all));
-    assert_eq!(info.mesh_id, node.store.mesh_id());
-    let now = node.store.image();
-    assert_eq!(image.revision(), first.header.unwrap().revision);
-    assert!(image.key_values().eq(now.key_values()));
-    assert_eq!(image.lease_count(), 1);
-    assert_eq!(image.hash(3), now.hash(3));
+#[test]
+fn a_snapshot_is_complete_and_reports_its_length() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let grant = LeaseGrantRequest { ttl: 600, id: 77 };
+        let mut leases = LeaseClient::new(node.channel());
+        leases.lease_grant(grant).await.unwrap();
+        let leased = PutRequest {
+            lease: 77,
+            ..put("a", "1")
+        };
+        node.kv().put(leased).await.unwrap();
+        node.kv().put(put("a", "2")).await.unwrap();
+        let mut responses = open(node.channel()).await.unwrap();
+        let first = responses.message().await.unwrap().unwrap();
+        assert_eq!(first.header.unwrap().member_id, node.store.id().0);
+        assert_eq!(first.version, "3.7.0");
+        let all = first.remaining_bytes + first.blob.len() as u64;
+        let bytes = rest(first.blob.to_vec(), responses).await.unwrap();
+        assert_eq!(bytes.len() as u64, all);
+        // etcd's clients check this to detect a truncated file.
+        assert_eq!(bytes.len() % 512, 32);
+        let (info, image) = read(&bytes);
+        assert_eq!((info.node_id, info.bytes), (node.store.id(), all));
+        assert_eq!(info.mesh_id, node.store.mesh_id());
+        let now = node.store.image();
+        assert_eq!(image.revision(), first.header.unwrap().revision);
+        assert!(image.key_values().eq(now.key_values()));
+        assert_eq!(image.lease_count(), 1);
+        assert_eq!(image.hash(3), now.hash(3));
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -115,34 +117,38 @@ async fn concurrent_downloads_are_limited_and_a_dropped_one_frees_its_permit() {
     readers.push(next);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn shutdown_during_a_download_is_an_error() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    fill(node).await;
-    let mut responses = open(node.channel()).await.unwrap();
-    let first = responses.message().await.unwrap().unwrap();
-    let stopping = node.stop();
-    let reading = rest(first.blob.to_vec(), responses);
-    let (_, read) = tokio::join!(stopping, reading);
-    assert_eq!(read.unwrap_err().code(), Code::Unavailable);
+#[test]
+fn shutdown_during_a_download_is_an_error() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        fill(node).await;
+        let mut responses = open(node.channel()).await.unwrap();
+        let first = responses.message().await.unwrap().unwrap();
+        let stopping = node.stop();
+        let reading = rest(first.blob.to_vec(), responses);
+        let (_, read) = tokio::join!(stopping, reading);
+        assert_eq!(read.unwrap_err().code(), Code::Unavailable);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_json_gateway_streams_a_snapshot_as_lines() {
-    use base64::Engine;
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    node.kv().put(put("a", "1")).await.unwrap();
-    let reply = crate::gateway::post(node, "/v3/maintenance/snapshot", &json!({})).await;
-    assert_eq!(reply.status, 200);
-    let lines = reply.body.lines().filter(|line| line.starts_with('{'));
-    let mut bytes = Vec::new();
-    for line in lines {
-        let line: serde_json::Value = serde_json::from_str(line).unwrap();
-        let blob = line["result"]["blob"].as_str().unwrap();
-        let blob = base64::engine::general_purpose::STANDARD.decode(blob);
-        bytes.extend(blob.unwrap());
-    }
-    assert_eq!(read(&bytes).1.len(), 1);
+#[test]
+fn the_json_gateway_streams_a_snapshot_as_lines() {
+    store_sim::run(1, async {
+        use base64::Engine;
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        node.kv().put(put("a", "1")).await.unwrap();
+        let reply = crate::gateway::post(node, "/v3/maintenance/snapshot", &json!({})).await;
+        assert_eq!(reply.status, 200);
+        let lines = reply.body.lines().filter(|line| line.starts_with('{'));
+        let mut bytes = Vec::new();
+        for line in lines {
+            let line: serde_json::Value = serde_json::from_str(line).unwrap();
+            let blob = line["result"]["blob"].as_str().unwrap();
+            let blob = base64::engine::general_purpose::STANDARD.decode(blob);
+            bytes.extend(blob.unwrap());
+        }
+        assert_eq!(read(&bytes).1.len(), 1);
+    });
 }

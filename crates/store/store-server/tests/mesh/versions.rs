@@ -9,7 +9,7 @@ use store_disk::DataDir;
 use store_mvcc::{AgreedVersion, Caller, Command, SetVersionOp};
 use store_raft::{StartError, Store, StoreConfig};
 use store_server::{JoinError, request_join};
-use testkit::until;
+use store_sim::until;
 use tonic::{Code, Status};
 
 use crate::harness::{Mesh, Node, NodeSettings, put};
@@ -20,6 +20,7 @@ fn v(minor: u16) -> Version {
 
 async fn mesh_of(size: usize, version: Version) -> Mesh {
     let settings = NodeSettings {
+        has_backend: true,
         version,
         ..NodeSettings::default()
     };
@@ -61,239 +62,255 @@ async fn downgrade(node: &Node, action: DowngradeAction, version: &str) -> Resul
     Ok(maintenance.downgrade(request).await?.into_inner().version)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
-    let settings = NodeSettings {
-        version: v(3),
-        gossiped_version: Some(v(2)),
-        ..NodeSettings::default()
-    };
-    let mesh = Mesh::form_with_settings(3, settings).await;
-    agreed(&mesh, v(2), false).await;
-    // The other members are upgraded, and the last one's version is unknown.
-    let last = mesh.node(mesh.follower().await);
-    mesh.gossip.forget(last.store.id());
-    for node in mesh
-        .running()
-        .filter(|node| node.store.id() != last.store.id())
-    {
-        mesh.gossip.set_version(node.store.id(), v(3));
-    }
-    let refused = request_version(last, v(3)).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    let expected = format!(
-        "skein: a cluster version change needs every node at version 0.3 or newer; the \
-         cluster version is 0.2: upgrade {}",
-        last.member().name
-    );
-    assert_eq!(refused.message(), expected);
-    last.kv().put(put("a", "v")).await.unwrap();
-    assert_eq!(last.store.image().cluster_version(), v(2));
-
-    mesh.gossip.set_version(last.store.id(), v(3));
-    agreed(&mesh, v(3), false).await;
-    request_version(last, v(3)).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_same_or_the_next_minor_version_can_join() {
-    let mut mesh = mesh_of(1, v(2)).await;
-    agreed(&mesh, v(2), false).await;
-    let seeds = [mesh.node(0).peer.to_string()];
-    for (version, remedy) in [
-        (v(1), "run version 0.2 or the next minor version"),
-        (
-            v(4),
-            "first upgrade the members, one minor version at a time",
-        ),
-    ] {
-        let index = mesh.add_with_version("newcomer", version).await;
-        let refused = request_join(None, &seeds, &mesh.node(index).member(), version, None).await;
-        let Err(JoinError::Refused(text)) = refused else {
-            panic!("{refused:?}")
+#[test]
+fn the_cluster_version_rises_once_the_last_member_is_upgraded() {
+    store_sim::run(1, async {
+        let settings = NodeSettings {
+            has_backend: true,
+            version: v(3),
+            gossiped_version: Some(v(2)),
+            ..NodeSettings::default()
         };
-        assert!(text.contains("the cluster version is 0.2"), "{text}");
-        assert!(text.contains(remedy), "{text}");
-        mesh.kill(index);
-    }
-    let index = mesh.add_with_version("newcomer", v(3)).await;
-    request_join(None, &seeds, &mesh.node(index).member(), v(3), None)
-        .await
-        .unwrap();
-    mesh.node(index).kv().put(put("a", "v")).await.unwrap();
-    assert_eq!(mesh.node(0).store.image().cluster_version(), v(2));
+        let mesh = Mesh::form_with_settings(3, settings).await;
+        agreed(&mesh, v(2), false).await;
+        // The other members are upgraded, and the last one's version is unknown.
+        let last = mesh.node(mesh.follower().await);
+        mesh.gossip.forget(last.store.id());
+        for node in mesh
+            .running()
+            .filter(|node| node.store.id() != last.store.id())
+        {
+            mesh.gossip.set_version(node.store.id(), v(3));
+        }
+        let refused = request_version(last, v(3)).await.unwrap_err();
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        let expected = format!(
+            "skein: a cluster version change needs every node at version 0.3 or newer; the \
+             cluster version is 0.2: upgrade {}",
+            last.member().name
+        );
+        assert_eq!(refused.message(), expected);
+        last.kv().put(put("a", "v")).await.unwrap();
+        assert_eq!(last.store.image().cluster_version(), v(2));
+
+        mesh.gossip.set_version(last.store.id(), v(3));
+        agreed(&mesh, v(3), false).await;
+        request_version(last, v(3)).await.unwrap();
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_a_node_that_is_older_than_its_data_does_not_start() {
-    let mut mesh = mesh_of(1, v(2)).await;
-    agreed(&mesh, v(2), false).await;
-    let store = mesh.node(0).store.clone();
-    store.snapshot().await;
-    until("a snapshot", async || {
-        (store.status().snapshot > 0).then_some(())
-    })
-    .await;
-    drop(store);
-    mesh.kill(0);
-    let data = until("the data directory", async || {
-        DataDir::open(mesh.dirs[0].path()).ok()
-    })
-    .await;
-    let config = |version| StoreConfig {
-        version,
-        ..StoreConfig::new(data.clone())
-    };
-    match Store::start(config(v(1))).await {
-        Err(StartError::Version(text)) => assert_eq!(
-            text,
-            "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
-             next minor version"
-        ),
-        Err(other) => panic!("{other}"),
-        Ok(_) => panic!("it starts"),
-    }
-    let store = Store::start(config(v(4))).await.unwrap();
-    assert_eq!(store.image().cluster_version(), v(2));
+#[test]
+fn only_the_same_or_the_next_minor_version_can_join() {
+    store_sim::run(1, async {
+        let mut mesh = mesh_of(1, v(2)).await;
+        agreed(&mesh, v(2), false).await;
+        let seeds = [mesh.node(0).peer.to_string()];
+        for (version, remedy) in [
+            (v(1), "run version 0.2 or the next minor version"),
+            (
+                v(4),
+                "first upgrade the members, one minor version at a time",
+            ),
+        ] {
+            let index = mesh.add_with_version("newcomer", version).await;
+            let refused =
+                request_join(None, &seeds, &mesh.node(index).member(), version, None).await;
+            let Err(JoinError::Refused(text)) = refused else {
+                panic!("{refused:?}")
+            };
+            assert!(text.contains("the cluster version is 0.2"), "{text}");
+            assert!(text.contains(remedy), "{text}");
+            mesh.kill(index);
+        }
+        let index = mesh.add_with_version("newcomer", v(3)).await;
+        request_join(None, &seeds, &mesh.node(index).member(), v(3), None)
+            .await
+            .unwrap();
+        mesh.node(index).kv().put(put("a", "v")).await.unwrap();
+        assert_eq!(mesh.node(0).store.image().cluster_version(), v(2));
+    });
+}
+
+#[test]
+fn only_a_node_that_is_older_than_its_data_does_not_start() {
+    store_sim::run(1, async {
+        let mut mesh = mesh_of(1, v(2)).await;
+        agreed(&mesh, v(2), false).await;
+        let store = mesh.node(0).store.clone();
+        store.snapshot().await;
+        until("a snapshot", async || {
+            (store.status().snapshot > 0).then_some(())
+        })
+        .await;
+        drop(store);
+        mesh.kill(0);
+        let data = until("the data directory", async || {
+            DataDir::open(mesh.dirs[0].path()).ok()
+        })
+        .await;
+        let config = |version| StoreConfig {
+            version,
+            ..StoreConfig::new(data.clone())
+        };
+        match Store::start(config(v(1))).await {
+            Err(StartError::Version(text)) => assert_eq!(
+                text,
+                "this node runs version 0.1, but the cluster version is 0.2: run version 0.2 or the \
+                 next minor version"
+            ),
+            Err(other) => panic!("{other}"),
+            Ok(_) => panic!("it starts"),
+        }
+        let store = Store::start(config(v(4))).await.unwrap();
+        assert_eq!(store.image().cluster_version(), v(2));
+    });
 }
 
 /// After a crash the backend may be incomplete, and the snapshot may predate the downgrade.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_older_node_finds_the_downgrade_in_its_log() {
-    let mut mesh = mesh_of(1, v(2)).await;
-    agreed(&mesh, v(2), false).await;
-    let store = mesh.node(0).store.clone();
-    store.snapshot().await;
-    until("a snapshot", async || {
-        (store.status().snapshot > 0).then_some(())
-    })
-    .await;
-    drop(store);
-    downgrade(mesh.node(0), DowngradeAction::Enable, "0.1")
-        .await
-        .unwrap();
-    mesh.kill(0);
-    let data = until("the data directory", async || {
-        DataDir::open(mesh.dirs[0].path()).ok()
-    })
-    .await;
-    std::fs::remove_dir_all(mesh.dirs[0].path().join("rows")).unwrap();
-    let config = StoreConfig {
-        version: v(1),
-        ..StoreConfig::new(data)
-    };
-    let store = Store::start(config).await.unwrap();
-    until("the version to be lowered here", async || {
-        (store.image().cluster_version() == v(1)).then_some(())
-    })
-    .await;
+#[test]
+fn an_older_node_finds_the_downgrade_in_its_log() {
+    store_sim::run(1, async {
+        let mut mesh = mesh_of(1, v(2)).await;
+        agreed(&mesh, v(2), false).await;
+        let store = mesh.node(0).store.clone();
+        store.snapshot().await;
+        until("a snapshot", async || {
+            (store.status().snapshot > 0).then_some(())
+        })
+        .await;
+        drop(store);
+        downgrade(mesh.node(0), DowngradeAction::Enable, "0.1")
+            .await
+            .unwrap();
+        mesh.kill(0);
+        let data = until("the data directory", async || {
+            DataDir::open(mesh.dirs[0].path()).ok()
+        })
+        .await;
+        std::fs::remove_dir_all(mesh.dirs[0].path().join("rows")).unwrap();
+        let config = StoreConfig {
+            version: v(1),
+            ..StoreConfig::new(data)
+        };
+        let store = Store::start(config).await.unwrap();
+        until("the version to be lowered here", async || {
+            (store.image().cluster_version() == v(1)).then_some(())
+        })
+        .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
-    let mut mesh = mesh_of(3, v(3)).await;
-    agreed(&mesh, v(3), false).await;
-    let follower = mesh.follower().await;
-    let node = mesh.node(follower);
-    for (action, version, error) in [
-        (
-            DowngradeAction::Validate,
-            "0.1",
-            errors::invalid_downgrade_target_version(),
-        ),
-        (
-            DowngradeAction::Validate,
-            "0.3",
-            errors::invalid_downgrade_target_version(),
-        ),
-        (
-            DowngradeAction::Enable,
-            "0.x",
-            errors::wrong_downgrade_version_format(),
-        ),
-        (DowngradeAction::Cancel, "", errors::no_inflight_downgrade()),
-    ] {
-        let got = downgrade(node, action, version).await.unwrap_err();
-        assert_eq!((got.code(), got.message()), (error.code(), error.message()));
-    }
-    assert_eq!(
-        downgrade(node, DowngradeAction::Validate, "0.2")
+#[test]
+fn a_downgrade_blocks_newer_commands_until_it_is_cancelled() {
+    store_sim::run(1, async {
+        let mut mesh = mesh_of(3, v(3)).await;
+        agreed(&mesh, v(3), false).await;
+        let follower = mesh.follower().await;
+        let node = mesh.node(follower);
+        for (action, version, error) in [
+            (
+                DowngradeAction::Validate,
+                "0.1",
+                errors::invalid_downgrade_target_version(),
+            ),
+            (
+                DowngradeAction::Validate,
+                "0.3",
+                errors::invalid_downgrade_target_version(),
+            ),
+            (
+                DowngradeAction::Enable,
+                "0.x",
+                errors::wrong_downgrade_version_format(),
+            ),
+            (DowngradeAction::Cancel, "", errors::no_inflight_downgrade()),
+        ] {
+            let got = downgrade(node, action, version).await.unwrap_err();
+            assert_eq!((got.code(), got.message()), (error.code(), error.message()));
+        }
+        assert_eq!(
+            downgrade(node, DowngradeAction::Validate, "0.2")
+                .await
+                .unwrap(),
+            "0.3"
+        );
+        agreed(&mesh, v(3), false).await;
+
+        assert_eq!(
+            downgrade(node, DowngradeAction::Enable, "0.2")
+                .await
+                .unwrap(),
+            "0.3"
+        );
+        agreed(&mesh, v(2), true).await;
+        let again = downgrade(node, DowngradeAction::Enable, "0.1")
             .await
-            .unwrap(),
-        "0.3"
-    );
-    agreed(&mesh, v(3), false).await;
+            .unwrap_err();
+        assert_eq!(again.message(), errors::downgrade_in_process().message());
+        let mut maintenance = MaintenanceClient::new(node.channel());
+        let status = maintenance.status(StatusRequest {}).await.unwrap();
+        let info = status.into_inner().downgrade_info.unwrap();
+        assert_eq!((info.enabled, info.target_version.as_str()), (true, "0.2"));
 
-    assert_eq!(
-        downgrade(node, DowngradeAction::Enable, "0.2")
+        // Newer commands are rejected although all members support them.
+        let refused = request_version(node, v(3)).await.unwrap_err();
+        assert!(
+            refused.message().ends_with(
+                "the cluster version is 0.2: try again in a moment, or cancel the downgrade"
+            ),
+            "{refused}"
+        );
+        // A new node of the older version could not replay the log. Downgraded members restart from
+        // their applied state.
+        let seeds = [node.peer.to_string()];
+        let index = mesh.add_with_version("newcomer", v(2)).await;
+        let newcomer = mesh.node(index);
+        let refused = request_join(None, &seeds, &newcomer.member(), v(2), None).await;
+        assert!(
+            matches!(&refused, Err(JoinError::Refused(text)) if text.contains("is in progress")),
+            "{refused:?}"
+        );
+        mesh.kill(index);
+
+        downgrade(mesh.node(follower), DowngradeAction::Cancel, "")
             .await
-            .unwrap(),
-        "0.3"
-    );
-    agreed(&mesh, v(2), true).await;
-    let again = downgrade(node, DowngradeAction::Enable, "0.1")
-        .await
-        .unwrap_err();
-    assert_eq!(again.message(), errors::downgrade_in_process().message());
-    let mut maintenance = MaintenanceClient::new(node.channel());
-    let status = maintenance.status(StatusRequest {}).await.unwrap();
-    let info = status.into_inner().downgrade_info.unwrap();
-    assert_eq!((info.enabled, info.target_version.as_str()), (true, "0.2"));
-
-    // Newer commands are rejected although all members support them.
-    let refused = request_version(node, v(3)).await.unwrap_err();
-    assert!(
-        refused.message().ends_with(
-            "the cluster version is 0.2: try again in a moment, or cancel the downgrade"
-        ),
-        "{refused}"
-    );
-    // A new node of the older version could not replay the log. Downgraded members restart from
-    // their applied state.
-    let seeds = [node.peer.to_string()];
-    let index = mesh.add_with_version("newcomer", v(2)).await;
-    let newcomer = mesh.node(index);
-    let refused = request_join(None, &seeds, &newcomer.member(), v(2), None).await;
-    assert!(
-        matches!(&refused, Err(JoinError::Refused(text)) if text.contains("is in progress")),
-        "{refused:?}"
-    );
-    mesh.kill(index);
-
-    downgrade(mesh.node(follower), DowngradeAction::Cancel, "")
-        .await
-        .unwrap();
-    // All members are newer, so the version rises again immediately.
-    agreed(&mesh, v(3), false).await;
+            .unwrap();
+        // All members are newer, so the version rises again immediately.
+        agreed(&mesh, v(3), false).await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_downgrade_is_rejected_while_a_member_is_too_new() {
-    let settings = NodeSettings {
-        version: v(2),
-        gossiped_version: Some(v(3)),
-        ..NodeSettings::default()
-    };
-    let mesh = Mesh::form_with_settings(3, settings).await;
-    agreed(&mesh, v(2), false).await;
-    let (leader, follower) = (mesh.leader().await, mesh.follower().await);
-    let refused = downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
-        .await
-        .unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    let named = &mesh.node(follower).member().name;
-    assert!(
-        refused.message().contains("within one minor version") && refused.message().contains(named),
-        "{refused}"
-    );
-    // The leader uses its real version for itself, so only the others are too new.
-    assert!(!refused.message().contains(&mesh.node(leader).member().name));
+#[test]
+fn a_downgrade_is_rejected_while_a_member_is_too_new() {
+    store_sim::run(1, async {
+        let settings = NodeSettings {
+            has_backend: true,
+            version: v(2),
+            gossiped_version: Some(v(3)),
+            ..NodeSettings::default()
+        };
+        let mesh = Mesh::form_with_settings(3, settings).await;
+        agreed(&mesh, v(2), false).await;
+        let (leader, follower) = (mesh.leader().await, mesh.follower().await);
+        let refused = downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
+            .await
+            .unwrap_err();
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        let named = &mesh.node(follower).member().name;
+        assert!(
+            refused.message().contains("within one minor version")
+                && refused.message().contains(named),
+            "{refused}"
+        );
+        // The leader uses its real version for itself, so only the others are too new.
+        assert!(!refused.message().contains(&mesh.node(leader).member().name));
 
-    for node in mesh.running() {
-        mesh.gossip.set_version(node.store.id(), v(2));
-    }
-    downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
-        .await
-        .unwrap();
-    agreed(&mesh, v(1), true).await;
+        for node in mesh.running() {
+            mesh.gossip.set_version(node.store.id(), v(2));
+        }
+        downgrade(mesh.node(follower), DowngradeAction::Enable, "0.1")
+            .await
+            .unwrap();
+        agreed(&mesh, v(1), true).await;
+    });
 }

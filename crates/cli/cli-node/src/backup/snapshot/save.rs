@@ -138,6 +138,7 @@ impl Save {
         // With --local, the order of the endpoints selects whose copy is saved.
         if !self.local
             && let Some(first) = session.store().select_endpoint().await
+            && first < endpoints.len()
         {
             endpoints.rotate_left(first);
         }

@@ -6,19 +6,9 @@ use std::os::unix::ffi::OsStrExt;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::CommandError;
 use cli_base::output::{Format, Output};
-use model::{RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
-use store_api::errors;
-use store_api::etcdserverpb::{RangeRequest, RangeResponse};
-use store_client::{Client, prefix_end};
 
 use super::file::{self, FILE_BYTES_MAX};
-use crate::kv::keys::range;
-use crate::kv::keys::request::retry;
-
-const PAGE_KEYS_MIN: i64 = 8;
-const PAGE_KEYS_MAX: i64 = 8192;
-/// A range can be limited only by its number of keys, which is adjusted towards this size.
-const PAGE_BYTES: usize = 4 << 20;
+use crate::kv::listing::{next_page, ranges};
 
 /// Print all keys with a prefix as JSON, for `skein kv import`
 #[derive(Debug, clap::Args)]
@@ -46,7 +36,7 @@ impl MeshCommand for Export {
         }
         let mut revision = self.rev.unwrap_or(0);
         let (mut exported, mut leased, mut bytes) = (0, 0, 0);
-        for mut request in self.ranges()? {
+        for mut request in ranges(self.prefix.as_bytes())? {
             loop {
                 request.revision = revision;
                 let page = next_page(session.store(), &mut request).await?;
@@ -92,70 +82,4 @@ impl MeshCommand for Export {
         }
         Ok(())
     }
-}
-
-impl Export {
-    /// The ranges that cover the prefix, without Skein's own keys.
-    fn ranges(&self) -> Result<Vec<RangeRequest>, CommandError> {
-        let (prefix, reserved) = (self.prefix.as_bytes(), RESERVED_PREFIX.as_bytes());
-        let of_services = SERVICE_KEYS_PREFIX.as_bytes();
-        if prefix.starts_with(reserved) && !prefix.starts_with(of_services) {
-            return Err(CommandError::usage(format!(
-                "the keys below {RESERVED_PREFIX} are Skein's own, except {SERVICE_KEYS_PREFIX}; \
-                 use `skein config export` or `skein snapshot save`"
-            )));
-        }
-        let request = |start: &[u8], end: &[u8]| RangeRequest {
-            key: start.to_vec().into(),
-            range_end: end.to_vec().into(),
-            limit: PAGE_KEYS_MIN,
-            ..Default::default()
-        };
-        let (start, end) = range(&self.prefix, true);
-        Ok(match reserved.starts_with(prefix) {
-            true => vec![
-                request(&start, reserved),
-                request(of_services, &prefix_end(of_services)),
-                request(&prefix_end(reserved), &end),
-            ],
-            false => vec![request(&start, &end)],
-        })
-    }
-}
-
-/// Reads a page, and advances `request` past it.
-async fn next_page(
-    store: &Client,
-    request: &mut RangeRequest,
-) -> Result<RangeResponse, CommandError> {
-    let mut result = store.range(request.clone()).await;
-    if result.is_err() && request.revision != 0 {
-        // The page may have been too large for one response, or for the timeout.
-        request.limit = PAGE_KEYS_MIN;
-        result = retry(|| store.range(request.clone())).await;
-    }
-    let page = result.map_err(|error| {
-        let mut error = CommandError::from(error);
-        if error.message == errors::compacted().message() {
-            error.message = format!(
-                "revision {} has been compacted, so the export is incomplete; export the latest \
-                 revision",
-                request.revision
-            );
-        }
-        error
-    })?;
-    if let Some(last) = page.kvs.last() {
-        request.key = [&last.key[..], b"\0"].concat().into();
-    }
-    let bytes: usize = page
-        .kvs
-        .iter()
-        .map(|kv| kv.key.len() + kv.value.len())
-        .sum();
-    let fitting = i64::try_from(page.kvs.len() * PAGE_BYTES / bytes.max(1)).unwrap_or(i64::MAX);
-    request.limit = fitting
-        .min(request.limit * 4)
-        .clamp(PAGE_KEYS_MIN, PAGE_KEYS_MAX);
-    Ok(page)
 }

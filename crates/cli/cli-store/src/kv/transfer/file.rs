@@ -10,10 +10,16 @@ use serde::{Deserialize, Serialize};
 /// An import holds the whole file in memory, to validate it before the first write.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
 
+pub(crate) struct Contents {
+    pub(crate) entries: Vec<Entry>,
+    /// The revision that was exported, if the file records it.
+    pub(super) revision: Option<i64>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) key: Bytes,
-    pub(super) value: Bytes,
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
     /// Consul's number for applications, which etcd's data model lacks.
     pub(super) flags: u64,
 }
@@ -23,8 +29,8 @@ pub(super) struct Entry {
 struct Document {
     #[serde(rename = "format")]
     _format: Version,
-    #[serde(rename = "revision", default)]
-    _revision: IgnoredAny,
+    #[serde(default)]
+    revision: serde_json::Value,
     #[serde(rename = "skipped_leased", default)]
     _skipped_leased: IgnoredAny,
     keys: Vec<Row>,
@@ -90,7 +96,7 @@ pub(super) fn footer(skipped_leased: usize) -> String {
 }
 
 /// Reads either format.
-pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Entry>, String> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Contents, String> {
     match bytes {
         // Windows PowerShell redirects output as UTF-16.
         [0xff, 0xfe, rest @ ..] => parse_utf16(rest, u16::from_le_bytes),
@@ -99,7 +105,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Entry>, String> {
     }
 }
 
-fn parse_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<Entry>, String> {
+fn parse_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Contents, String> {
     let units = bytes.as_chunks().0.iter().copied().map(unit);
     let text: Result<String, _> = char::decode_utf16(units).collect();
     parse_utf8(
@@ -108,8 +114,9 @@ fn parse_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<Entry>, Str
     )
 }
 
-fn parse_utf8(bytes: &[u8]) -> Result<Vec<Entry>, String> {
-    match bytes.trim_ascii_start().first() {
+fn parse_utf8(bytes: &[u8]) -> Result<Contents, String> {
+    let mut revision = None;
+    let entries = match bytes.trim_ascii_start().first() {
         None => Err("it is empty; check that the export succeeded".to_owned()),
         Some(b'[') => entries(json(bytes)?, |row: ConsulRow| {
             Ok(Entry {
@@ -118,18 +125,23 @@ fn parse_utf8(bytes: &[u8]) -> Result<Vec<Entry>, String> {
                 flags: row.flags,
             })
         }),
-        Some(_) => entries(json::<Document>(bytes)?.keys, |row| {
-            Ok(Entry {
-                key: either(["key", "key_base64"], row.key, row.key_base64)?,
-                value: either(
-                    ["value_text", "value_base64"],
-                    row.value_text,
-                    row.value_base64,
-                )?,
-                flags: 0,
+        Some(_) => {
+            let document: Document = json(bytes)?;
+            revision = document.revision.as_i64().filter(|it| *it > 0);
+            entries(document.keys, |row| {
+                Ok(Entry {
+                    key: either(["key", "key_base64"], row.key, row.key_base64)?,
+                    value: either(
+                        ["value_text", "value_base64"],
+                        row.value_text,
+                        row.value_base64,
+                    )?,
+                    flags: 0,
+                })
             })
-        }),
-    }
+        }
+    }?;
+    Ok(Contents { entries, revision })
 }
 
 fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
@@ -200,7 +212,7 @@ mod tests {
             let windows = format!("\u{feff}{}", text.trim_end().replace('\n', "\r\n"));
             let wide = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
             for file in [text.into_bytes(), windows.into_bytes(), wide] {
-                prop_assert_eq!(&parse(&file).unwrap(), &entries);
+                prop_assert_eq!(&parse(&file).unwrap().entries, &entries);
             }
         }
     }

@@ -7,17 +7,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use cli_base::client::session::{MeshCommand, Session};
-use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
+use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Output, Report, escape};
 use lifecycle::TerminateSignals;
 use model::{RESERVED_PREFIX, SERVICE_KEYS_PREFIX};
 use serde::Serialize;
 
-use super::file::{self, Entry, FILE_BYTES_MAX};
+use super::file::{self, Contents, Entry, FILE_BYTES_MAX};
 use super::writer::{Change, Writer};
-
-/// How many keys an error lists.
-const LISTED_KEYS_MAX: usize = 20;
+use crate::kv::listing::{names, refuse_keys};
 
 /// Write the keys from `skein kv export` or `consul kv export`
 #[derive(Debug, clap::Args)]
@@ -60,6 +58,9 @@ impl MeshCommand for Import {
             error.message += "; nothing was written";
             error
         })?;
+        if let Some(warning) = &report.warning {
+            output.note(&format!("warning: {warning}"));
+        }
         if !self.dry_run {
             write_all(&writer, &changes, output).await?;
         }
@@ -77,7 +78,10 @@ impl Import {
         let path = self.file.clone().filter(|path| path.as_os_str() != "-");
         // The login's certificate must be renewed even while a slow pipe is read.
         let loaded = tokio::task::spawn_blocking(move || load(path.as_deref())).await;
-        let mut entries = loaded.map_err(|error| CommandError::failed(error.to_string()))??;
+        let Contents {
+            mut entries,
+            revision,
+        } = loaded.map_err(|error| CommandError::failed(error.to_string()))??;
         self.rename_and_validate(&mut entries)?;
 
         let total = entries.len();
@@ -102,6 +106,7 @@ impl Import {
             updated: changes.len() - created,
             unchanged: total - differing,
             skipped: differing - changes.len(),
+            warning: revision.and_then(|exported| overwrite_warning(&changes, exported)),
             changes: self
                 .dry_run
                 .then(|| changes.iter().map(ChangeReport::new).collect()),
@@ -149,25 +154,27 @@ impl Import {
 }
 
 fn refuse_any<'a>(
-    mut entries: impl Iterator<Item = &'a Entry>,
+    entries: impl Iterator<Item = &'a Entry>,
     message: &str,
 ) -> Result<(), CommandError> {
-    let listed = entries.by_ref().take(LISTED_KEYS_MAX);
-    let mut lines: Vec<_> = listed.map(|it| escape::line(&it.key)).collect();
-    if lines.is_empty() {
-        return Ok(());
-    }
-    if let more @ 1.. = entries.count() {
-        lines.push(format!("and {more} more"));
-    }
-    Err(CommandError {
-        diagnostics: lines.into_iter().map(DiagnosticLine::from_text).collect(),
-        ..CommandError::new(ErrorKind::Refused, message)
+    refuse_keys(entries.map(|it| &it.key), message)
+}
+
+/// Names the keys that were written after the export at revision `exported`.
+fn overwrite_warning(changes: &[Change], exported: i64) -> Option<String> {
+    let newer = changes.iter().filter(|it| it.revision > exported);
+    let keys = names(newer.map(|it| &it.entry.key));
+    (!keys.is_empty()).then(|| {
+        format!(
+            "--overwrite replaces keys that were written after the export's revision: {}; to fail \
+             instead, use `skein kv apply --if-revision {exported}`",
+            keys.join(", ")
+        )
     })
 }
 
 /// Parses the file, or standard input.
-fn load(path: Option<&Path>) -> Result<Vec<Entry>, CommandError> {
+fn load(path: Option<&Path>) -> Result<Contents, CommandError> {
     let name = path.map_or_else(|| "standard input".into(), Path::to_string_lossy);
     let error = |kind, cause| CommandError::new(kind, format!("cannot import {name}: {cause}"));
     let bytes = read(path).map_err(|cause| match cause.kind() {
@@ -239,6 +246,8 @@ struct ImportReport {
     updated: usize,
     unchanged: usize,
     skipped: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     changes: Option<Vec<ChangeReport>>,
 }

@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use cli_base::error::{CommandError, ErrorKind};
+use cli_base::error::{CommandError, ErrorKind, KEY_POLICY_REFUSAL};
 use cli_base::output::escape;
 use store_api::errors;
 use store_api::etcdserverpb::{PutRequest, TxnRequest, TxnResponse};
@@ -111,7 +111,16 @@ impl<'a> Writer<'a> {
             }
         }
         while !changes.is_empty() {
-            let sent = self.send(changes, permission_check).await;
+            let mut sent = self.send(changes, permission_check).await;
+            if matches!(&sent, Err(error) if error.to_string().starts_with(KEY_POLICY_REFUSAL)) {
+                sent = match self.send(changes, format_check).await {
+                    // A value that fits only a put is checked when it is written.
+                    Err(error) if exceeds_limit(&error) => {
+                        Ok((&changes[..1], TxnResponse::default()))
+                    }
+                    sent => sent,
+                };
+            }
             let (batch, _) = sent.map_err(|error| self.check_failed(changes, error))?;
             changes = &changes[batch.len()..];
         }
@@ -234,6 +243,14 @@ fn permission_check(batch: &[Change]) -> TxnRequest {
     };
     TxnRequest {
         failure: batch.iter().map(put).map(request::put).collect(),
+        ..Default::default()
+    }
+}
+
+/// Like [`permission_check`] with the real values, for keys whose policy refuses an empty one.
+fn format_check(batch: &[Change]) -> TxnRequest {
+    TxnRequest {
+        failure: batch.iter().map(Change::put).map(request::put).collect(),
         ..Default::default()
     }
 }

@@ -10,7 +10,7 @@ use node_config::history::{Access, Delivery};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
 use parking_lot::Mutex;
-use proxy_syntax::Diagnostic;
+
 use store_mvcc::Image;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -65,10 +65,10 @@ impl Proposals for ProposalService {
             .as_ref()
             .map(|verdict| serde_json::to_vec(&verdict.impact).expect("an impact is plain data"));
         Ok(Response::new(pb::SubmitResponse {
+            warnings: std::mem::take(&mut written.warnings),
             change: Some(written.into()),
             refused: assessed.is_refused(),
             impact: impact.unwrap_or_default().into(),
-            warnings: assessed.warnings.into_iter().map(warning).collect(),
         }))
     }
 }
@@ -118,13 +118,4 @@ fn accepted_ids(metadata: &MetadataMap) -> Result<Option<BTreeSet<String>>, Stat
             "skein: {ACCEPT_KEY} must be a JSON array of ids: {error}"
         ))
     })
-}
-
-fn warning(diagnostic: Diagnostic) -> pb::ConfigWarning {
-    pb::ConfigWarning {
-        resource: diagnostic.resource,
-        path: diagnostic.path,
-        message: diagnostic.message,
-        remedy: diagnostic.remedy,
-    }
 }

@@ -210,11 +210,15 @@ fn applied(response: &v1::ApplyResponse) -> Value {
 }
 
 fn document_name(document: &v1::Document) -> String {
-    let Heading {
+    // YAML is too costly to parse here. The result of the call names the resources that it changed.
+    let Ok(Heading {
         kind,
         namespace,
         name,
-    } = serde_json::from_slice(&document.json).unwrap_or_default();
+    }) = serde_json::from_slice(&document.json)
+    else {
+        return text(&document.source);
+    };
     let namespace = namespace
         .as_deref()
         .unwrap_or(proxy_config::DEFAULT_NAMESPACE);

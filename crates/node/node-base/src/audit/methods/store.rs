@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use store_api::etcdserverpb::request_op::Request;
 use store_api::etcdserverpb::response_op::Response;
 use store_api::importpb::step::Action;
-use store_api::{etcdserverpb as pb, importpb, v3electionpb as election, v3lockpb as lock};
+use store_api::{etcdserverpb as pb, importpb, keyspb, v3electionpb as election, v3lockpb as lock};
 use store_mvcc::KeyRange;
 
 use super::read;
@@ -65,6 +65,40 @@ pub(super) fn keys(method: &str, request: Bytes, response: Option<&dyn Any>) -> 
         "Leader" | "Observe" => read(
             request,
             |it: election::LeaderRequest| json!({ "name": text(it.name) }),
+        ),
+        _ => None,
+    }
+}
+
+/// The text of a search is left out, because it may be a leaked value.
+pub(super) fn key_history(method: &str, request: Bytes) -> Option<Value> {
+    let selected = |selection: Option<keyspb::Selection>| {
+        let selection = selection.unwrap_or_default();
+        match selection.prefix {
+            true => json!({ "prefix": text(selection.key) }),
+            false => json!({ "key": text(selection.key) }),
+        }
+    };
+    let operation = |write: keyspb::Write| match write.value {
+        Some(_) => json!({ "put": range(&write.key, &[]) }),
+        None => json!({ "delete": range(&write.key, &[]) }),
+    };
+    match method {
+        "History" => read(request, |it: keyspb::HistoryRequest| selected(it.selection)),
+        "PlanRestore" => read(request, |it: keyspb::PlanRestoreRequest| {
+            selected(it.selection)
+        }),
+        "Search" => read(
+            request,
+            |it: keyspb::SearchRequest| json!({ "prefix": text(it.prefix) }),
+        ),
+        "Commit" => read(
+            request,
+            |it: keyspb::CommitRequest| json!({ "operations": list(it.writes, operation) }),
+        ),
+        "Erase" => read(
+            request,
+            |it: keyspb::EraseRequest| json!({ "key": text(it.key), "revision": it.revision }),
         ),
         _ => None,
     }
@@ -141,6 +175,8 @@ pub(super) fn maintenance(method: &str, request: Bytes) -> Option<Value> {
 pub(super) fn of_response(response: &dyn Any) -> Option<Value> {
     if let Some(it) = response.downcast_ref::<pb::DeleteRangeResponse>() {
         Some(json!({ "deleted": it.deleted }))
+    } else if let Some(it) = response.downcast_ref::<keyspb::CommitResponse>() {
+        Some(json!({ "revision": it.revision }))
     } else if let Some(it) = response.downcast_ref::<pb::LeaseGrantResponse>() {
         Some(json!({ "lease": lease(it.id) }))
     } else if let Some(it) = response.downcast_ref::<lock::LockResponse>() {

@@ -77,6 +77,7 @@ fn a_change_is_staged_on_request_or_by_the_policy_from_before_it() {
     assert!(started(PLAIN, &[POLICY], &[CLUSTER]).unwrap().is_staged());
     assert!(started(PLAIN, &[], &[POLICY, CLUSTER]).is_none());
     assert!(started(STAGED, &[POLICY], &[]).is_none());
+    assert!(started(STAGED, &[], &["{kind: KeyPolicy, name: a, prefix: a/}"]).is_none());
     for delivery in [Delivery::AllNow, Delivery::Rollback, Delivery::Revert] {
         assert!(started(delivery, &[POLICY], &[POLICY, CLUSTER]).is_none());
     }

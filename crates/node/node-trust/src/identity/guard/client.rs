@@ -2,6 +2,7 @@
 //! of the mesh to etcd users.
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use admin::Access;
 use control_api::report::{Parameter, QueryRequest};
@@ -11,6 +12,9 @@ use prost::Message as _;
 use rpc::{Answering, Call, CommonName, Handler, MessageLimits, Revoked};
 use store_server::{Operation, reject};
 use tls::ClientIdentity;
+use tokio::time::{Instant, sleep};
+use tonic::body::Body;
+use tonic::codegen::http::Response;
 use tonic::{Code, Status};
 
 use super::policy::{self, Denial, Principal, Route};
@@ -20,6 +24,10 @@ use crate::identity::{errors, users};
 
 /// The headers that can carry an etcd token, in gRPC or JSON.
 const TOKEN_HEADERS: [&str; 3] = ["token", "authorization", "grpc-metadata-token"];
+
+/// How long a call waits for a starting server to load its users.
+const READY_TIMEOUT: Duration = Duration::from_secs(3);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 static ROOT: LazyLock<CommonName> = LazyLock::new(|| CommonName(users::ROOT.into()));
 static VIEWER: LazyLock<CommonName> = LazyLock::new(|| CommonName(users::VIEWER.into()));
@@ -54,7 +62,7 @@ impl ClientGuard {
             let is_root = matches!(principal, Principal::Mesh(Role::Server | Role::Admin));
             // Without authentication, the store would let these callers do anything.
             if !is_root && !self.is_auth_enabled() {
-                return reject(call, errors::not_ready());
+                return Box::pin(self.clone().admit_when_ready(principal, call));
             }
             if let Principal::Mesh(_) = principal {
                 let user = if is_root { &ROOT } else { &VIEWER };
@@ -62,6 +70,20 @@ impl ClientGuard {
             }
         }
         self.dispatch(route, call)
+    }
+
+    /// etcd's Go client writes to a restarted server as soon as its port is open, and does not retry.
+    async fn admit_when_ready(self, principal: Principal, call: Call) -> Response<Body> {
+        let wait =
+            rpc::response_timeout(call.headers()).map_or(READY_TIMEOUT, |it| it.min(READY_TIMEOUT));
+        let deadline = Instant::now() + wait;
+        while !self.is_auth_enabled() {
+            if Instant::now() >= deadline || self.store.state().stop_reason().is_some() {
+                return reject(call, errors::not_ready()).await;
+            }
+            sleep(READY_POLL_INTERVAL).await;
+        }
+        self.admit(principal, call).await
     }
 
     fn dispatch(&self, route: Route, call: Call) -> Answering {

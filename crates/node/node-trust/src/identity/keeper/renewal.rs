@@ -21,6 +21,15 @@ const LEADERLESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a starting server waits for its store before it asks the others for a certificate.
 const STORE_OPEN_WAIT: Duration = Duration::from_secs(3);
 
+/// Makes one attempt to replace an expired certificate, for a call before the keeper runs.
+pub async fn renew_if_expired(identity: &LocalIdentity) {
+    if !identity.certificate().is_valid_at(unix_now())
+        && let Err(error) = renew_remotely(identity, Goal::Certificate).await
+    {
+        tracing::debug!(why = error, "no server has renewed the certificate");
+    }
+}
+
 /// Renews an agent's certificate.
 pub(super) async fn run_on_agent(identity: &LocalIdentity) {
     let mut renewer = Renewer::new(identity);
@@ -47,18 +56,17 @@ async fn renew_server(identity: &LocalIdentity, ca: &LocalCa) {
     let _ = tokio::time::timeout(STORE_OPEN_WAIT, ca.store.opened()).await;
     let mut renewer = Renewer::new(identity);
     // Only a certificate that this process signed is sure to have the hosts that it advertises.
-    let mut has_current_hosts = false;
+    let mut signed: Option<Certificate> = None;
     loop {
         let is_due = renewer.is_due();
-        if (is_due || !has_current_hosts)
+        if (is_due || signed != Some(identity.certificate()))
             && let Some(certificate) = ca.issue(identity)
         {
             let result = accept(identity, certificate, Trust::clone(&identity.trust()));
-            has_current_hosts = true;
+            signed = Some(identity.certificate());
             renewer.record(identity, result).await;
         } else if is_due {
             let result = renew_remotely(identity, Goal::Certificate).await;
-            has_current_hosts = false;
             renewer.record(identity, result).await;
         } else {
             renewer.wait().await;
@@ -188,6 +196,16 @@ pub(super) fn consider(
     if goal == Goal::NewerTrust && !renewal.trust.supersedes(&current) {
         return Err("the server's trust document is not newer".to_owned());
     }
+    // Another server certifies the recorded hosts, which may not be this server's. So its
+    // certificate is only a way back into the mesh, until `renew_server` can sign one.
+    if is_server && goal == Goal::NewerTrust {
+        let mut updated = identity.credentials();
+        updated.update_trust(renewal.trust.clone());
+        if !updated.needs_renewal(unix_now()) {
+            identity.update_trust(renewal.trust);
+            return Ok(());
+        }
+    }
     accept(identity, renewal.certificate, renewal.trust)
 }
 
@@ -269,5 +287,49 @@ impl Renewer {
         }
         let now = Instant::now();
         pause(identity, self.schedule.fail(now) - now).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mesh_identity::{
+        CERTIFICATE_TTL_DEFAULT, CaRecord, CredentialsDir, GossipKeys, KeyPair, Profile, Removals,
+        TrustDomain,
+    };
+    use model::{MeshId, NodeId};
+    use node_base::options::NodeOptions;
+
+    use super::*;
+    use crate::identity::founding::server_record;
+
+    #[tokio::test]
+    async fn a_server_takes_newer_trust_without_the_certificate_for_other_hosts() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut options = NodeOptions::new("n1".parse().unwrap());
+        options.data_dir = dir.path().to_owned();
+        let (key, now) = (KeyPair::generate(), unix_now());
+        let (ca, keys) =
+            CaRecord::generate(TrustDomain::generate(), CERTIFICATE_TTL_DEFAULT, now).unwrap();
+        let mut record = server_record(&options, NodeId::default(), &key, now);
+        let own = Credentials {
+            profile: Profile::of(&record, None),
+            certificate: ca.issue(&keys, record.subject(), now).unwrap(),
+            trust: Trust::new(MeshId(1), 1, &ca, [&record], Removals::default()),
+            gossip_keys: Some(GossipKeys::generate()),
+            key,
+        };
+        CredentialsDir::of_node(dir.path()).save(&own).unwrap();
+        let identity = LocalIdentity::load(&options).unwrap().unwrap();
+
+        record.hosts = vec!["copy.test".to_owned()];
+        let renewal = Renewal {
+            certificate: ca.issue(&keys, record.subject(), now).unwrap(),
+            trust: Trust::new(MeshId(1), 2, &ca, [&record], Removals::default()),
+            server_time: now,
+            server: "n2.test:2379".parse().unwrap(),
+        };
+        consider(&identity, renewal, Goal::NewerTrust).unwrap();
+        assert_eq!(identity.trust().revision, 2);
+        assert_eq!(identity.certificate().pem(), own.certificate.pem());
     }
 }

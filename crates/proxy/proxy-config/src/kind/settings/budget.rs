@@ -1,4 +1,4 @@
-//! The limit on the work of checking one Settings.
+//! The limit on the work of checking one Settings, or one value under a KeyPolicy.
 //!
 //! It counts steps instead of time, so that the CLI and every leader reach the same verdict.
 
@@ -14,7 +14,7 @@ pub(super) const BYTES_PER_STEP: usize = 32;
 pub(super) struct Budget(usize);
 
 impl Budget {
-    /// The budget of a resource whose stored form has this size.
+    /// The budget of a value, or of a stored resource, of this size.
     pub(super) fn for_size(bytes: usize) -> Self {
         Self((STEPS_MIN + bytes * STEPS_PER_BYTE).min(STEPS_MAX))
     }
@@ -22,7 +22,7 @@ impl Budget {
     pub(super) fn spend(&mut self, steps: usize) -> Result<(), String> {
         self.0 = self.0.saturating_sub(steps);
         match self.is_spent() {
-            true => Err("checking it exceeds the work limit of one Settings".to_owned()),
+            true => Err("checking it exceeds the work limit".to_owned()),
             false => Ok(()),
         }
     }

@@ -4,40 +4,37 @@
 //! delivery, and a stricter parser in a later release cannot disable them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
 
 use proxy_syntax::{Diagnostic, nearest};
 
 use super::SettingsSpec;
 use super::budget::Budget;
+use super::checker::PROBLEM_BYTES_MAX;
 use super::format::Format;
 use super::schema::Schema;
+use super::stack;
 use crate::kind::Spec;
 use crate::kind::resource::Resource;
 use crate::validation::{Report, Validator};
 
-/// The TOML parser and the schema validator recurse. Dotted keys in inline tables nest 6,400 levels
-/// deep within the parser's own limits. Only the pages that are used cost memory.
-const STACK_BYTES: usize = 64 << 20;
-/// Parsers and validators quote their input, which may be a whole file.
-const PROBLEM_BYTES_MAX: usize = 300;
-
 impl Resource {
-    /// An error for each file of a Settings that does not parse or violates its schema. Call it only
-    /// for resources that are about to be written.
+    /// An error for each file of a Settings that does not parse or violates its schema, and for
+    /// a KeyPolicy's unusable schema. Call it only for resources that are about to be written.
     pub fn file_errors(&self) -> Vec<Diagnostic> {
+        if let Spec::KeyPolicy(spec) = &self.spec
+            && let Err(problem) = spec.checker()
+        {
+            return vec![self.diagnostic("schema", &format!("{problem}; fix it"))];
+        }
         let Spec::Settings(spec) = &self.spec else {
             return Vec::new();
         };
         let mut budget = Budget::for_size(self.canonical_json().len());
         let check = || Report::collect(|at| check_files(spec, &mut budget, at)).errors;
-        let errors = thread::scope(|scope| {
-            let builder = thread::Builder::new().stack_size(STACK_BYTES);
-            builder.spawn_scoped(scope, check).ok()?.join().ok()
-        });
+        let errors = stack::large(check);
         let failure = "the files could not be checked; try again, or list them in `unchecked`";
         errors.map_or_else(
-            || vec![self.diagnostic("files", failure)],
+            |_| vec![self.diagnostic("files", failure)],
             |it| self.diagnostics(it),
         )
     }

@@ -2,6 +2,8 @@
 
 mod yaml;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use super::budget::Budget;
@@ -9,10 +11,15 @@ use super::budget::Budget;
 /// The deepest nesting in a file. It is also the limit of the JSON parser.
 const DEPTH_MAX: usize = 128;
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Format {
+/// The syntax of a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename = "ValueFormat", rename_all = "snake_case")]
+pub enum Format {
+    /// One JSON value.
     Json,
+    /// Any number of YAML 1.2 documents.
     Yaml,
+    /// A TOML document.
     Toml,
 }
 
@@ -23,6 +30,15 @@ impl Format {
             "yaml" | "yml" => Some(Self::Yaml),
             "toml" => Some(Self::Toml),
             _ => None,
+        }
+    }
+
+    /// An upper bound on the nesting that needs a large stack to parse. JSON and YAML stop at
+    /// `DEPTH_MAX`, which fits on any thread.
+    pub(super) fn recursion(self, text: &str) -> usize {
+        match self {
+            Self::Json | Self::Yaml => 0,
+            Self::Toml => text.matches(['[', '{', '.']).count(),
         }
     }
 
@@ -41,13 +57,17 @@ impl Format {
     }
 }
 
+pub(super) fn position_after(before: &str) -> String {
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|it| *it != '\n').count() + 1;
+    format!("line {line} column {column}")
+}
+
 fn parse_toml(text: &str) -> Result<Json, String> {
     let table: toml::Table = toml::from_str(text).map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);
         let before = &text[..text.floor_char_boundary(start)];
-        let line = before.matches('\n').count() + 1;
-        let column = before.chars().rev().take_while(|it| *it != '\n').count() + 1;
-        format!("{} at line {line} column {column}", error.message())
+        format!("{} at {}", error.message(), position_after(before))
     })?;
     from_toml(toml::Value::Table(table), 0)
 }

@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 
 use super::budget::Budget;
 use super::format::Format;
+use super::stack;
 use cost::Outline;
 
 /// The base of a schema without `$id`.
@@ -57,6 +58,28 @@ impl Schema {
         self.outline.charge(value, budget)?;
         let error = self.compiled.validate(value, self.root).err();
         Ok(error.as_ref().map(root_causes).unwrap_or_default())
+    }
+
+    /// The first violation in any of `documents`. The caller needs no large stack.
+    pub(super) fn first_violation(
+        &self,
+        documents: &[Json],
+        budget: &mut Budget,
+    ) -> Result<Option<String>, String> {
+        let mut depth = 0;
+        for document in documents {
+            depth = self.outline.charge(document, budget)?.max(depth);
+        }
+        stack::for_depth(depth, || {
+            documents.iter().enumerate().find_map(|(index, document)| {
+                let error = self.compiled.validate(document, self.root).err()?;
+                let cause = root_causes(&error).into_iter().next().unwrap_or_default();
+                Some(match documents.len() {
+                    1 => cause,
+                    _ => format!("in document {}, {cause}", index + 1),
+                })
+            })
+        })
     }
 }
 

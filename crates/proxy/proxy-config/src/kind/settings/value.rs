@@ -136,7 +136,7 @@ impl JsonSchema for SettingSpec {
 /// A JSON Schema, or a string that holds one as JSON or YAML.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct FileSchema(pub(super) Json);
+pub struct FileSchema(pub(crate) Json);
 
 impl<'de> Deserialize<'de> for FileSchema {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {

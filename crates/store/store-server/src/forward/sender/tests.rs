@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::fixture::leading_status;
-use crate::forward::client::{client, connect};
+use crate::forward::client::connect;
 
 /// A value that the test can find in the received bytes.
 const MARK: &[u8] = b"a value that can be found again";
@@ -25,10 +25,9 @@ fn status_with_leader(peer_addr: &str) -> watch::Sender<RaftStatus> {
 }
 
 fn open_sender(peer_addr: &str, status: &watch::Sender<RaftStatus>) -> ProposalSender {
-    let client = client(connect(peer_addr, None).unwrap());
     ProposalSender::open(
         peer_addr.to_owned(),
-        client,
+        connect(peer_addr, None).unwrap(),
         status.subscribe(),
         Request::new(()),
     )

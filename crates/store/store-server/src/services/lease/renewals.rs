@@ -2,7 +2,7 @@
 //!
 //! While one proposal is in flight, and for an interval after it, new keep-alives collect in the
 //! next round. Thousands per second thus need only a few proposals. A lease that is about to expire
-//! shortens the interval. A keep-alive is acknowledged only after it has been applied.
+//! shortens the interval.
 
 use std::ops::Range;
 use std::sync::Arc;

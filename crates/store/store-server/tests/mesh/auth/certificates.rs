@@ -76,174 +76,184 @@ fn assert_lockout<T: std::fmt::Debug>(result: Result<T, Status>) {
     assert_eq!(Proposed::of(&status), Some(Proposed::No));
 }
 
-#[tokio::test]
-async fn a_certificate_has_its_users_permissions_on_every_node_and_a_token_wins() {
-    let mesh = Mesh::form(3).await;
-    let (root_token, ann_token) = enable_auth(mesh.node(0)).await;
-    for node in mesh.running() {
-        // Brings this node up to date.
-        authenticate(node, ANN).await.unwrap();
-        let kv = |name| KvClient::new(with_certificate(node, name));
-        kv("root").put(write("x")).await.unwrap();
-        kv("ann").put(write("w/1")).await.unwrap();
-        kv("ann")
-            .put(with_token(&root_token, write("x")))
+#[test]
+fn a_certificate_has_its_users_permissions_on_every_node_and_a_token_wins() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(3).await;
+        let (root_token, ann_token) = enable_auth(mesh.node(0)).await;
+        for node in mesh.running() {
+            // Brings this node up to date.
+            authenticate(node, ANN).await.unwrap();
+            let kv = |name| KvClient::new(with_certificate(node, name));
+            kv("root").put(write("x")).await.unwrap();
+            kv("ann").put(write("w/1")).await.unwrap();
+            kv("ann")
+                .put(with_token(&root_token, write("x")))
+                .await
+                .unwrap();
+            for denied in [
+                kv("ann").put(write("x")).await,
+                kv("unknown").put(write("w/1")).await,
+                kv("Root").put(write("x")).await,
+                kv("root").put(with_token(&ann_token, write("x"))).await,
+            ] {
+                assert_same(&denied.unwrap_err(), &errors::permission_denied());
+            }
+            let invalid = kv("root").put(with_token("invalid", write("x"))).await;
+            assert_same(&invalid.unwrap_err(), &errors::invalid_auth_token());
+            let anonymous = node.kv().put(write("x")).await;
+            assert_same(&anonymous.unwrap_err(), &errors::user_empty());
+        }
+    });
+}
+
+#[test]
+fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        enable_auth(mesh.node(0)).await;
+        for (name, origin, expected) in [
+            ("root", false, 200),
+            ("ann", false, 403),
+            ("root", true, 403),
+        ] {
+            let mut request = http::Request::post("/v3/kv/put");
+            if origin {
+                request = request.header("origin", "https://other.example");
+            }
+            let body = Body::new(r#"{"key":"eA=="}"#.to_owned());
+            let connection = with_certificate(mesh.node(0), name);
+            let response = connection.0.handle(request.body(body).unwrap()).await;
+            let status = response.status();
+            let body = response.into_body().collect().await.unwrap().to_bytes();
+            assert_eq!(status, expected, "{name}: {body:?}");
+        }
+    });
+}
+
+#[test]
+fn certificate_streams_survive_a_password_change_but_not_a_revocation() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let (root, _) = enable_auth(node).await;
+        let ann = with_certificate(node, "ann");
+        let mut events = watch(ann.clone(), "r/1").await;
+        let mut leases = LeaseClient::new(ann.clone());
+        let lease = leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 });
+        lease.await.unwrap();
+        let (renew, renewals) = tokio::sync::mpsc::channel(1);
+        let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
+        let mut renewed = leases
+            .lease_keep_alive(renewals)
+            .await
+            .unwrap()
+            .into_inner();
+
+        let change = AuthUserChangePasswordRequest {
+            name: "ann".to_owned(),
+            password: "another".to_owned(),
+            ..Default::default()
+        };
+        auth(node)
+            .user_change_password(with_token(&root, change))
             .await
             .unwrap();
-        for denied in [
-            kv("ann").put(write("x")).await,
-            kv("unknown").put(write("w/1")).await,
-            kv("Root").put(write("x")).await,
-            kv("root").put(with_token(&ann_token, write("x"))).await,
-        ] {
-            assert_same(&denied.unwrap_err(), &errors::permission_denied());
+        node.kv()
+            .put(with_token(&root, write("r/1")))
+            .await
+            .unwrap();
+        assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
+        renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+        assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
+
+        revoke(node, &root, "ann", "r/").await.unwrap();
+        node.kv()
+            .put(with_token(&root, write("r/1")))
+            .await
+            .unwrap();
+        let ended = events.message().await.unwrap().unwrap();
+        assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
+
+        let name = "ann".to_owned();
+        auth(node)
+            .user_delete(with_token(&root, AuthUserDeleteRequest { name }))
+            .await
+            .unwrap();
+        renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
+        renewed.message().await.unwrap_err();
+        let denied = KvClient::new(ann).put(write("w/1")).await;
+        assert_same(&denied.unwrap_err(), &errors::permission_denied());
+    });
+}
+
+#[test]
+fn a_root_without_password_enables_auth_only_with_its_certificate() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(1).await;
+        let node = mesh.node(0);
+        let enable = AuthEnableRequest {};
+        let missing = auth(node).auth_enable(enable).await.unwrap_err();
+        assert!(missing.message().contains("root user does not exist"));
+        add_without_password(node, "root").await;
+        grant(node, "", "root", "root").await.unwrap();
+        add_user(node, "", ANN).await.unwrap();
+        assert_lockout(auth(node).auth_enable(enable).await);
+        let mut ann = AuthClient::new(with_certificate(node, "ann"));
+        assert_lockout(ann.auth_enable(enable).await);
+        assert!(!node.store.image().auth().is_enabled());
+
+        let root = with_certificate(node, "root");
+        let mut events = watch(root.clone(), "x").await;
+        AuthClient::new(root.clone())
+            .auth_enable(enable)
+            .await
+            .unwrap();
+        KvClient::new(root.clone()).put(write("x")).await.unwrap();
+        assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
+        AuthClient::new(root)
+            .auth_disable(AuthDisableRequest {})
+            .await
+            .unwrap();
+    });
+}
+
+#[test]
+fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
+    store_sim::run(1, async {
+        // Only 0.2 can be downgraded to 0.1, which knows no certificate users.
+        let settings = crate::harness::NodeSettings {
+            version: model::Version { major: 0, minor: 2 },
+            ..Default::default()
+        };
+        let mesh = Mesh::form_with_settings(1, settings).await;
+        let node = mesh.node(0);
+        add_without_password(node, "root").await;
+        add_user(node, "", ANN).await.unwrap();
+        for user in ["root", "ann"] {
+            grant(node, "", user, "root").await.unwrap();
         }
-        let invalid = kv("root").put(with_token("invalid", write("x"))).await;
-        assert_same(&invalid.unwrap_err(), &errors::invalid_auth_token());
-        let anonymous = node.kv().put(write("x")).await;
-        assert_same(&anonymous.unwrap_err(), &errors::user_empty());
-    }
-}
+        auth(node).auth_enable(AuthEnableRequest {}).await.unwrap();
+        let ann = authenticate(node, ANN).await.unwrap();
+        let delete_ann = || AuthUserDeleteRequest {
+            name: "ann".to_owned(),
+        };
+        assert_lockout(revoke(node, &ann, "ann", "root").await);
+        assert_lockout(auth(node).user_delete(with_token(&ann, delete_ann())).await);
+        let mut own_certificate = AuthClient::new(with_certificate(node, "ann"));
+        assert_lockout(own_certificate.user_delete(delete_ann()).await);
 
-#[tokio::test]
-async fn the_json_gateway_uses_the_certificate_except_for_web_pages() {
-    let mesh = Mesh::form(1).await;
-    enable_auth(mesh.node(0)).await;
-    for (name, origin, expected) in [
-        ("root", false, 200),
-        ("ann", false, 403),
-        ("root", true, 403),
-    ] {
-        let mut request = http::Request::post("/v3/kv/put");
-        if origin {
-            request = request.header("origin", "https://other.example");
-        }
-        let body = Body::new(r#"{"key":"eA=="}"#.to_owned());
-        let connection = with_certificate(mesh.node(0), name);
-        let response = connection.0.handle(request.body(body).unwrap()).await;
-        let status = response.status();
-        let body = response.into_body().collect().await.unwrap().to_bytes();
-        assert_eq!(status, expected, "{name}: {body:?}");
-    }
-}
-
-#[tokio::test]
-async fn certificate_streams_survive_a_password_change_but_not_a_revocation() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let (root, _) = enable_auth(node).await;
-    let ann = with_certificate(node, "ann");
-    let mut events = watch(ann.clone(), "r/1").await;
-    let mut leases = LeaseClient::new(ann.clone());
-    let lease = leases.lease_grant(LeaseGrantRequest { ttl: 600, id: 7 });
-    lease.await.unwrap();
-    let (renew, renewals) = tokio::sync::mpsc::channel(1);
-    let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
-    let mut renewed = leases
-        .lease_keep_alive(renewals)
-        .await
-        .unwrap()
-        .into_inner();
-
-    let change = AuthUserChangePasswordRequest {
-        name: "ann".to_owned(),
-        password: "another".to_owned(),
-        ..Default::default()
-    };
-    auth(node)
-        .user_change_password(with_token(&root, change))
-        .await
-        .unwrap();
-    node.kv()
-        .put(with_token(&root, write("r/1")))
-        .await
-        .unwrap();
-    assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
-    renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
-    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 600);
-
-    revoke(node, &root, "ann", "r/").await.unwrap();
-    node.kv()
-        .put(with_token(&root, write("r/1")))
-        .await
-        .unwrap();
-    let ended = events.message().await.unwrap().unwrap();
-    assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
-
-    let name = "ann".to_owned();
-    auth(node)
-        .user_delete(with_token(&root, AuthUserDeleteRequest { name }))
-        .await
-        .unwrap();
-    renew.send(LeaseKeepAliveRequest { id: 7 }).await.unwrap();
-    renewed.message().await.unwrap_err();
-    let denied = KvClient::new(ann).put(write("w/1")).await;
-    assert_same(&denied.unwrap_err(), &errors::permission_denied());
-}
-
-#[tokio::test]
-async fn a_root_without_password_enables_auth_only_with_its_certificate() {
-    let mesh = Mesh::form(1).await;
-    let node = mesh.node(0);
-    let enable = AuthEnableRequest {};
-    let missing = auth(node).auth_enable(enable).await.unwrap_err();
-    assert!(missing.message().contains("root user does not exist"));
-    add_without_password(node, "root").await;
-    grant(node, "", "root", "root").await.unwrap();
-    add_user(node, "", ANN).await.unwrap();
-    assert_lockout(auth(node).auth_enable(enable).await);
-    let mut ann = AuthClient::new(with_certificate(node, "ann"));
-    assert_lockout(ann.auth_enable(enable).await);
-    assert!(!node.store.image().auth().is_enabled());
-
-    let root = with_certificate(node, "root");
-    let mut events = watch(root.clone(), "x").await;
-    AuthClient::new(root.clone())
-        .auth_enable(enable)
-        .await
-        .unwrap();
-    KvClient::new(root.clone()).put(write("x")).await.unwrap();
-    assert_eq!(events.message().await.unwrap().unwrap().events.len(), 1);
-    AuthClient::new(root)
-        .auth_disable(AuthDisableRequest {})
-        .await
-        .unwrap();
-}
-
-#[tokio::test]
-async fn the_last_administrator_with_a_password_cannot_lock_itself_out() {
-    // Only 0.2 can be downgraded to 0.1, which knows no certificate users.
-    let settings = crate::harness::NodeSettings {
-        version: model::Version { major: 0, minor: 2 },
-        ..Default::default()
-    };
-    let mesh = Mesh::form_with_settings(1, settings).await;
-    let node = mesh.node(0);
-    add_without_password(node, "root").await;
-    add_user(node, "", ANN).await.unwrap();
-    for user in ["root", "ann"] {
-        grant(node, "", user, "root").await.unwrap();
-    }
-    auth(node).auth_enable(AuthEnableRequest {}).await.unwrap();
-    let ann = authenticate(node, ANN).await.unwrap();
-    let delete_ann = || AuthUserDeleteRequest {
-        name: "ann".to_owned(),
-    };
-    assert_lockout(revoke(node, &ann, "ann", "root").await);
-    assert_lockout(auth(node).user_delete(with_token(&ann, delete_ann())).await);
-    let mut own_certificate = AuthClient::new(with_certificate(node, "ann"));
-    assert_lockout(own_certificate.user_delete(delete_ann()).await);
-
-    let root = with_certificate(node, "root");
-    let downgrade = || DowngradeRequest {
-        action: DowngradeAction::Validate.into(),
-        version: "0.1".to_owned(),
-    };
-    let mut maintenance = MaintenanceClient::new(root.clone());
-    maintenance.downgrade(downgrade()).await.unwrap();
-    AuthClient::new(root)
-        .user_delete(delete_ann())
-        .await
-        .unwrap();
-    assert_lockout(maintenance.downgrade(downgrade()).await);
+        let root = with_certificate(node, "root");
+        let downgrade = || DowngradeRequest {
+            action: DowngradeAction::Validate.into(),
+            version: "0.1".to_owned(),
+        };
+        let mut maintenance = MaintenanceClient::new(root.clone());
+        maintenance.downgrade(downgrade()).await.unwrap();
+        AuthClient::new(root)
+            .user_delete(delete_ann())
+            .await
+            .unwrap();
+        assert_lockout(maintenance.downgrade(downgrade()).await);
+    });
 }

@@ -174,8 +174,8 @@ impl Outline {
         Ok(())
     }
 
-    /// Charges for validating `value`.
-    pub(super) fn charge(&self, value: &Json, budget: &mut Budget) -> Result<(), String> {
+    /// Charges for validating `value`, and returns how deep the validator may recurse.
+    pub(super) fn charge(&self, value: &Json, budget: &mut Budget) -> Result<usize, String> {
         self.visit(&[0], value, 0, budget)
     }
 
@@ -185,7 +185,8 @@ impl Outline {
         value: &Json,
         depth: usize,
         budget: &mut Budget,
-    ) -> Result<(), String> {
+    ) -> Result<usize, String> {
+        let mut deepest = depth;
         for part in parts.iter().map(|index| &self.parts[*index]) {
             if depth > DEPTH_MAX {
                 return Err(format!(
@@ -194,25 +195,24 @@ impl Outline {
             }
             // Each violation holds a copy of its path.
             budget.spend(1 + depth / 8 + part.steps(value))?;
-            self.visit(&part.in_place, value, depth + 1, budget)?;
+            let mut descend = |parts: &[usize], value: &Json| {
+                self.visit(parts, value, depth + 1, budget)
+                    .map(|it| deepest = deepest.max(it))
+            };
+            descend(&part.in_place, value)?;
             for item in value.as_array().into_iter().flatten() {
-                self.visit(&part.children, item, depth + 1, budget)?;
+                descend(&part.children, item)?;
             }
             for (key, field) in value.as_object().into_iter().flatten() {
                 let named = part.properties.get(key).map(std::slice::from_ref);
-                self.visit(
-                    named.unwrap_or(&part.other_fields),
-                    field,
-                    depth + 1,
-                    budget,
-                )?;
-                self.visit(&part.children, field, depth + 1, budget)?;
+                descend(named.unwrap_or(&part.other_fields), field)?;
+                descend(&part.children, field)?;
                 if !part.keys.is_empty() {
-                    self.visit(&part.keys, &key.as_str().into(), depth + 1, budget)?;
+                    descend(&part.keys, &Json::from(key.as_str()))?;
                 }
             }
         }
-        Ok(())
+        Ok(deepest)
     }
 }
 

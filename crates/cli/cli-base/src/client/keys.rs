@@ -1,0 +1,109 @@
+//! Typed calls of `keyspb.Keys`: the history of applications' keys, and the store's usage.
+
+use store_api::errors;
+use store_api::keyspb::keys_client::KeysClient;
+use store_api::keyspb::{
+    CommitRequest, EraseRequest, EraseResponse, HistoryRequest, HistoryResponse,
+    PlanRestoreRequest, PlanRestoreResponse, UsageRequest,
+};
+use store_client::{CallChannel, Client, ClientError};
+use tonic::Code;
+
+use crate::error::{CommandError, ErrorKind};
+use crate::output::escape;
+
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// How many prefixes the error of a full store names.
+const LISTED_PREFIXES_MAX: usize = 3;
+
+/// Reads one page of changes, newest first.
+pub async fn history(
+    store: &Client,
+    request: &HistoryRequest,
+) -> Result<HistoryResponse, CommandError> {
+    let call =
+        |channel| async move { Ok(client(channel).history(request.clone()).await?.into_inner()) };
+    Box::pin(store.read(call)).await.map_err(classify)
+}
+
+/// Plans the writes that bring keys back to an earlier state.
+pub async fn plan_restore(
+    store: &Client,
+    request: &PlanRestoreRequest,
+) -> Result<PlanRestoreResponse, CommandError> {
+    let call = |channel| async move {
+        let response = client(channel).plan_restore(request.clone()).await?;
+        Ok(response.into_inner())
+    };
+    Box::pin(store.read(call)).await.map_err(classify)
+}
+
+/// Writes many keys in one revision, and returns it.
+pub async fn commit(store: &Client, request: &CommitRequest) -> Result<i64, CommandError> {
+    let call = |channel| async move {
+        let response = client(channel).commit(request.clone()).await?;
+        Ok(response.into_inner().revision)
+    };
+    Box::pin(store.write_once(call)).await.map_err(classify)
+}
+
+/// Removes earlier values of a key.
+pub async fn erase(store: &Client, request: &EraseRequest) -> Result<EraseResponse, CommandError> {
+    let call =
+        |channel| async move { Ok(client(channel).erase(request.clone()).await?.into_inner()) };
+    let response = match request.dry_run {
+        true => Box::pin(store.read(call)).await,
+        false => Box::pin(store.write(call)).await,
+    };
+    response.map_err(classify)
+}
+
+/// Adds the cause and the remedy if `error` is that of a full store. The server cannot, because
+/// etcd's clients compare the text.
+pub(super) async fn explain_full_store(store: &Client, error: &mut CommandError) {
+    if !error.message.contains(errors::no_space().message()) {
+        return;
+    }
+    let call =
+        |channel| async move { Ok(client(channel).usage(UsageRequest {}).await?.into_inner()) };
+    let usage = Box::pin(store.read(call)).await.unwrap_or_default();
+    let largest = usage.prefixes.iter().take(LISTED_PREFIXES_MAX);
+    let largest: Vec<_> = largest
+        .map(|it| format!("`{}` ({})", escape::line(&it.prefix), size(it.bytes)))
+        .collect();
+    if !largest.is_empty() {
+        error.message += &format!(
+            "; the quota is {}, and the largest prefixes that you may read are {}",
+            size(usage.quota_bytes),
+            largest.join(", ")
+        );
+    }
+    if !error.message.contains("--quota") {
+        error.message += "; delete keys, or raise --quota on every server";
+    }
+}
+
+fn size(bytes: u64) -> String {
+    match bytes < 10 << 20 {
+        true => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        false => format!("{} MiB", bytes >> 20),
+    }
+}
+
+fn client(channel: CallChannel) -> KeysClient<CallChannel> {
+    KeysClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+/// Gives a failed condition or a limit the exit code of a refusal.
+fn classify(error: ClientError) -> CommandError {
+    let is_refusal = matches!(
+        &error,
+        ClientError::Answered { code: Code::FailedPrecondition | Code::InvalidArgument, message }
+            if message.starts_with("skein: ")
+    );
+    let mut error = CommandError::from(error);
+    if is_refusal {
+        error.kind = ErrorKind::Refused;
+    }
+    error
+}

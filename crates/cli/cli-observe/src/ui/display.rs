@@ -1,0 +1,170 @@
+//! Names, values and changes of keys, as the dashboard shows them.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use cli_base::output::escape;
+use mesh_report::view::Origin;
+use serde_json::{Value, json};
+use store_api::keyspb::Content;
+use store_api::keyspb::content::State;
+use store_api::mvccpb::KeyValue;
+
+/// How much of a value is shown, as text and as a hex dump.
+const TEXT_BYTES_MAX: usize = 64 * 1024;
+const BINARY_BYTES_MAX: usize = 4096;
+/// How much of one key's diff is shown.
+const DIFF_LINES_MAX: usize = 1000;
+const DIFF_CHARS_MAX: usize = 3 * TEXT_BYTES_MAX;
+/// After this time, the diffs of a page are no longer minimal.
+const DIFF_TIME: Duration = Duration::from_secs(1);
+
+/// The origin of a view that is built now.
+pub(super) fn origin() -> Origin {
+    Origin {
+        time_ms: UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() * 1000),
+        ..Origin::default()
+    }
+}
+
+/// A key or prefix: a label for the part from `start`, and the whole for links.
+pub(super) fn name(bytes: &[u8], start: usize) -> Value {
+    json!({
+        "label": escape::line(bytes.get(start..).unwrap_or_default()),
+        "text": escape::text(bytes).filter(|text| !text.contains(escape::is_unprintable)),
+        "base64": escape::base64(bytes),
+    })
+}
+
+pub(super) fn value(bytes: &[u8]) -> Value {
+    let is_binary = as_text(bytes).is_none();
+    let (shown, text) = if is_binary {
+        let start = &bytes[..bytes.len().min(BINARY_BYTES_MAX)];
+        (start.len(), hex_dump(start))
+    } else {
+        // The limit may fall inside a character.
+        let mut chunks = bytes[..bytes.len().min(TEXT_BYTES_MAX)].utf8_chunks();
+        let start = chunks.next().map_or("", |chunk| chunk.valid());
+        (start.len(), escape::multiline(start).into_owned())
+    };
+    json!({ "bytes": bytes.len(), "shown_bytes": shown, "is_binary": is_binary, "text": text })
+}
+
+/// The value with LF line endings, or the reason why a browser's text field must not edit it.
+pub(super) fn editable_text(kv: &KeyValue) -> Result<String, &'static str> {
+    if !model::is_application_key(&kv.key) {
+        return Err("Skein's own keys cannot be edited here");
+    }
+    if kv.lease != 0 {
+        return Err("a key with a lease cannot be edited");
+    }
+    if kv.value.len() > TEXT_BYTES_MAX {
+        return Err("the value is too large to edit here; use `skein put`");
+    }
+    let stored =
+        as_text(&kv.value).ok_or("a binary value cannot be edited here; use `skein put`")?;
+    let text = stored.replace("\r\n", "\n");
+    let is_mixed = text != stored && text.replace('\n', "\r\n") != stored;
+    if is_mixed || escape::multiline(&text) != text {
+        return Err("the value has control characters or mixed line endings; use `skein put`");
+    }
+    Ok(text)
+}
+
+/// Describes the changes of one page.
+pub(super) struct Differ {
+    deadline: Instant,
+}
+
+impl Differ {
+    pub(super) fn start() -> Self {
+        Self {
+            deadline: Instant::now() + DIFF_TIME,
+        }
+    }
+
+    pub(super) fn change(&self, key: &[u8], before: &Content, after: &Content) -> Value {
+        let diff = self.diff(&before.value, &after.value);
+        let lines = diff.split_inclusive('\n').take(DIFF_LINES_MAX);
+        let shown = String::from_iter(lines.flat_map(str::chars).take(DIFF_CHARS_MAX));
+        let state = |state: State| state.as_str_name().to_ascii_lowercase();
+        json!({
+            "name": name(key, 0),
+            "before": state(before.state()),
+            "after": state(after.state()),
+            "is_truncated": shown.len() < diff.len(),
+            "diff": shown,
+        })
+    }
+
+    /// Empty only if the values are equal.
+    fn diff(&self, before: &[u8], after: &[u8]) -> String {
+        if let (Some(old), Some(new)) = (as_text(before), as_text(after)) {
+            let ends_differ =
+                !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
+            let [old, new] = [old, new].map(|text| {
+                let mut text = escape::multiline(text).into_owned();
+                if ends_differ && !text.ends_with('\n') {
+                    text += "\n\\ no newline at the end";
+                }
+                text
+            });
+            let diff = line_diff::unified(&old, &new, Some(self.deadline));
+            // An escaped character looks like its escape sequence.
+            if !diff.is_empty() || before == after {
+                return diff;
+            }
+        }
+        line_diff::unified(&hex_dump(before), &hex_dump(after), Some(self.deadline))
+    }
+}
+
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    std::str::from_utf8(bytes)
+        .ok()
+        .filter(|text| !text.contains('\0'))
+}
+
+fn hex_dump(bytes: &[u8]) -> String {
+    let mut dump = String::new();
+    for (index, line) in bytes.chunks(16).enumerate() {
+        let hex = Vec::from_iter(line.iter().map(|byte| format!("{byte:02x}"))).join(" ");
+        let ascii = String::from_iter(line.iter().map(|&byte| match byte {
+            b' '..=b'~' => char::from(byte),
+            _ => '.',
+        }));
+        dump += &format!("{:04x}  {hex:47}  {ascii}\n", index * 16);
+    }
+    dump
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_values_that_survive_a_text_field_are_editable() {
+        let edit = |value: &[u8]| {
+            editable_text(&KeyValue {
+                key: "a".into(),
+                value: value.to_vec().into(),
+                ..Default::default()
+            })
+        };
+        assert_eq!(edit(b"a\r\n\tb\r\n").unwrap(), "a\n\tb\n");
+        let large = vec![b'a'; TEXT_BYTES_MAX + 1];
+        for value in [&large[..], b"a\r\nb\n", b"a\rb", b"\xff", b"\0", b"\x1b"] {
+            edit(value).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn every_difference_is_visible() {
+        let values = ["", "\n", "a", "a\n", "a\r\n", "a\\r\n", "a\0"];
+        for before in values {
+            for after in values {
+                let diff = Differ::start().diff(before.as_bytes(), after.as_bytes());
+                assert_eq!(diff.is_empty(), before == after, "{before:?} {after:?}");
+            }
+        }
+    }
+}

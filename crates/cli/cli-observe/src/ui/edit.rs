@@ -1,0 +1,197 @@
+//! The writes of `skein ui --edit`.
+//!
+//! A preview's writes stay in this process, and the browser confirms them by id. So a commit writes
+//! exactly what was previewed, and only if those keys have not changed since.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use cli_base::output::escape;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use store_api::etcdserverpb::RangeRequest;
+use store_api::keyspb::content::State;
+use store_api::keyspb::keys_client::KeysClient;
+use store_api::keyspb::plan_restore_request::Target;
+use store_api::keyspb::{CommitRequest, Content, PlanRestoreRequest, Selection, Write};
+use store_client::{Client, ClientError};
+
+use super::calls::{self, invalid};
+use super::display::{Differ, editable_text};
+
+/// Older previews can no longer be committed.
+const PREVIEWS_MAX: usize = 8;
+/// A preview shows this many keys, and counts the rest.
+const SHOWN_MAX: usize = 100;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum Action {
+    /// Previews a new value. `mod_revision` is that of the value that the user started from.
+    Edit {
+        key_base64: String,
+        mod_revision: i64,
+        text: String,
+    },
+    /// Previews a restore.
+    Restore {
+        key_base64: String,
+        prefix: bool,
+        revision: i64,
+    },
+    Commit {
+        id: String,
+    },
+}
+
+/// The previews that can be committed, with their ids, oldest first.
+#[derive(Default)]
+pub(super) struct Editor(RefCell<VecDeque<(String, CommitRequest)>>);
+
+impl Editor {
+    /// Runs the action in a request's body, and returns the response's JSON.
+    pub(super) async fn run(&self, store: &Client, body: &[u8]) -> Result<Bytes, ClientError> {
+        let action: Action = serde_json::from_slice(body)
+            .map_err(|error| invalid(format!("invalid request: {error}")))?;
+        let response = match action {
+            Action::Edit {
+                key_base64,
+                mod_revision,
+                text,
+            } => self.preview(plan_edit(store, decode(&key_base64)?, mod_revision, text).await?),
+            Action::Restore {
+                key_base64,
+                prefix,
+                revision,
+            } => {
+                let key = decode(&key_base64)?;
+                self.preview(plan_restore(store, Selection { key, prefix }, revision).await?)
+            }
+            Action::Commit { id } => {
+                let request = self.take(&id)?;
+                let writing = store.write_once(|channel| {
+                    let request = request.clone();
+                    async move { KeysClient::new(channel).commit(request).await }
+                });
+                let revision = Box::pin(writing).await?.into_inner().revision;
+                json!({ "revision": revision })
+            }
+        };
+        Ok(response.to_string().into())
+    }
+
+    fn preview(&self, plan: Plan) -> Value {
+        let id = format!("{:032x}", rand::random::<u128>());
+        let (writes, differ) = (&plan.commit.writes, Differ::start());
+        let changes = (writes.iter().zip(&plan.current).take(SHOWN_MAX)).map(|(write, current)| {
+            differ.change(&write.key, current, &content(write.value.clone()))
+        });
+        let preview = json!({
+            "id": id,
+            "writes": writes.len(),
+            "deletes": writes.iter().filter(|write| write.value.is_none()).count(),
+            "changes": Value::from_iter(changes),
+            "warning": plan.warning,
+        });
+        let mut previews = self.0.borrow_mut();
+        if previews.len() >= PREVIEWS_MAX {
+            previews.pop_front();
+        }
+        previews.push_back((id, plan.commit));
+        preview
+    }
+
+    fn take(&self, id: &str) -> Result<CommitRequest, ClientError> {
+        let mut previews = self.0.borrow_mut();
+        let index = previews.iter().position(|(known, _)| known == id);
+        let (_, request) = index
+            .and_then(|index| previews.remove(index))
+            .ok_or_else(|| invalid("this preview was used or has expired; preview again"))?;
+        Ok(request)
+    }
+}
+
+struct Plan {
+    commit: CommitRequest,
+    /// For each write, what the key holds now.
+    current: Vec<Content>,
+    warning: Option<String>,
+}
+
+async fn plan_edit(
+    store: &Client,
+    key: Bytes,
+    mod_revision: i64,
+    mut text: String,
+) -> Result<Plan, ClientError> {
+    let request = RangeRequest {
+        key,
+        ..Default::default()
+    };
+    let kv = Box::pin(store.range(request)).await?.kvs.pop();
+    let kv = kv.ok_or_else(|| invalid("the key has been deleted; restore it from its history"))?;
+    editable_text(&kv).map_err(invalid)?;
+    // An editable value has one kind of line ending, which the browser has turned into LF.
+    if kv.value.contains(&b'\r') {
+        text = text.replace("\r\n", "\n").replace('\n', "\r\n");
+    }
+    let warning = (kv.mod_revision != mod_revision).then(|| {
+        format!(
+            "The key was changed at revision {}, after you opened it. Your text replaces that change.",
+            kv.mod_revision
+        )
+    });
+    let mut commit = CommitRequest::default();
+    if kv.value != text {
+        commit.writes.push(Write {
+            key: kv.key,
+            value: Some(text.into()),
+            mod_revision: kv.mod_revision,
+        });
+    }
+    Ok(Plan {
+        commit,
+        current: vec![content(Some(kv.value))],
+        warning,
+    })
+}
+
+async fn plan_restore(
+    store: &Client,
+    selection: Selection,
+    revision: i64,
+) -> Result<Plan, ClientError> {
+    let request = PlanRestoreRequest {
+        selection: Some(selection),
+        target: Some(Target::Revision(revision)),
+    };
+    let plan = calls::read(store, request, |mut keys, request| async move {
+        keys.plan_restore(request).await
+    })
+    .await?;
+    let warning = plan.leased.first().map(|key| {
+        let (count, key) = (plan.leased.len(), escape::line(key));
+        format!("Keys that now have a lease are not restored: {count}, starting with `{key}`.")
+    });
+    Ok(Plan {
+        commit: plan.commit.unwrap_or_default(),
+        current: plan.current,
+        warning,
+    })
+}
+
+fn content(value: Option<Bytes>) -> Content {
+    let state = value.as_ref().map_or(State::Absent, |_| State::Value);
+    Content {
+        state: state.into(),
+        value: value.unwrap_or_default(),
+    }
+}
+
+fn decode(key: &str) -> Result<Bytes, ClientError> {
+    (STANDARD.decode(key).map(Bytes::from))
+        .map_err(|error| invalid(format!("`key_base64` is not base64: {error}")))
+}

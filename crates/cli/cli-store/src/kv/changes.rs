@@ -1,0 +1,12 @@
+//! The commands that show, make and undo changes to applications' keys.
+
+pub(super) mod apply;
+mod difference;
+pub(super) mod erase;
+pub(super) mod history;
+mod input;
+mod interaction;
+mod plan;
+pub(super) mod restore;
+mod selection;
+mod time;

@@ -1,0 +1,177 @@
+//! `skein kv apply` and `skein kv diff`: keep a prefix in step with files.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use cli_base::client::keys;
+use cli_base::client::session::{MeshCommand, Session};
+use cli_base::error::{CommandError, ErrorKind};
+use cli_base::output::{Output, escape};
+use store_api::keyspb::{HistoryRequest, Selection};
+use store_client::Client;
+
+use super::input::Input;
+use super::interaction::{blocking, invalid};
+use super::plan::{Mode, Plan};
+use crate::kv::listing::refuse_keys;
+
+/// How many of the newest changes `--if-revision` reads, to name their keys.
+const CONFLICTS_MAX: u32 = 20;
+
+/// Write a directory or a map of keys, in one revision
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein kv apply -f keys/ --prefix shop/ --prune
+  skein kv apply -f shop.yaml --prefix shop/ --if-revision 4711
+
+Each file of a directory is one key. In a map, values are stored as they were typed, and nested
+names are joined with `/`. Keys with a lease are left alone.")]
+pub struct Apply {
+    #[command(flatten)]
+    source: Source,
+    /// Show the changes without writing them
+    #[arg(long)]
+    dry_run: bool,
+    /// Fail if a key below the prefix was written or deleted after this revision (see `kv diff`)
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    if_revision: Option<i64>,
+}
+
+/// Compare a directory or a map of keys with the store
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  skein kv diff -f keys/ --prefix shop/
+  skein kv diff -f keys/ --prefix shop/ --prune --exit-code
+
+Extra keys in the store are always listed, but count as a difference only with --prune.")]
+pub struct Diff {
+    #[command(flatten)]
+    source: Source,
+    /// Exit with 5 if there is a difference; no error has that code
+    #[arg(long)]
+    exit_code: bool,
+}
+
+#[derive(Debug, clap::Args)]
+struct Source {
+    /// A directory, a YAML or JSON map, the output of `kv export`, or `-` for standard input
+    #[arg(short, long, value_name = "PATH")]
+    file: PathBuf,
+    /// The prefix of the keys, with its separator, such as `shop/`
+    #[arg(long)]
+    prefix: OsString,
+    /// Include the deletion of keys below the prefix that are not in the input
+    #[arg(long)]
+    prune: bool,
+}
+
+impl MeshCommand for Apply {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let store = session.store();
+        let mut plan = self.source.plan(store).await?;
+        match self.if_revision {
+            // After the plan, whose own condition covers the time from then to the commit.
+            Some(revision) => check_unchanged(store, &plan.selection, revision).await?,
+            None if self.source.prune => {}
+            None => plan.unchanged = None,
+        }
+        let mode = match self.dry_run {
+            true => Mode::DryRun,
+            false => Mode::Write,
+        };
+        plan.execute(mode, store, output).await
+    }
+}
+
+impl MeshCommand for Diff {
+    async fn run(self, session: &Session, output: &mut Output<'_>) -> Result<(), CommandError> {
+        let plan = self.source.plan(session.store()).await?;
+        let fails = self.exit_code && plan.differs();
+        match plan.execute(Mode::DryRun, session.store(), output).await {
+            // A closed output must not hide a difference from the exit code.
+            Err(error) if error.kind != ErrorKind::OutputClosed => Err(error),
+            _ if fails => Err(CommandError::new(ErrorKind::Differs, "the keys differ")),
+            shown => shown,
+        }
+    }
+}
+
+impl Source {
+    async fn plan(&self, store: &Client) -> Result<Plan, CommandError> {
+        let selection = self.selection()?;
+        let (path, prefix) = (self.file.clone(), selection.key.clone());
+        let input = blocking(move || Input::read(&path, &prefix)).await?;
+        if self.prune && input.values.is_empty() {
+            return Err(invalid(
+                &self.file,
+                "the input has no keys, so nothing was pruned; to delete them all, use \
+                 `skein del --prefix`",
+            ));
+        }
+        let (mut plan, revision) =
+            Plan::compare(store, selection, input.values, self.prune).await?;
+        if let Some(key) = input.hidden_keys.iter().find(|key| plan.deletes_at(key)) {
+            let problem = format!(
+                "--prune would delete `{}`, whose file is hidden and so is not read; use a YAML map instead",
+                escape::line(key)
+            );
+            return Err(invalid(&self.file, &problem));
+        }
+        plan.report.revision = Some(revision);
+        plan.report.hidden_files = input.hidden_files;
+        Ok(plan)
+    }
+
+    fn selection(&self) -> Result<Selection, CommandError> {
+        let key = Bytes::copy_from_slice(self.prefix.as_bytes());
+        // An unset shell variable must not delete every other application's keys.
+        if self.prune && model::SERVICE_KEYS_PREFIX.as_bytes().starts_with(&key) {
+            return Err(CommandError::usage(
+                "--prune needs the prefix of one application, such as `shop/`",
+            ));
+        }
+        // `shop` would write `shopdb`, and prune `shopping/`.
+        if self
+            .prefix
+            .to_string_lossy()
+            .ends_with(char::is_alphanumeric)
+        {
+            return Err(CommandError::usage(format!(
+                "--prefix must end in a separator; did you mean `{}/`?",
+                escape::line(&key)
+            )));
+        }
+        Ok(Selection { key, prefix: true })
+    }
+}
+
+/// Fails unless the history proves that `selection` has not changed after `revision`.
+async fn check_unchanged(
+    store: &Client,
+    selection: &Selection,
+    revision: i64,
+) -> Result<(), CommandError> {
+    const REMEDY: &str = "nothing was written; review `skein kv diff`, and pass its revision";
+    let request = HistoryRequest {
+        selection: Some(selection.clone()),
+        limit: CONFLICTS_MAX,
+        ..Default::default()
+    };
+    let history = keys::history(store, &request).await?;
+    let newer = history.changes.iter().filter(|it| it.revision > revision);
+    let changed: BTreeSet<_> = newer.map(|it| &it.key).collect();
+    let message = format!("keys have changed after revision {revision}, so {REMEDY}");
+    refuse_keys(changed.into_iter(), &message)?;
+    let (oldest, newest) = (history.oldest_revision, history.revision);
+    if (oldest..=newest).contains(&revision) {
+        return Ok(());
+    }
+    let message =
+        format!("the history covers revisions {oldest} to {newest}, not {revision}, so {REMEDY}");
+    Err(CommandError::new(ErrorKind::Refused, message))
+}

@@ -1,0 +1,94 @@
+//! Distinguishes an outage from a failover, and repeats calls until the store is back.
+
+use std::time::Duration;
+
+use lifecycle::Backoff;
+use store_api::errors;
+use tokio::time::Instant;
+use tonic::Code;
+
+use crate::error::ClientError;
+
+/// Failures that end sooner are a failover, and are not reported.
+pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(5);
+/// The pause before a failed call is repeated.
+pub(crate) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
+
+/// The start or the end of an outage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Availability {
+    /// The store has been unavailable for longer than a failover takes.
+    Lost(ClientError),
+    /// The store has responded again.
+    Restored,
+}
+
+/// Decides when to report an outage. A failure before the first success is reported at once.
+#[derive(Debug, Default)]
+pub struct Outage {
+    has_succeeded: bool,
+    since: Option<Instant>,
+    is_reported: bool,
+}
+
+impl Outage {
+    /// Records the failure of an attempt that began at `started`. Returns true once per outage.
+    pub fn on_failure(&mut self, started: Instant) -> bool {
+        let since = *self.since.get_or_insert(started);
+        let is_outage = !self.has_succeeded || since.elapsed() >= FAILOVER_MAX;
+        is_outage && !std::mem::replace(&mut self.is_reported, true)
+    }
+
+    /// Records a response. Returns whether it ends an outage that was reported.
+    pub fn on_success(&mut self) -> bool {
+        (self.has_succeeded, self.since) = (true, None);
+        std::mem::take(&mut self.is_reported)
+    }
+}
+
+/// Repeats `call`, which must be safe to repeat, for as long as the store is unavailable.
+pub async fn retry<T, F>(
+    call: impl Fn() -> F,
+    mut notify: impl FnMut(Availability),
+) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    let (started, mut backoff) = (Instant::now(), BACKOFF);
+    let mut outage = Outage {
+        has_succeeded: true,
+        ..Outage::default()
+    };
+    loop {
+        match Box::pin(call()).await {
+            Err(error) if is_transient(&error) => {
+                if outage.on_failure(started) {
+                    notify(Availability::Lost(error));
+                }
+            }
+            result => {
+                if outage.on_success() {
+                    notify(Availability::Restored);
+                }
+                return result;
+            }
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Whether the same call may succeed a little later.
+pub(crate) fn is_transient(error: &ClientError) -> bool {
+    match error {
+        ClientError::Unavailable { .. } | ClientError::OutcomeUnknown { .. } => true,
+        ClientError::Answered { code, message } => {
+            matches!(
+                code,
+                Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
+            ) && !message.starts_with(errors::no_space().message())
+        }
+        _ => false,
+    }
+}

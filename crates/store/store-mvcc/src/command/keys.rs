@@ -1,0 +1,63 @@
+//! What a transaction can carry besides its operations, for the commands on applications' keys.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use model::Version;
+
+/// Accompanies a transaction. Below [`KeysOp::SINCE`] it is ignored, as older members do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeysOp {
+    /// Rejects the transaction if its keys have changed.
+    Expect(Expectation),
+    /// Removes earlier values from a key's history.
+    Erase {
+        /// The key.
+        key: Bytes,
+        /// The revisions that wrote the values.
+        revisions: RangeInclusive<i64>,
+    },
+    /// Drops old versions from a scope of the history.
+    Trim {
+        /// The scope's prefix.
+        prefix: Bytes,
+        /// Versions that were replaced up to this moment are dropped.
+        through: Moment,
+    },
+    /// Drops the scope with this prefix, unless it has a policy again.
+    DropScope(Bytes),
+}
+
+impl KeysOp {
+    /// The cluster version that has these operations and key policies.
+    pub const SINCE: Version = Version { major: 0, minor: 5 };
+}
+
+/// The state that a preview saw. Compares would repeat every key, and could not skip leased ones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expectation {
+    /// For each operation of the `success` branch, its key's `mod_revision`, or 0 if it is absent.
+    pub mod_revisions: Vec<i64>,
+    /// A condition on the other keys.
+    pub unchanged: Option<Unchanged>,
+}
+
+/// No application key without a lease was written or deleted below `prefix` after `revision`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unchanged {
+    /// The prefix.
+    pub prefix: Bytes,
+    /// The revision of the preview.
+    pub revision: i64,
+    /// The number of such keys then.
+    pub count: u64,
+}
+
+/// A revision and its time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct Moment {
+    /// The revision.
+    pub revision: i64,
+    /// Milliseconds since 1970 on the leader's clock, or 0 if unknown.
+    pub time_ms: u64,
+}

@@ -1,0 +1,173 @@
+//! Keeps an image's key policies and key history up to date, and checks expectations.
+
+use std::sync::Arc;
+
+use model::{KEY_POLICY_PREFIX, is_application_key};
+
+use crate::auth::Caller;
+use crate::command::keys::{Expectation, KeysOp, Moment};
+use crate::command::{Command, Op, Proposal};
+use crate::error::{CommandError, printable};
+use crate::image::{Image, ImageMeta};
+use crate::key_history::KeyHistory;
+use crate::key_policy::KeyPolicy;
+use crate::key_range::KeyRange;
+use crate::key_value::SharedKeyValue;
+
+impl Image {
+    /// The policies, ordered by name.
+    pub fn key_policies(&self) -> &[KeyPolicy] {
+        &self.key_policies
+    }
+
+    /// The versions that policies keep.
+    pub fn key_history(&self) -> &KeyHistory {
+        &self.key_history
+    }
+
+    /// The part of [`Image::resident_bytes`] that those versions use.
+    pub fn key_history_bytes(&self) -> u64 {
+        self.key_history.bytes()
+    }
+
+    /// Completes a rebuilt image.
+    pub fn with_key_history(self, key_history: KeyHistory) -> Self {
+        Self {
+            key_history,
+            ..self
+        }
+    }
+
+    /// The current application keys in `range` that have no lease.
+    pub fn unleased(&self, range: &KeyRange) -> impl Iterator<Item = &SharedKeyValue> {
+        self.live(range)
+            .filter(|kv| kv.lease == 0 && is_application_key(&kv.key))
+    }
+
+    /// Checks or applies the operation that accompanies a command.
+    pub(crate) fn apply_keys_op(&mut self, proposal: &Proposal) -> Result<(), CommandError> {
+        match proposal.keys.as_deref() {
+            None => {}
+            Some(_) if self.cluster_version() < KeysOp::SINCE => {}
+            Some(KeysOp::Expect(expected)) => {
+                self.check_expectation(expected, &proposal.command)?
+            }
+            Some(op) => {
+                self.auth.check_root(&proposal.caller)?;
+                self.key_history.apply(op);
+            }
+        }
+        Ok(())
+    }
+
+    fn check_expectation(
+        &self,
+        expected: &Expectation,
+        command: &Command,
+    ) -> Result<(), CommandError> {
+        let changed = |key: &[u8]| Err(CommandError::KeyChanged(printable(key)));
+        let Command::Txn(txn) = command else {
+            return Ok(());
+        };
+        for (op, revision) in txn.success.iter().zip(&expected.mod_revisions) {
+            let key = match op {
+                Op::Put(put) => &put.key,
+                Op::Delete(delete) => delete.range.start(),
+                Op::Range(_) | Op::Txn(_) => continue,
+            };
+            if self.get(key).map_or(0, |kv| kv.mod_revision) != *revision {
+                return changed(key);
+            }
+        }
+        let Some(unchanged) = &expected.unchanged else {
+            return Ok(());
+        };
+        let mut count = 0;
+        for kv in self.unleased(&KeyRange::prefix(unchanged.prefix.clone())) {
+            if kv.mod_revision > unchanged.revision {
+                return changed(&kv.key);
+            }
+            count += 1;
+        }
+        if count != unchanged.count {
+            return changed(&unchanged.prefix);
+        }
+        Ok(())
+    }
+
+    /// Accounts for what `proposal` has changed since `before`.
+    pub(crate) fn follow_policies(&mut self, before: ImageMeta, proposal: &Proposal, time_ms: u64) {
+        if !self.key_policies.is_empty() || !self.key_history.scopes().is_empty() {
+            self.record_events(before.revision, proposal, time_ms);
+        }
+        // The cut-over of an import starts from an image without policies.
+        if (before.config_revision, before.version)
+            != (self.meta.config_revision, self.meta.version)
+            || matches!(proposal.command, Command::Import(_))
+        {
+            self.load_policies();
+            let revision = self.revision();
+            if self.cluster_version() < KeysOp::SINCE {
+                self.key_history = KeyHistory::default();
+            } else {
+                self.key_history
+                    .follow(&self.key_policies, Moment { revision, time_ms });
+            }
+        }
+    }
+
+    fn record_events(&mut self, after: i64, proposal: &Proposal, time_ms: u64) {
+        let author = proposal.author.clone().or_else(|| match &proposal.caller {
+            Caller::User { name, .. } => Some(name.as_str().into()),
+            Caller::Anonymous | Caller::Internal => None,
+        });
+        for index in self.position(after + 1)..self.history.len() {
+            let changes = &self.history[index];
+            let moment = Moment {
+                revision: changes.revision,
+                time_ms,
+            };
+            for event in &changes.events {
+                self.key_history.record(event, moment, author.as_ref());
+                let policies = Arc::make_mut(&mut self.key_policies).iter_mut();
+                for policy in policies.filter(|it| it.covers(&event.kv.key)) {
+                    policy.size += size(&event.kv);
+                    policy.size -= event.prev.as_ref().map_or(0, size);
+                }
+            }
+        }
+    }
+
+    /// Derives the policies from the config. Only a new prefix is scanned for its size.
+    pub(crate) fn load_policies(&mut self) {
+        let known = || self.key_policies.iter();
+        let load = |source: &SharedKeyValue| {
+            if let Some(same) = known().find(|it| it.source == *source) {
+                return Some(same.clone());
+            }
+            let policy = KeyPolicy::parse(source)?;
+            let range = KeyRange::prefix(policy.prefix.clone());
+            let size = match known().find(|it| it.prefix == policy.prefix) {
+                Some(earlier) => earlier.size,
+                None => self
+                    .live(&range)
+                    .filter(|kv| policy.covers(&kv.key))
+                    .map(size)
+                    .sum(),
+            };
+            Some(KeyPolicy { size, ..policy })
+        };
+        let policies = self
+            .live(&KeyRange::prefix(KEY_POLICY_PREFIX))
+            .filter_map(load)
+            .collect();
+        self.key_policies = Arc::new(policies);
+    }
+}
+
+fn size(kv: &SharedKeyValue) -> u64 {
+    match kv.is_tombstone() {
+        true => 0,
+        false => (kv.key.len() + kv.value.len()) as u64,
+    }
+}

@@ -1,0 +1,275 @@
+//! Enforces the formats and size limits of key policies.
+//!
+//! The leader does so before it proposes, because members of different releases may have different
+//! parsers. So writes that are already in flight are not checked against a new policy, and can
+//! exceed a size limit together.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use store_api::verdict::Proposed;
+use store_mvcc::{
+    Caller, Command, Image, KeyPolicy, Machine, Proposal, PutOp, SharedKeyValue, printable,
+};
+use tokio::sync::Semaphore;
+use tonic::{Extensions, Status};
+
+use crate::write::admission::{Admission, KeyRules};
+
+/// The number of writes that are checked at once. Others wait.
+const CHECKS_MAX: usize = 8;
+/// No further value of a write is checked after this long.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+const AUTHOR_BYTES_MAX: usize = 128;
+
+/// The compiled policies.
+pub(crate) struct KeyPolicies {
+    admission: Arc<dyn Admission>,
+    compiled: Mutex<Vec<Compiled>>,
+    checks: Arc<Semaphore>,
+}
+
+struct Compiled {
+    source: SharedKeyValue,
+    rules: KeyRules,
+}
+
+impl KeyPolicies {
+    pub(crate) fn new(admission: Arc<dyn Admission>) -> Self {
+        Self {
+            admission,
+            compiled: Mutex::default(),
+            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+        }
+    }
+
+    /// The author of a write that the key history records, unless that is the caller's user name.
+    pub(crate) fn author_of(
+        &self,
+        image: &Image,
+        proposal: &Proposal,
+        call: &Extensions,
+    ) -> Option<Arc<str>> {
+        let mut scopes = image.key_history().scopes().iter();
+        if !scopes.any(|scope| proposal.command.writes_below(&scope.prefix)) {
+            return None;
+        }
+        let name = match (
+            self.admission.login_of(call),
+            &proposal.caller,
+            call.get::<rpc::CommonName>(),
+        ) {
+            (Some(login), ..) => login,
+            (_, Caller::User { .. }, _) => return None,
+            (.., Some(certified)) => &*certified.0,
+            _ => {
+                return rpc::client_address()
+                    .map(|it| format!("anonymous@{}", it.ip().to_canonical()).into());
+            }
+        };
+        Some(name[..name.floor_char_boundary(AUTHOR_BYTES_MAX)].into())
+    }
+
+    /// The rules of one of the image's policies. Blocks.
+    pub(crate) fn rules(&self, image: &Image, policy: &KeyPolicy) -> KeyRules {
+        self.cached(policy).unwrap_or_else(|| {
+            let rules = self.admission.key_rules(&policy.source.value);
+            let mut compiled = self.compiled.lock();
+            compiled.retain(|it| {
+                it.source.key != policy.source.key && image.get(&it.source.key).is_some()
+            });
+            compiled.push(Compiled {
+                source: policy.source.clone(),
+                rules: rules.clone(),
+            });
+            rules
+        })
+    }
+
+    fn cached(&self, policy: &KeyPolicy) -> Option<KeyRules> {
+        let compiled = self.compiled.lock();
+        compiled
+            .iter()
+            .find(|it| Arc::ptr_eq(&it.source, &policy.source))
+            .map(|it| it.rules.clone())
+    }
+
+    /// Whether [`KeyPolicies::check`] could refuse `command`.
+    pub(crate) fn needs_check(&self, image: &Image, command: &Command) -> bool {
+        affected(image, command).any(|policy| {
+            self.cached(policy).is_none_or(|rules| {
+                rules.check.is_some()
+                    || rules
+                        .max_size
+                        .is_some_and(|limit| may_exceed(policy, command, limit))
+            })
+        })
+    }
+
+    /// Checks the values of every branch, and the size after the branch that would run.
+    pub(crate) async fn check(
+        self: Arc<Self>,
+        image: Image,
+        command: Command,
+    ) -> Result<(), Status> {
+        let permit = Arc::clone(&self.checks).acquire_owned().await;
+        let checked = host::spawn_blocking(move || {
+            let (_permit, deadline) = (permit, Instant::now() + CHECK_TIMEOUT);
+            affected(&image, &command).try_for_each(|policy| {
+                let rules = self.rules(&image, policy);
+                check_values(&image, policy, &rules, &command, deadline)?;
+                check_size(&image, policy, &rules, &command)
+            })
+        });
+        let failed = |error| {
+            Err(Status::internal(format!(
+                "skein: the check of a KeyPolicy failed: {error}"
+            )))
+        };
+        checked
+            .await
+            .unwrap_or_else(failed)
+            .map_err(|status| Proposed::No.mark(status))
+    }
+}
+
+fn affected<'a>(image: &'a Image, command: &Command) -> impl Iterator<Item = &'a KeyPolicy> {
+    image
+        .key_policies()
+        .iter()
+        .filter(|policy| command.any_put(|put| policy.covers(&put.key)))
+}
+
+fn check_values(
+    image: &Image,
+    policy: &KeyPolicy,
+    rules: &KeyRules,
+    command: &Command,
+    deadline: Instant,
+) -> Result<(), Status> {
+    let Some(check) = &rules.check else {
+        return Ok(());
+    };
+    let mut result = Ok(());
+    command.any_put(|put| {
+        if policy.covers(&put.key)
+            && let Some(value) = value_to_check(image, put)
+        {
+            let checked = match Instant::now() < deadline {
+                true => check(value),
+                false => Err("the check timed out; write fewer values at once".to_owned()),
+            };
+            result = checked.map_err(|problem| {
+                let (name, key) = (policy.name(), printable(&put.key));
+                Status::invalid_argument(format!(
+                    "skein: KeyPolicy/{name} refuses `{key}`: {problem}"
+                ))
+            });
+        }
+        result.is_err()
+    });
+    result
+}
+
+fn value_to_check<'a>(image: &'a Image, put: &'a PutOp) -> Option<&'a [u8]> {
+    let current = image.get(&put.key);
+    let lease = current
+        .filter(|_| put.ignore_lease)
+        .map_or(put.lease, |kv| kv.lease);
+    let value: &[u8] = match put.ignore_value {
+        // A value that stays needs a check only if it was exempt.
+        true => {
+            &current
+                .filter(|kv| is_lock(&kv.key, &kv.value, kv.lease))?
+                .value
+        }
+        false => &put.value,
+    };
+    (!is_lock(&put.key, value, lease)).then_some(value)
+}
+
+/// Whether a key belongs to a lock or an election, and so needs no format.
+pub fn is_lock(key: &[u8], value: &[u8], lease: i64) -> bool {
+    lease != 0 && (value.is_empty() || key.ends_with(format!("/{lease:x}").as_bytes()))
+}
+
+fn may_exceed(policy: &KeyPolicy, command: &Command, limit: u64) -> bool {
+    let mut size = policy.size;
+    command.any_put(|put| {
+        size += (put.key.len() + put.value.len()) as u64;
+        size > limit
+    })
+}
+
+fn check_size(
+    image: &Image,
+    policy: &KeyPolicy,
+    rules: &KeyRules,
+    command: &Command,
+) -> Result<(), Status> {
+    let Some(limit) = rules
+        .max_size
+        .filter(|limit| may_exceed(policy, command, *limit))
+    else {
+        return Ok(());
+    };
+    let mut trial = Machine::from_image(image.clone());
+    trial.apply(&Proposal {
+        config_guard: Some(image.config_revision()),
+        ..Proposal::internal(command.clone())
+    });
+    let after = trial.image();
+    match after
+        .key_policies()
+        .iter()
+        .find(|it| it.source == policy.source)
+    {
+        Some(KeyPolicy { size, .. }) if *size > limit.max(policy.size) => {
+            Err(Status::resource_exhausted(format!(
+                "skein: KeyPolicy/{} limits `{}` to {limit} bytes, and this write needs {size}; delete \
+             keys, or raise max_size",
+                policy.name(),
+                printable(&policy.prefix)
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store_mvcc::GrantOp;
+
+    use super::*;
+
+    #[test]
+    fn an_election_is_exempt_for_as_long_as_it_has_its_lease() {
+        let mut machine = Machine::new();
+        let campaign = PutOp {
+            lease: 26,
+            ..PutOp::new("shop/leader/1a", "n1")
+        };
+        assert_eq!(value_to_check(&machine.image(), &campaign), None);
+        for command in [
+            Command::Grant(GrantOp {
+                id: 26,
+                ttl: 60,
+                age_ms: 0,
+            }),
+            Command::Put(campaign),
+        ] {
+            machine.apply(&Proposal::new(command)).result.unwrap();
+        }
+        let proclaim = PutOp {
+            ignore_lease: true,
+            ..PutOp::new("shop/leader/1a", "n2")
+        };
+        assert_eq!(value_to_check(&machine.image(), &proclaim), None);
+        let detach = PutOp {
+            ignore_value: true,
+            ..PutOp::new("shop/leader/1a", "")
+        };
+        assert_eq!(value_to_check(&machine.image(), &detach), Some(&b"n1"[..]));
+    }
+}

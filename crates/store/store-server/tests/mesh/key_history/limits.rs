@@ -1,0 +1,174 @@
+//! What a policy refuses, and how applications, history and config share the quota.
+
+use serde_json::json;
+use store_api::errors;
+use store_api::etcdserverpb::request_op::Request as Op;
+use store_api::etcdserverpb::{RequestOp, TxnRequest};
+use store_api::keyspb::plan_restore_request::Target;
+use store_server::Limits;
+use store_sim::until;
+use tonic::Code;
+
+use super::session::{Session, assert_fails};
+use crate::auth::{assert_same, enable_auth, with_token};
+use crate::harness::{Mesh, put};
+
+const QUOTA: u64 = 400_000;
+const WEB: &str = "/skein/config/default/Cluster/web";
+
+async fn small_mesh() -> Mesh {
+    let limits = Limits {
+        quota_bytes: QUOTA,
+        ..Limits::default()
+    };
+    Mesh::form_with(2, limits).await
+}
+
+fn txn(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
+    let success = operations
+        .into_iter()
+        .map(|it| RequestOp { request: Some(it) });
+    TxnRequest {
+        success: success.collect(),
+        ..Default::default()
+    }
+}
+
+/// Writes `outer`, and `inner` in a nested transaction.
+fn nested(outer: &str, inner: &str, value: &str) -> TxnRequest {
+    let inner = txn([Op::RequestPut(put(inner, value))]);
+    txn([Op::RequestPut(put(outer, value)), Op::RequestTxn(inner)])
+}
+
+#[test]
+fn a_broken_value_is_refused_in_every_kind_of_write() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(2).await;
+        let session = Session::anonymous(mesh.node(0));
+        let broken = Target::Revision(session.put("shop/db", "{").await);
+        session
+            .set_policy(json!({ "prefix": "shop/", "format": "json" }))
+            .await;
+        let revision = session.put("shop/db", "{}").await;
+        let problem = serde_json::from_str::<serde_json::Value>("{").unwrap_err();
+        let text = format!("skein: KeyPolicy/shop refuses `shop/db`: {problem}");
+        for node in mesh.running() {
+            assert_fails(
+                node.kv().put(put("shop/db", "{")).await,
+                Code::InvalidArgument,
+                &text,
+            );
+            let taken = nested("free", "shop/db", "{");
+            let not_taken = TxnRequest {
+                failure: taken.success.clone(),
+                ..Default::default()
+            };
+            for request in [taken, not_taken, nested(WEB, "shop/db", "{")] {
+                assert_fails(node.kv().txn(request).await, Code::InvalidArgument, &text);
+            }
+            let restored = Session::anonymous(node).restore("shop/", broken).await;
+            assert_fails(restored, Code::InvalidArgument, &text);
+            assert_fails(
+                node.kv().put(put("shop/db", "")).await,
+                Code::InvalidArgument,
+                "refuses",
+            );
+        }
+        assert_eq!(session.put("shopping", "{").await, revision + 1);
+        session.lock("shop/lock/1").await;
+    });
+}
+
+#[test]
+fn max_size_refuses_only_writes_that_grow_the_prefix_past_it() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(2).await;
+        let node = mesh.node(mesh.follower().await);
+        let (session, value) = (Session::anonymous(node), "v".repeat(4_000));
+        let text = "skein: KeyPolicy/shop limits `shop/` to ";
+        session.put("shop/a", &value).await;
+        session
+            .set_policy(json!({ "prefix": "shop/", "max_size": 10_000 }))
+            .await;
+        // Each of the two would fit.
+        let both = node.kv().txn(nested("shop/b", "shop/c", &value)).await;
+        assert_fails(both, Code::ResourceExhausted, text);
+        node.kv()
+            .txn(nested("free", "shop/c", &value))
+            .await
+            .unwrap();
+
+        session
+            .set_policy(json!({ "prefix": "shop/", "max_size": 5_000 }))
+            .await;
+        assert_fails(
+            node.kv().put(put("shop/b", "")).await,
+            Code::ResourceExhausted,
+            text,
+        );
+        session.put("shop/a", &value).await;
+        session.delete_prefix("shop/c").await;
+        session.put("shop/b", "").await;
+    });
+}
+
+#[test]
+fn history_gives_way_before_a_write_is_refused() {
+    store_sim::run(1, async {
+        let mesh = small_mesh().await;
+        let session = Session::anonymous(mesh.node(mesh.follower().await));
+        session.keep("shop/", 1_000).await;
+        let value = |number: usize| format!("{number:10000}");
+        for number in 0..60 {
+            session.put("shop/db", &value(number)).await;
+            // Otherwise the store's own revisions would fill the quota.
+            session.compact().await;
+        }
+        for number in 0..28 {
+            session.put(&format!("live/{number}"), &value(number)).await;
+        }
+        until("the history to be trimmed", async || {
+            let usage = session.usage().await;
+            (usage.key_history_bytes <= (QUOTA - usage.live_bytes) / 8 * 7).then_some(())
+        })
+        .await;
+        let kept = session.values("shop/db").await;
+        assert!((2..10).contains(&kept.len()), "{}", kept.len());
+        assert!(
+            kept.iter()
+                .zip((0..60).rev())
+                .all(|(kept, number)| *kept == value(number)),
+            "the newest are kept"
+        );
+    });
+}
+
+#[test]
+fn config_and_users_can_grow_while_applications_fill_the_quota() {
+    store_sim::run(1, async {
+        let mesh = small_mesh().await;
+        let node = mesh.node(mesh.follower().await);
+        let (session, full) = (Session::anonymous(node), errors::no_space());
+        session.put("shop/large", &"v".repeat(400_000)).await;
+        for key in ["shop/new", "/skein/keys/default/web/new"] {
+            assert_same(&node.kv().put(put(key, "{}")).await.unwrap_err(), &full);
+        }
+        for request in [nested(WEB, "shop/new", "{}"), nested("shop/new", WEB, "{}")] {
+            assert_same(&node.kv().txn(request).await.unwrap_err(), &full);
+        }
+        session.put(WEB, "{}").await;
+        session.keep("shop/", 5).await;
+        let (root, _) = enable_auth(node).await;
+
+        // Their own limit is a quarter of the quota.
+        let (value, mut accepted) = ("v".repeat(20_000), 0);
+        for number in 0..8 {
+            let request = with_token(&root, put(&format!("{WEB}{number}"), &value));
+            match node.kv().put(request).await {
+                Ok(_) => accepted += 1,
+                Err(status) => assert_same(&status, &full),
+            }
+        }
+        assert!((4..=5).contains(&accepted), "{accepted}");
+    });
+}
