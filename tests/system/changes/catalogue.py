@@ -65,7 +65,8 @@ def load(case_set: str) -> list[Case]:
 
 def gaps(cases: Sequence[Case], schema: Tree) -> Iterator[str]:
     """Each kind and each filter of the schema needs a bad and a harmless change."""
-    subjects = {it["properties"]["kind"]["const"] for it in schema["oneOf"]}
+    # A KeyPolicy reaches no proxy, so a roll-out has nothing to judge.
+    subjects = {it["properties"]["kind"]["const"] for it in schema["oneOf"]} - {"KeyPolicy"}
     subjects |= set(schema["$defs"]["FilterSpec"]["properties"]) - {"name"}
     for group, is_bad in (("bad", True), ("harmless", False)):
         missing = subjects.difference(*(it.subjects() for it in cases if it.is_bad == is_bad))

@@ -67,10 +67,11 @@ def steps(program: Process) -> list[int]:
     """The writer's step in each printed copy, which must be a state that the store had."""
     found = []
     for line in program.output().split("\n")[:-1]:
-        config = json.loads(line)
-        greeting = config.pop(f"{PREFIX}greeting", None)
+        # The Rust program prints the keys without their prefix.
+        config = {key.removeprefix(PREFIX): value for key, value in json.loads(line).items()}
+        greeting = config.pop("greeting", None)
         check(greeting == "hello" and list(config.values()) == [""], f"{program.name} printed {line}")
-        found.append(int(next(iter(config)).removeprefix(PREFIX)))
+        found.append(int(next(iter(config))))
     check(found == sorted(found), f"{program.name} went back to an earlier state")
     return found
 
@@ -107,10 +108,11 @@ def main(box: Sandbox) -> None:
     mesh = Mesh(loopback_nodes(box, 3)).init("--certificate-ttl=30s")
     endpoints = [f"https://{address}" for address in mesh.addresses("client")]
     replacements = {f"https://m{n}:2379": endpoint for n, endpoint in enumerate(endpoints, 1)}
-    access, variables, _, rust, python, node, _ = code_blocks("store/from-code.md", replacements)
+    access, variables, _, rust, _, _, python, node, _ = code_blocks("store/from-code.md", replacements)
     example = (ROOT / "crates/store-client/examples/watch.rs").read_text()
     check_equal("the guide's Rust program", rust, example[example.index("use std") :])
-    check_equal("its imports", set(re.findall(r"^use (\w+)", rust, re.M)), {"std", "store_client"})
+    check_equal("its crates", set(re.findall(r"(?<![\w:.])(\w+)::", rust)), {"std", "store_client", "tokio"})
+    check(len(rust.splitlines()) <= 15, "the guide's Rust program has more than 15 lines")
 
     fails_with(box, "no login is selected")
     # No command uses this login, so only the program can renew it.

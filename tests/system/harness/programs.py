@@ -53,7 +53,10 @@ SOURCES = {
 
 @dataclass(frozen=True)
 class Need:
-    """A program, an absolute path, `python:MODULE`, `node:PACKAGE` or `root`, with the packages that provide it."""
+    """A program, an absolute path, `python:MODULE`, `node:PACKAGE` or `root`, with the packages that provide it.
+
+    `python-package:NAME` is for a package that cannot be imported without further settings.
+    """
 
     name: str
     sources: tuple[tuple[str, str], ...]
@@ -69,8 +72,10 @@ class Need:
     def is_met(self) -> bool:
         if self.name == "root":
             return os.geteuid() == 0
-        if self.name.startswith("python:"):
-            command = ["python3", "-c", f"import {self.name.removeprefix('python:')}"]
+        kind, _, name = self.name.partition(":")
+        probes = {"python": f"import {name}", "python-package": f"import importlib.metadata as m; m.version({name!r})"}
+        if name and kind in probes:
+            command = ["python3", "-c", probes[kind]]
             environment = {**os.environ, "PATH": search_path()}
             return subprocess.run(command, env=environment, capture_output=True).returncode == 0
         if self.name.startswith("node:"):

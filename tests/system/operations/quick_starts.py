@@ -31,6 +31,7 @@ PAGES = {
     "docs/start/https-proxy.md": 5,
     "docs/start/static-files.md": 4,
     "docs/start/replace-etcd.md": 3,
+    "docs/start/undo.md": 2,
     "docs/migrate/envoy.md": 3,
     "docs/migrate/istio.md": 2,
 }

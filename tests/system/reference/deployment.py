@@ -11,6 +11,7 @@ from string import Template
 from clients import AGENT, PLACES, SERVERS, Clients
 from harness.checks import check, check_equal, until
 from harness.client import request
+from harness.disks import Disk
 from harness.hosts import Host
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
@@ -56,6 +57,7 @@ class Deployment:
         self.release = 1
         self.dashboard_url = ""
         self.monitor = Host("monitor", box.home / "monitor", box.environment)
+        self.shared_disk = Disk(box, "servers")
         self._replacements = itertools.count(1)
         self.nodes = {place: self._new_node(place, place, int(place.removeprefix("m"))) for place in PLACES}
         box.replace_file("/etc/hosts", "")
@@ -174,7 +176,8 @@ class Deployment:
     def _new_node(self, place: str, name: str, number: int) -> Node:
         machine = Machine(self.bridge, number, name)
         flags = SERVER_FLAGS if place in SERVERS else ()
-        return Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
+        node = Node(machine, f"--config={HERE / 'config/node.yaml'}", f"--files-root={SITE}", *flags, supervised=True)
+        return self.shared_disk.attach(node) if place in SERVERS else node
 
     def _register_archive(self) -> None:
         """Registers so many endpoints with etcdctl that the agent receives only a sample."""

@@ -1,10 +1,16 @@
 """An application's keys: a job changes one under a lock, and a rendered file follows it."""
 
+import contextlib
+import json
+from collections.abc import Iterator
+
 from clients import AGENT, SERVERS
 from deployment import Deployment
 from harness.checks import check_equal, eventually
+from harness.traffic import Traffic
 
 KEY = "/shop/settings/release"
+COUNTER = "/shop/counter"
 TEMPLATE = f'{{{{ key("{KEY}", "none") }}}} on {{{{ service("api") | length }}}} instances'
 JOB = f'skein put {KEY} "$0" --if-revision "$(skein get {KEY} --print-revision)"'
 
@@ -17,6 +23,24 @@ def start_rendering(deployment: Deployment) -> None:
     template = laptop.write("release.j2", TEMPLATE)
     test = '--check=grep -q instances "$SKEIN_RENDER_FILE"'
     laptop.start("render", "skein", "render", template, "--to=release.conf", "--watch", test, "--", *reload)
+
+
+@contextlib.contextmanager
+def writing_exactly_once(deployment: Deployment) -> Iterator[None]:
+    """Every `skein put` during the block must succeed, and raise the key's version by one."""
+    deployment.operate("put", COUNTER, "value")
+    before = _counter_version(deployment)
+    puts = Traffic("runs of skein put", lambda: deployment.operate("put", COUNTER, "value"), pause_seconds=0.25)
+    try:
+        yield
+    finally:
+        puts.stop()
+    check_equal("the errors of skein put", puts.errors(), [])
+    check_equal("the number of applied puts", _counter_version(deployment) - before, len(puts.outcomes))
+
+
+def _counter_version(deployment: Deployment) -> int:
+    return json.loads(deployment.operate("get", COUNTER, "-o", "json"))["rows"][0]["version"]
 
 
 def fencing_token(deployment: Deployment) -> int:

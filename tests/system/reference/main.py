@@ -4,7 +4,7 @@
 # summary: All features together under steady clients, through restarts, failures, a rotation, a roll-out and a restore
 # needs: root ip nft unshare nsenter node etcdctl redis-server redis-cli node:etcd3=npm:etcd3@1.1
 # needs: python:redis=pip:redis==8.* patronictl=pip:patroni[etcd3]==4.1.* python:psycopg2=pip:psycopg2-binary==2.*
-# needs: openssl pebble named python:aioquic=pip:aioquic==1.*
+# needs: cc openssl pebble named python:aioquic=pip:aioquic==1.*
 # takes: 4m
 # timeout: 15m
 # alone: its steady clients overload a debug build that gets less than a core

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import access
+import key_history
 import keys
 import portal
 import proposals
@@ -29,6 +30,7 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
     return {
         **{f"restart-{it}": partial(restart, place=it) for it in PLACES if it not in spared},
         "revert": partial(revert, place=servers[-1]),
+        "stall-disks": stall_disks,
         "kill-leader": partial(kill_leader, candidates=servers),
         **{f"replace-{it}": partial(replace_server, place=it) for it in servers},
         "rotate-ca": rotate_ca,
@@ -40,7 +42,8 @@ def one_round(spared: Collection[str] = ()) -> dict[str, Step]:
 
 def run(steps: dict[str, Step], deployment: Deployment, judge: Judge) -> None:
     for name, step in steps.items():
-        with judge.step(name):
+        has_failover = name.startswith(("restart-", "kill-leader"))
+        with judge.step(name), keys.writing_exactly_once(deployment) if has_failover else contextlib.nullcontext():
             step(deployment, judge)
         _check_portal(deployment)
         access.check_sample(deployment)
@@ -52,6 +55,7 @@ def set_up(deployment: Deployment, judge: Judge) -> None:
         judge.begin_outage(place)
     deployment.set_up()
     keys.start_rendering(deployment)
+    key_history.write_and_delete(deployment)
     until("every client succeeds", lambda: all(it.has_succeeded(since=0) for it in deployment.clients.all()))
     for place in PLACES:
         judge.end_outage(place)
@@ -95,6 +99,16 @@ def revert(deployment: Deployment, judge: Judge, place: str) -> None:
     judge.accept_error_rates()
 
 
+def stall_disks(deployment: Deployment, judge: Judge) -> None:
+    """The servers' shared storage holds every fsync for 3 s."""
+    judge.accept_error_rates()
+    term = deployment.laptop.json("members")["term"]
+    with deployment.shared_disk.hung():
+        time.sleep(3)
+    judge.wait_for_progress()
+    check_equal("the term after the stall", deployment.laptop.json("members")["term"], term)
+
+
 def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> None:
     """The leader's machine loses power, so that no peer gets a reset, and boots again."""
     if (place := deployment.leader()) not in candidates:
@@ -110,6 +124,7 @@ def kill_leader(deployment: Deployment, judge: Judge, candidates: list[str]) -> 
     machine.connect()
     deployment.boot(place)
     judge.end_outage(place)
+    key_history.check_and_restore(deployment)
 
 
 def replace_server(deployment: Deployment, judge: Judge, place: str) -> None:
@@ -192,6 +207,7 @@ def restore(deployment: Deployment, judge: Judge) -> None:
     deployment.operate("cert", "renew", "*.example.com")
     _release(deployment, "--wait")
     _check_access(deployment, judge)
+    key_history.check_and_restore(deployment)
     _wait_for_refresh(deployment, since=restored)
 
 

@@ -15,6 +15,9 @@ from harness.upstreams import Handler, Upstream
 class Echo(Handler):
     """Responds with its machine's name, and the request's path and headers."""
 
+    # One write for the head and the body. If the machine died between two, the call could not be retried.
+    wbufsize = -1
+
     def do_GET(self) -> None:
         headers = [f"{name.lower()}: {value}" for name, value in self.headers.items()]
         self.respond(200, json.dumps({"node": os.uname().nodename, "path": self.path, "headers": headers}))

@@ -29,6 +29,8 @@ KINDS_WITHOUT_NODES = ("Authorization", "Defaults", "Plugin", "RolloutPolicy", "
 EXCUSED = {
     "*.kind": "another kind is another resource",
     "*.schema": "it has one valid value",
+    "KeyPolicy.*": "it reaches no proxy",
+    "KeyHistorySpec.*": "it reaches no proxy",
     **{f"{it}.nodes": "it is invalid" for it in KINDS_WITHOUT_NODES},
     "ListenerTlsFields.acme": "certificates arrive in the background; Defaults.acme has the same fields",
 }

@@ -30,8 +30,7 @@ from harness.nodes import LoopbackNode, Node
 from harness.sandbox import Sandbox, sandbox
 from harness.traffic import Traffic
 from harness.upstreams import Upstream
-
-HOSTILE = "<img/src=x/onerror=alert(1)>"
+from store_pages import HOSTILE, StorePages, follow, start_ui
 
 LISTENERS_AND_CLUSTERS = """
 {kind: Listener, name: web, bind: ":$web", protocol: http}
@@ -139,6 +138,9 @@ return found;
 
 class Shop:
     """Three nodes in front of a small shop, with steady traffic."""
+
+    # The mesh of `start_services`.
+    secure: Node
 
     def __init__(self, box: Sandbox) -> None:
         self.box, self.nodes = box, loopback_nodes(box, 3)
@@ -360,11 +362,6 @@ def check_no_script_failed_or_left_the_origin(shop: Shop, browser: Browser) -> N
 
 
 def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -> None:
-    def follow(link: str) -> None:
-        """Much faster than a click of the pointer."""
-        click = "const link = document.querySelector(arguments[0]); link?.click(); return link !== null"
-        until(f"the page has {link}", lambda: browser.script(click, link))
-
     name = "<img src=x onerror=alert(1)>+%41&#"
     keys = [{"key": f"app/users/{n:03}", "value_text": ""} for n in range(101)]
     keys += [{"key": f"app/{name}", "value_text": HOSTILE}, {"key_base64": "YXBwL/8=", "value_base64": "AEH/"}]
@@ -374,22 +371,22 @@ def check_keys_are_browsed_through_skein_ui_only(shop: Shop, browser: Browser) -
     browser.expect(".alerts", "skein ui --keys")
     until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
     browser.open(json.loads(ui.output())["url"])
-    follow(".key-name[href*=app]")
+    follow(browser, ".key-name[href*=app]")
     browser.expect(".card", "103 keys", name, "users/", "\\xff")
     assert_readable_in_both_themes(browser, "keys")
     assert_tables_fit(browser, "keys")
     for link, value in (("onerror", HOSTILE), ("base64", "00 41 ff")):
-        follow(f".key-name[href*={link}]")
+        follow(browser, f".key-name[href*={link}]")
         browser.expect(".facts", "Mod revision")
         assert not browser.texts("pre")
-        follow("#value")
+        follow(browser, "#value")
         browser.expect("pre", value)
         assert not browser.texts("main img")
         browser.screenshot(f"key-{link}")
-        follow(".key-path a[href*=app]")
+        follow(browser, ".key-path a[href*=app]")
     browser.click("#search")
     browser.press(f"users/{ENTER}")
-    follow("a[href*=from_base64]")
+    follow(browser, "a[href*=from_base64]")
     browser.expect(".card", "1 more key", "100", "First page")
     ui.terminate()
 
@@ -413,6 +410,11 @@ def check_skein_ui_and_lost_nodes(shop: Shop, browser: Browser) -> None:
     browser.expect(".alerts", "No report from 1 node", "n1")
     browser.expect(".tile", "Quorum", "0 failures left")
     browser.screenshot("node-down")
+    follow(browser, "nav a[href=store]")
+    browser.expect(".alerts", "n1 did not respond")
+    browser.expect(".card", "Watchers", "n2", "n3")
+    follow(browser, "nav a[href=overview]")
+    browser.expect(".tile", "Quorum")
     ui.terminate()
     assert ui.wait() == 0 and not redirect.exists()
     browser.expect(".connection", "Disconnected")
@@ -424,7 +426,7 @@ def start_services(shop: Shop) -> str:
     box, ip = shop.box, f"{shop.block}.4"
     service_socket, service_range = f"@skein-{ip}", f"{shop.block.rpartition('.')[0]}.255.0/24"
     flags = ["--service-range", service_range, "--service-dns=off", "--service-socket", service_socket]
-    node = LoopbackNode(box, "secure", ip, "--workers=1", *flags).start("init")
+    node = shop.secure = LoopbackNode(box, "secure", ip, "--workers=1", *flags).start("init")
     until("the services are applied", lambda: node.apply(SERVICES, "--wait"))
     run = ["skein", "run", "--socket", service_socket]
     port = Ports()["api"]
@@ -436,9 +438,7 @@ def start_services(shop: Shop) -> str:
     for caller, paths in {"web": ["v1"], "reports": ["v1", "status"]}.items():
         urls = [f"http://api.skein/{path}" for path in paths]
         box.start(caller, *run, caller, "--", sys.executable, "-c", CALLER, *urls)
-    ui = box.start("secure-ui", "skein", "ui", "--no-open", "-o", "json", *node.connection_flags())
-    until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
-    return str(json.loads(ui.output())["url"])
+    return start_ui(box, "secure-ui", *node.connection_flags())
 
 
 def check_calls_between_services(shop: Shop, browser: Browser) -> None:
@@ -461,6 +461,14 @@ def check_calls_between_services(shop: Shop, browser: Browser) -> None:
         found = re.findall("_service|local:|it has no endpoints|not in this node", browser.texts("main")[0])
         assert not found, f"{page}: {found}"
     assert not (errors := browser.script_errors()), errors
+
+
+def check_keys_are_edited_and_the_store_is_shown(shop: Shop, browser: Browser) -> None:
+    def assert_looks_right(name: str) -> None:
+        assert_readable_in_both_themes(browser, name)
+        assert_tables_fit(browser, name)
+
+    StorePages(shop.box, shop.secure, browser, assert_looks_right).run()
 
 
 def main() -> None:

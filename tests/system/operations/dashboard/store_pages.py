@@ -1,0 +1,142 @@
+"""The Keys and Store pages, with an admin's and a viewer's login."""
+
+import json
+import urllib.parse
+from collections.abc import Callable
+
+from harness.browser import ENTER, Browser
+from harness.checks import until
+from harness.client import request
+from harness.nodes import Node
+from harness.sandbox import Sandbox
+
+HOSTILE = "<img/src=x/onerror=alert(1)>"
+DB = "keys?key=shop/db&value=true"
+
+
+def follow(browser: Browser, selector: str) -> None:
+    """Much faster than a click of the pointer."""
+    click = "const link = document.querySelector(arguments[0]); link?.click(); return link !== null"
+    until(f"the page has {selector}", lambda: browser.script(click, selector))
+
+
+def start_ui(box: Sandbox, name: str, *flags: str) -> str:
+    ui = box.start(name, "skein", "ui", "--no-open", "-o", "json", "--timeout=60s", *flags)
+    until("skein ui prints its URL", lambda: ui.output().rstrip().endswith("}"))
+    return str(json.loads(ui.output())["url"])
+
+
+class StorePages:
+    """`node` has the built-in CA. `assert_looks_right` gets a name for the page that is open."""
+
+    def __init__(self, box: Sandbox, node: Node, browser: Browser, assert_looks_right: Callable[[str], None]) -> None:
+        self.box, self.node, self.browser, self.assert_looks_right = box, node, browser, assert_looks_right
+        node.apply("{kind: KeyPolicy, name: shop, prefix: shop/, history: {versions: 20}, format: json}")
+        for name, role in (("ann", "admin"), ("vic", "viewer")):
+            box.skein("login", node.token(role), f"--context={name}", f"--name={name}")
+        self.reader = start_ui(box, "reader-ui", "--context=ann")
+        self.editor = start_ui(box, "editor-ui", "--context=ann", "--edit")
+        self.viewer = start_ui(box, "viewer-ui", "--context=vic", "--edit")
+
+    def run(self) -> None:
+        self.skein("put", "shop/db", "[\r\n1]")
+        self.skein("put", "shop/note", json.dumps(HOSTILE))
+        self.search_without_writing()
+        self.edit_through_a_conflict()
+        self.refuse_a_broken_value_and_a_viewer()
+        self.restore_a_prefix_and_a_key()
+        self.show_the_store()
+        assert not (errors := self.browser.script_errors()), errors
+
+    def skein(self, *arguments: str) -> None:
+        self.box.skein(*arguments, "--context=ann", "--timeout=60s")
+
+    def stored(self) -> str:
+        """With each CR escaped."""
+        return str(request(f"{self.reader}api/{DB}").json()["key"]["value"]["text"])
+
+    def preview(self, ui: str, text: str) -> None:
+        self.browser.open(ui + DB)
+        follow(self.browser, "#edit")
+        self.browser.script("document.getElementById('draft').select()")
+        self.browser.devtools("Input.insertText", text=text)
+        follow(self.browser, "#preview")
+        self.browser.expect("#commit")
+
+    def commit(self, *outcome: str) -> None:
+        follow(self.browser, "#commit")
+        self.browser.expect(*outcome or (".notice.ok", "Committed as revision"))
+
+    def search_without_writing(self) -> None:
+        browser = self.browser
+        browser.open(f"{self.reader}keys")
+        browser.click("[name=search]")
+        browser.press(f"ONERR{ENTER}")
+        browser.expect(".card", "1 matching key", "shop/note")
+        follow(browser, ".key-name")
+        follow(browser, "#value")
+        browser.expect("pre", HOSTILE)
+        assert not browser.texts("#edit")
+        follow(browser, ".choice a[href*=history]")
+        browser.expect(".card", "ann", "created", HOSTILE)
+        assert not browser.texts("main img, .restore")
+        own = urllib.parse.urljoin(self.reader, "/").rstrip("/")
+        for ui, reason in ((self.reader, "--edit"), (self.editor, "own page")):
+            response = request(f"{ui}api/edit", "POST", '{"commit": {"id": ""}}', headers={"origin": own})
+            assert response.status == 403 and reason in response.text, response
+
+    def edit_through_a_conflict(self) -> None:
+        self.preview(self.editor, "[\n2]")
+        assert self.browser.texts(".removed, .added") == ["-1]\n", "+2]\n"]
+        self.skein("put", "shop/db", "[\r\n3]")
+        self.commit(".notice.bad", "has changed since the preview")
+        assert self.stored() == "[\\r\n3]"
+        # The draft outlasts the conflict, and a new fetch of the page's view.
+        follow(self.browser, "nav a[href=store]")
+        self.browser.script("history.back()")
+        follow(self.browser, "#preview")
+        self.browser.expect(".card", "after you opened it", "-3]", "+2]")
+        self.assert_looks_right("key-preview")
+        self.commit()
+        assert self.stored() == "[\\r\n2]"
+
+    def refuse_a_broken_value_and_a_viewer(self) -> None:
+        for ui, text, reason in ((self.editor, "[", "KeyPolicy/shop"), (self.viewer, "4", "viewer")):
+            self.preview(ui, text)
+            self.commit(".notice.bad", reason)
+        assert self.stored() == "[\\r\n2]"
+
+    def restore_a_prefix_and_a_key(self) -> None:
+        browser = self.browser
+        self.skein("del", "shop/", "--prefix")
+        browser.open(f"{self.editor}keys?prefix=shop/&history=true")
+        browser.expect(".card", "ann", "deleted", "shop/db", "shop/note")
+        self.assert_looks_right("key-history")
+        follow(browser, ".restore")
+        browser.expect(".card", "writes 2 keys and deletes 0", HOSTILE)
+        self.commit()
+        self.skein("put", "shop/db", "5")
+        browser.open(f"{self.editor}keys?key=shop/db&history=true")
+        follow(browser, ".restore")
+        self.commit()
+        assert self.stored() == "[\\r\n2]"
+
+    def show_the_store(self) -> None:
+        browser = self.browser
+        self.box.start("watch", "skein", "watch", "shop/", "--prefix", "--context=ann")
+        holder = self.box.start("lock", "skein", "lock", "jobs/nightly", "--context=ann", "--", "sleep", "600")
+        for text in ("prefix shop/", f"pid {holder.pid}"):
+            until(f"the store reports {text}", lambda text=text: text in request(f"{self.viewer}api/store").text)
+        browser.open(f"{self.viewer}store")
+        browser.expect(".card", "of a quota of", "Key history")
+        browser.expect(".card", "Largest prefixes", "shop/")
+        browser.expect("tbody tr", "prefix shop/", self.node.name)
+        browser.expect("tbody tr", "jobs/nightly", f"pid {holder.pid}")
+        assert not browser.texts(".alerts .notice")
+        self.assert_looks_right("store")
+        browser.open(f"{self.editor}keys?prefix=jobs/nightly/")
+        follow(browser, ".key-name")
+        follow(browser, "#value")
+        browser.expect(".card", "with a lease cannot be edited")
+        assert not browser.texts("#edit")
+        holder.terminate()
