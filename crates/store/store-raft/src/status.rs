@@ -95,6 +95,8 @@ pub struct RaftStatus {
     pub responsive: Vec<NodeId>,
     /// The voters that do not count towards the failure tolerance. Every member knows them.
     pub unhealthy: BTreeMap<NodeId, VoterProblem>,
+    /// The silent voters that a healthy one can still call, so that it could win their votes.
+    pub cut_off: Vec<NodeId>,
     /// Set while this member fails to make entries durable or to apply them.
     pub stall: Option<Stall>,
     /// Set while this member has stalled or counts as lagging, but has received every committed entry.
@@ -127,6 +129,7 @@ impl RaftStatus {
             matched: Vec::new(),
             responsive: Vec::new(),
             unhealthy: BTreeMap::new(),
+            cut_off: Vec::new(),
             stall: None,
             misses_nothing: false,
             fatal: None,
@@ -230,6 +233,7 @@ impl RaftStatus {
             matched: _,
             responsive,
             unhealthy,
+            cut_off,
             stall,
             misses_nothing,
             fatal,
@@ -244,6 +248,7 @@ impl RaftStatus {
             && self.learners == *learners
             && self.responsive == *responsive
             && self.unhealthy == *unhealthy
+            && self.cut_off == *cut_off
             && self.stall == *stall
             && self.misses_nothing == *misses_nothing
             && self.fatal == *fatal

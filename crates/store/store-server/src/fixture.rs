@@ -40,6 +40,7 @@ pub(crate) fn leading_status() -> RaftStatus {
         matched: Vec::new(),
         unhealthy: Default::default(),
         responsive: Vec::new(),
+        cut_off: Vec::new(),
         stall: None,
         misses_nothing: false,
         fatal: None,

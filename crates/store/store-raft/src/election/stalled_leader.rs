@@ -1,10 +1,9 @@
 //! A leader that has stalled hands over. Its heartbeats need no disk, so no follower would campaign.
 
-use std::time::Duration;
-
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::config::timings::Timings;
 use crate::state_machine::Raft;
 use crate::status::stall::Stall;
 use crate::status::voter_problem::VoterProblem;
@@ -14,24 +13,27 @@ use crate::status::{RaftStatus, Role};
 pub(crate) async fn hand_over(
     raft: Raft,
     mut statuses: watch::Receiver<RaftStatus>,
-    election_timeout: Duration,
+    timings: Timings,
 ) {
-    let mut last_term = 0;
+    let (mut last_term, progress) = (0, statuses.clone());
     loop {
         let due = statuses.wait_for(|status| status.term > last_term && is_due(status));
         let Ok(status) = due.await.map(|status| status.clone()) else {
             return std::future::pending().await;
         };
         if status.stall == Some(Stall::Disk) {
-            // The others may have stalled too, and not know it yet. If an entry commits without this
-            // disk, theirs work. The pause covers a shared stall that ends a little later here.
+            // The others may have stalled too, and not know it yet. If they store a new entry, their
+            // disks work. The pause covers a shared stall that ends a little later here.
             let others_work = async {
-                let is_committed = raft.write_blank().await.is_ok();
-                sleep(election_timeout / 2).await;
-                is_committed
+                let is_stored = tokio::select! {
+                    Err(_) = raft.write_blank() => false,
+                    () = stored_by_others(&progress, status.last_log + 1, timings) => true,
+                };
+                sleep(timings.election_min / 2).await;
+                is_stored
             };
             let has_worse_disk = tokio::select! {
-                is_committed = others_work => is_committed,
+                is_stored = others_work => is_stored,
                 _ = statuses.wait_for(|it| it.term != status.term || !is_due(it)) => false,
             };
             if !has_worse_disk {
@@ -48,13 +50,30 @@ pub(crate) async fn hand_over(
     }
 }
 
+/// Waits until the other voters that have stored the entry at `index` are a majority, together with
+/// those that are cut off from this leader alone. The entry cannot commit without the latter.
+async fn stored_by_others(statuses: &watch::Receiver<RaftStatus>, index: u64, timings: Timings) {
+    let is_stored = |status: &RaftStatus| {
+        let has_entry = |id| status.matched.iter().any(|it| it.0 == id && it.1 >= index);
+        let voters = status.voters.iter();
+        let working = voters.filter(|it| has_entry(it.id) || status.cut_off.contains(&it.id));
+        working.count() > status.voters.len() / 2
+    };
+    // The progress of the log does not notify.
+    while !is_stored(&statuses.borrow()) {
+        sleep(timings.heartbeat).await;
+    }
+}
+
 fn is_due(status: &RaftStatus) -> bool {
     let healthy = status
         .voters
         .iter()
         .filter(|it| match status.unhealthy.get(&it.id) {
-            // It may be cut off from this leader alone.
-            Some(VoterProblem::Silent) => status.stall == Some(Stall::Unreachable),
+            // A voter that cannot call this leader is not healthy, and so vouches for no other.
+            Some(VoterProblem::Silent) => {
+                status.cut_off.contains(&it.id) || status.stall == Some(Stall::Unreachable)
+            }
             problem => problem.is_none(),
         });
     match status.stall.filter(|_| status.role == Role::Leader) {

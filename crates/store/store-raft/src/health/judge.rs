@@ -144,6 +144,20 @@ impl Judge {
 }
 
 impl Inputs<'_> {
+    /// See [`RaftStatus::cut_off`].
+    pub(crate) fn cut_off(&self, problems: &Problems) -> Vec<NodeId> {
+        let is_reached = |id: &NodeId| {
+            let healthy = self.voters().filter(|it| !problems.contains_key(it));
+            healthy
+                .filter_map(|it| self.received(it))
+                .any(|it| it.reached.contains(&id.0))
+        };
+        let silent = self
+            .voters()
+            .filter(|id| problems.get(id) == Some(&VoterProblem::Silent));
+        silent.filter(is_reached).collect()
+    }
+
     fn voters(&self) -> impl Iterator<Item = NodeId> {
         self.status.voters.iter().map(|voter| voter.id)
     }

@@ -204,9 +204,10 @@ impl StatusTask {
         let acks = metrics.heartbeat.iter().flatten();
         let first_commit = *self.liveness.first_commit().borrow();
         let is_corrupt = self.integrity.borrow().corruption.is_some();
-        let (problems, observation) = self.judge.judge(&Inputs {
+        let peers = self.evidence.borrow_and_update();
+        let inputs = Inputs {
             status,
-            peers: &self.evidence.borrow_and_update(),
+            peers: &peers,
             ack_ages: acks
                 .filter_map(|(id, at)| Some((*id, at.as_ref()?.elapsed())))
                 .collect(),
@@ -214,8 +215,11 @@ impl StatusTask {
             is_corrupt,
             timings: self.links.timings,
             now: tokio::time::Instant::now(),
-        });
+        };
+        let (problems, observation) = self.judge.judge(&inputs);
+        status.cut_off = inputs.cut_off(&problems);
         status.unhealthy = problems;
+        drop(peers);
         let unreachable = observation.unreachable.len();
         self.progress
             .probed(status, unreachable, tokio::time::Instant::now());

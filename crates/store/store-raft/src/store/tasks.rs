@@ -170,11 +170,8 @@ impl Components {
             "peer probes",
             probes::run(self.links.clone(), status.clone()),
         );
-        let handover = stalled_leader::hand_over(
-            self.raft.clone(),
-            status.clone(),
-            self.links.timings.election_min,
-        );
+        let handover =
+            stalled_leader::hand_over(self.raft.clone(), status.clone(), self.links.timings);
         tasks.spawn("leader handover", handover);
         let failover = Failover {
             me: self.identity.node(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use store_raft::{Role, Stall};
-use store_sim::until;
+use store_sim::{Flow, network, until};
 use tokio::time::{Instant, sleep};
 
 use crate::harness::{Mesh, Node, Options};
@@ -127,4 +127,50 @@ fn a_leader_reports_a_stall_of_both_followers() {
             recovers_without_an_election(&mesh, term).await;
         }
     });
+}
+
+/// The follower that still hears the leader rejects the other's campaigns, and nothing can commit.
+#[test]
+fn a_leader_whose_disk_hangs_hands_over_although_it_reaches_only_one_follower() {
+    store_sim::run(1, async {
+        let (mesh, term) = settled_mesh().await;
+        let index = mesh.leader().await;
+        let (leader, cut_off) = (mesh.node(index), mesh.node((index + 1) % 3));
+        set_link(leader, cut_off, Flow::Held);
+        leader.machine.disk().set_stalled(true);
+        let successor = until("another leader", async || {
+            mesh.running().find(|node| {
+                let status = node.store.status();
+                status.role == Role::Leader && status.term > term
+            })
+        })
+        .await;
+        successor.put("k", "v").await.unwrap();
+    });
+}
+
+/// No successor could win, and reads and keep-alives would stop for nothing.
+#[test]
+fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_working_majority() {
+    for is_down in [false, true] {
+        store_sim::run(1, async {
+            let (mut mesh, term) = settled_mesh().await;
+            let index = mesh.leader().await;
+            let other = (index + 1) % 3;
+            if is_down {
+                mesh.kill(other);
+                mesh.node(index).machine.disk().set_stalled(true);
+            } else {
+                set_link(mesh.node(index), mesh.node(other), Flow::Held);
+                set_stalled(&mesh, true);
+            }
+            holds(&mesh, term, LONG_STALL, |_| true).await;
+            mesh.node(index).store.read_barrier().await.unwrap();
+        });
+    }
+}
+
+fn set_link(first: &Node, second: &Node, flow: Flow) {
+    network().set_flow(first.machine.ip(), second.machine.ip(), flow);
+    network().set_flow(second.machine.ip(), first.machine.ip(), flow);
 }
