@@ -108,6 +108,14 @@ impl Store {
         state.receipts.is_enabled().then(|| state.applied_index())
     }
 
+    /// Whether the image has every entry of earlier terms. A new leader's may lack acknowledged
+    /// writes until its first entry is committed.
+    pub fn has_applied_earlier_terms(&self) -> bool {
+        let term = self.inner.status.borrow().term;
+        let applied = self.inner.published.states.borrow().applied;
+        applied.is_some_and(|id| id.leader_id.term >= term)
+    }
+
     /// Waits until this member has applied what decides the fate of the write with `id`.
     pub async fn receipt(&self, caller: &Caller, id: &ProposalId) -> Receipt {
         let mut states = self.inner.published.states.subscribe();

@@ -41,7 +41,7 @@ use crate::request::error::{WriteError, invalid_proposal};
 use crate::request::response::{WriteOutcome, command_error};
 use crate::write::admission::Admission;
 use crate::write::admission_queue::AdmissionQueue;
-use crate::write::key_policies::KeyPolicies;
+use crate::write::key_policies::{AUTHOR_REQUIRED, KeyPolicies, check_author, lacks_author};
 use crate::write::quota::Quota;
 use crate::write::reserved::{Route, check_compares, route};
 
@@ -77,13 +77,15 @@ pub(crate) enum TxnLimit {
 }
 
 /// A write on its way to the leader.
-pub(crate) struct Submission {
+pub(crate) struct Submission<'a> {
     pub(crate) proposal: Proposal,
     pub(crate) context: Option<ChangeContext>,
+    /// The client's call, which identifies the author.
+    pub(crate) call: Option<&'a Extensions>,
     deadline: LeaderDeadline,
 }
 
-impl Submission {
+impl Submission<'_> {
     pub(crate) fn new(caller: &Caller, command: Command, deadline: LeaderDeadline) -> Self {
         let proposal = Proposal {
             caller: caller.clone(),
@@ -92,6 +94,7 @@ impl Submission {
         Self {
             proposal,
             context: None,
+            call: None,
             deadline,
         }
     }
@@ -195,20 +198,18 @@ impl Writer {
         self.inner.admission_queue.context_of(call)
     }
 
-    /// Names the author of a client's write, if the key history needs one.
-    pub(crate) fn set_author(&self, proposal: &mut Proposal, call: &Extensions) {
-        let Inner {
-            store, policies, ..
-        } = &*self.inner;
-        proposal.author = store.check_image(|image| policies.author_of(image, proposal, call));
-    }
-
     /// Like [`Writer::submit_change`], with a limit on transaction size.
     pub(crate) async fn submit_limited(
         &self,
-        write: &mut Submission,
+        write: &mut Submission<'_>,
         limit: TxnLimit,
     ) -> Result<WriteOutcome, Status> {
+        let Inner {
+            store, policies, ..
+        } = &*self.inner;
+        if store.check_image(|image| lacks_author(image, &write.proposal)) {
+            policies.set_author(&mut write.proposal, write.call);
+        }
         let Proposal {
             caller,
             command,
@@ -216,7 +217,7 @@ impl Writer {
             ..
         } = &write.proposal;
         self.validate(&write.proposal, limit)?;
-        corruption::check(&self.inner.store)?;
+        corruption::check(store)?;
         self.inner
             .authorizer
             .authorize(caller, command, write.deadline)
@@ -232,7 +233,11 @@ impl Writer {
     }
 
     /// Proposes or forwards a write. With `assigns_id`, it gets an id if it is forwarded.
-    async fn send(&self, write: &mut Submission, assigns_id: bool) -> Result<WriteOutcome, Status> {
+    async fn send(
+        &self,
+        write: &mut Submission<'_>,
+        assigns_id: bool,
+    ) -> Result<WriteOutcome, Status> {
         let (proposal, context, leader_deadline) =
             (&mut write.proposal, &write.context, write.deadline);
         let deadline = Instant::now() + self.inner.limits.request_deadline;
@@ -275,6 +280,13 @@ impl Writer {
             }
             match attempt {
                 Ok(outcome) => return Ok(outcome),
+                // This node has not applied the policy yet.
+                Err(WriteError::Final(status))
+                    if proposal.author.is_none() && status.message() == AUTHOR_REQUIRED =>
+                {
+                    self.inner.policies.set_author(proposal, write.call);
+                    continue;
+                }
                 Err(WriteError::Final(status)) if proposed == Proposed::Unknown => {
                     return Err(proposed.mark(status));
                 }
@@ -329,7 +341,14 @@ impl Writer {
         proposal: Proposal,
         context: Option<ChangeContext>,
     ) -> Result<WriteOutcome, WriteError> {
-        if proposal.id.is_some() && self.inner.store.write_position().is_none() {
+        let store = &self.inner.store;
+        // The checks must see every acknowledged policy and alarm. A keep-alive waits for no disk.
+        if !store.has_applied_earlier_terms() && !matches!(proposal.command, Command::KeepAlive(_))
+        {
+            let caught_up = Box::pin(store.read_barrier()).await;
+            caught_up.map_err(|_| WriteError::NotLeader(None))?;
+        }
+        if proposal.id.is_some() && store.write_position().is_none() {
             return Err(WriteError::Final(Proposed::No.mark(write_id::expired())));
         }
         let outcome =
@@ -375,13 +394,14 @@ impl Writer {
         } = &*self.inner;
         // Only the leader decides these.
         (proposal.config_guard, proposal.history) = (None, None);
-        let (caller, command, mut needs_check) = (&proposal.caller, proposal.command, false);
-        proposal.command = store.check_image(|image| {
-            needs_check = policies.needs_check(image, &command);
-            check_writable(image, caller, &command)
-                .map(|()| lease_clock.stamp(command, image, limits))
+        let needs_check = store.check_image(|image| {
+            check_author(image, &proposal).map_err(WriteError::Final)?;
+            check_writable(image, &proposal.caller, &proposal.command)
+                .map(|()| policies.needs_check(image, &proposal.command))
         })?;
-        let command = &proposal.command;
+        let command = proposal.command;
+        proposal.command = store.check_image(|image| lease_clock.stamp(command, image, limits));
+        let (caller, command) = (&proposal.caller, &proposal.command);
         if matches!(command, Command::Import(_)) {
             Box::pin(versions.initialize()).await;
         }

@@ -106,7 +106,7 @@ impl Keys for KeysService {
         })?;
         let mut write = Submission::new(&caller, Command::Txn(txn), deadline);
         (write.proposal.id, write.proposal.keys) = (id, Some(Box::new(KeysOp::Expect(expected))));
-        self.writer.set_author(&mut write.proposal, &call);
+        write.call = Some(&call);
         let revision = self
             .writer
             .submit_limited(&mut write, TxnLimit::Internal)

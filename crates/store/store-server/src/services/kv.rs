@@ -143,8 +143,7 @@ impl KvService {
         let context = self.writer.context_of(&command, &call.extensions);
         let mut write = Submission::new(&call.caller, command, call.leader_deadline);
         (write.context, write.proposal.id) = (context, call.id.clone());
-        self.writer
-            .set_author(&mut write.proposal, &call.extensions);
+        write.call = Some(&call.extensions);
         let outcome = self
             .writer
             .submit_limited(&mut write, TxnLimit::Client)

@@ -22,6 +22,8 @@ const CHECKS_MAX: usize = 8;
 /// No further value of a write is checked after this long.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const AUTHOR_BYTES_MAX: usize = 128;
+/// The leader's error for a follower, which then sends the write again. No client sees it.
+pub(crate) const AUTHOR_REQUIRED: &str = "skein: the key history needs the author of this write";
 
 /// The compiled policies.
 pub(crate) struct KeyPolicies {
@@ -44,31 +46,18 @@ impl KeyPolicies {
         }
     }
 
-    /// The author of a write that the key history records, unless that is the caller's user name.
-    pub(crate) fn author_of(
-        &self,
-        image: &Image,
-        proposal: &Proposal,
-        call: &Extensions,
-    ) -> Option<Arc<str>> {
-        let mut scopes = image.key_history().scopes().iter();
-        if !scopes.any(|scope| proposal.command.writes_below(&scope.prefix)) {
-            return None;
-        }
-        let name = match (
-            self.admission.login_of(call),
-            &proposal.caller,
-            call.get::<rpc::CommonName>(),
-        ) {
+    /// Names the author of a write, for the key history.
+    pub(crate) fn set_author(&self, proposal: &mut Proposal, call: Option<&Extensions>) {
+        let login = call.and_then(|call| self.admission.login_of(call));
+        let certified = call.and_then(Extensions::get::<rpc::CommonName>);
+        let name = match (login, &proposal.caller, certified, rpc::client_address()) {
             (Some(login), ..) => login,
-            (_, Caller::User { .. }, _) => return None,
-            (.., Some(certified)) => &*certified.0,
-            _ => {
-                return rpc::client_address()
-                    .map(|it| format!("anonymous@{}", it.ip().to_canonical()).into());
-            }
+            (_, Caller::User { name, .. }, ..) => name,
+            (_, _, Some(certified), _) => &*certified.0,
+            (.., Some(address)) => &format!("anonymous@{}", address.ip().to_canonical()),
+            _ => "anonymous",
         };
-        Some(name[..name.floor_char_boundary(AUTHOR_BYTES_MAX)].into())
+        proposal.author = Some(name[..name.floor_char_boundary(AUTHOR_BYTES_MAX)].into());
     }
 
     /// The rules of one of the image's policies. Blocks.
@@ -131,6 +120,21 @@ impl KeyPolicies {
             .await
             .unwrap_or_else(failed)
             .map_err(|status| Proposed::No.mark(status))
+    }
+}
+
+/// Whether the key history would record a write without its author. Other writes carry none, so that
+/// keys without a policy cost nothing extra.
+pub(crate) fn lacks_author(image: &Image, proposal: &Proposal) -> bool {
+    let mut scopes = image.key_history().scopes().iter();
+    proposal.author.is_none() && scopes.any(|scope| proposal.command.writes_below(&scope.prefix))
+}
+
+/// On the leader, refuses a write from a node that has not applied its policy yet.
+pub(crate) fn check_author(image: &Image, proposal: &Proposal) -> Result<(), Status> {
+    match lacks_author(image, proposal) {
+        true => Err(Proposed::No.mark(Status::failed_precondition(AUTHOR_REQUIRED))),
+        false => Ok(()),
     }
 }
 

@@ -80,7 +80,7 @@ impl Writer {
     /// and retries in place of the client.
     pub(super) async fn recover(
         &self,
-        write: &mut Submission,
+        write: &mut Submission<'_>,
         is_own_id: bool,
         mut status: Status,
     ) -> Result<WriteOutcome, Status> {

@@ -13,7 +13,7 @@ use store_api::etcdserverpb::downgrade_request::DowngradeAction;
 use store_api::etcdserverpb::{DowngradeRequest, WatchCreateRequest};
 use store_api::keyspb::plan_restore_request::Target;
 use store_server::request_join;
-use store_sim::until;
+use store_sim::{Flow, network, until};
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -45,6 +45,28 @@ fn a_forwarded_write_has_its_client_as_the_author() {
             let ann = Session::new(node, &authenticate(node, ANN).await.unwrap());
             assert_eq!(ann.history("b/").await.unwrap().changes, history.changes);
         }
+    });
+}
+
+#[test]
+fn a_write_has_its_author_although_the_follower_lacks_the_policy() {
+    store_sim::run(1, async {
+        let mesh = Mesh::form(3).await;
+        let (leader, follower) = (mesh.leader().await, mesh.follower().await);
+        let (current, lagging) = (
+            Session::anonymous(mesh.node(leader)),
+            Session::anonymous(mesh.node(follower)),
+        );
+        current.keep("a/", 5).await;
+        lagging.put("a/db", "1").await;
+        let (from, to) = (mesh.machine(leader).ip(), mesh.machine(follower).ip());
+        network().change(from, to, |link| link.requests = Flow::Held);
+        current.keep("b/", 5).await;
+        lagging.put("b/db", "1").await;
+
+        let changes = current.history("b/").await.unwrap().changes;
+        let authors = Vec::from_iter(changes.into_iter().map(|it| it.author));
+        assert_eq!(authors, [format!("anonymous@{}", store_sim::CLIENT)]);
     });
 }
 

@@ -1,5 +1,7 @@
 //! What a policy refuses, and how applications, history and config share the quota.
 
+use std::time::Duration;
+
 use serde_json::json;
 use store_api::errors;
 use store_api::etcdserverpb::request_op::Request as Op;
@@ -76,6 +78,27 @@ fn a_broken_value_is_refused_in_every_kind_of_write() {
         }
         assert_eq!(session.put("shopping", "{").await, revision + 1);
         session.lock("shop/lock/1").await;
+    });
+}
+
+/// A restarted member applies its log only once an entry of the new term is committed.
+#[test]
+fn a_new_leader_refuses_a_broken_value_before_it_has_applied_the_policy() {
+    store_sim::run(1, async {
+        let mut mesh = Mesh::form(3).await;
+        Session::anonymous(mesh.node(0))
+            .set_policy(json!({ "prefix": "shop/", "format": "json" }))
+            .await;
+        (0..3).for_each(|index| mesh.kill(index));
+        for index in 0..3 {
+            mesh.start_in_place(index).await;
+            let disk = mesh.machine(index).disk();
+            disk.set_latency(Duration::from_millis(400));
+        }
+        let leader = mesh.node(mesh.leader().await);
+        assert!(leader.store.image().key_policies().is_empty());
+        let written = leader.kv().put(put("shop/db", "{")).await;
+        assert_fails(written, Code::InvalidArgument, "refuses `shop/db`");
     });
 }
 
