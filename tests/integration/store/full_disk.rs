@@ -16,9 +16,13 @@ fn cannot_mount() -> bool {
     testkit::cannot_run(&mut mount, "this user cannot mount a tmpfs with `unshare`")
 }
 
-/// Starts three serving nodes with small log segments, so that a full disk is noticed quickly.
+/// Starts three serving nodes. The last has small log segments, so that it notices a full disk
+/// quickly. The others keep their whole log, so it gets entries from them however late it returns.
+/// A snapshot would never reach its log, and so would not pause its store.
 fn mesh() -> (Mesh, Upstream) {
-    let mut mesh = Mesh::prepare(3).with(&["--wal-segment-size", "16KiB"]);
+    let mut mesh = Mesh::prepare(3);
+    let last = mesh.nodes.pop().unwrap();
+    mesh.nodes.push(last.with(&["--wal-segment-size", "16KiB"]));
     for node in &mut mesh.nodes {
         node.start();
     }
@@ -50,6 +54,11 @@ fn free_space(node: &Node) {
     std::fs::remove_file(node.small_disk().join("ballast")).unwrap();
 }
 
+fn is_paused(node: &Node) -> bool {
+    let log = node.log();
+    log.rfind("the store waits for free space") > log.rfind("the disk is usable again")
+}
+
 fn serves(node: &Node) -> bool {
     get(node.address(8080), "any", "/").is_ok_and(|response| response.status == 200)
 }
@@ -61,7 +70,7 @@ fn a_full_disk_pauses_the_store_of_that_node_but_not_its_traffic() {
     }
     real_timeouts();
     let (mut mesh, _upstream) = mesh();
-    let full = mesh.leader();
+    let full = 2;
     mesh.nodes[full].stop();
     mesh.nodes[full].start_on_small_disk("true");
     mesh.wait_formed();
@@ -124,7 +133,7 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
     }
     real_timeouts();
     let (mut mesh, _upstream) = mesh();
-    let full = (mesh.leader() + 1) % 3;
+    let full = 2;
     mesh.nodes[full].stop();
     // The node receives all these entries at once, already committed.
     let written = 40;
@@ -133,7 +142,7 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
             .ok();
     }
     mesh.nodes[full].start_on_small_disk("dd if=/dev/zero of=ballast bs=4k");
-    let [damaged, first, second] = [0, 1, 2].map(|step| &mesh.nodes[(full + step) % 3]);
+    let [damaged, first, second] = [full, 0, 1].map(|index| &mesh.nodes[index]);
     let count = || {
         let read = damaged.skein(&["get", "count", "--local", "--timeout", "1s"]);
         match read.code {
@@ -147,7 +156,11 @@ fn a_reopened_store_never_serves_older_state_than_before_the_disk_was_full() {
     until("the node notices the full disk", || {
         fill(damaged);
         first.skein(&["put", "much", &"x".repeat(10_000)]).ok();
-        damaged.log().contains("the store waits for free space")
+        // The store may have removed its backend before it paused, and would reopen in that space.
+        is_paused(damaged) && {
+            fill(damaged);
+            is_paused(damaged)
+        }
     });
     let shown = until_some("the paused store serves a local read", count);
     first.signal(Signal::STOP);
