@@ -95,7 +95,7 @@ pub struct RaftStatus {
     pub responsive: Vec<NodeId>,
     /// The voters that do not count towards the failure tolerance. Every member knows them.
     pub unhealthy: BTreeMap<NodeId, VoterProblem>,
-    /// The silent voters that a healthy one can still call, so that it could win their votes.
+    /// The voters that this leader cannot reach, but a healthy voter can.
     pub cut_off: Vec<NodeId>,
     /// Set while this member fails to make entries durable or to apply them.
     pub stall: Option<Stall>,

@@ -22,7 +22,7 @@ use store_api::{errors, write_id};
 use store_mvcc::{
     Caller, Command, HistoryOp, Image, Outcome, Proposal, ProposalId, touches_config,
 };
-use store_raft::{ProposeError, RaftStatus, Role, Store, validate_proposal};
+use store_raft::{ProposeError, RaftStatus, ReadError, Role, Store, validate_proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Status};
@@ -346,7 +346,10 @@ impl Writer {
         if !store.has_applied_earlier_terms() && !matches!(proposal.command, Command::KeepAlive(_))
         {
             let caught_up = Box::pin(store.read_barrier()).await;
-            caught_up.map_err(|_| WriteError::NotLeader(None))?;
+            caught_up.map_err(|error| match error {
+                ReadError::TimedOut(_) => WriteError::Final(Proposed::No.mark(errors::timeout())),
+                _ => WriteError::NotLeader(None),
+            })?;
         }
         if proposal.id.is_some() && store.write_position().is_none() {
             return Err(WriteError::Final(Proposed::No.mark(write_id::expired())));

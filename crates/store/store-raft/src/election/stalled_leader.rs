@@ -26,8 +26,9 @@ pub(crate) async fn hand_over(
             // disks work. The pause covers a shared stall that ends a little later here.
             let others_work = async {
                 let is_stored = tokio::select! {
-                    Err(_) = raft.write_blank() => false,
-                    () = stored_by_others(&progress, status.last_log + 1, timings) => true,
+                    committed = raft.write_blank() => committed.is_ok(),
+                    // A joint configuration has two majorities, and one may need this leader.
+                    () = stored_by_others(&progress, status.last_log + 1, timings), if !status.joint => true,
                 };
                 sleep(timings.election_min / 2).await;
                 is_stored
@@ -70,7 +71,7 @@ fn is_due(status: &RaftStatus) -> bool {
         .voters
         .iter()
         .filter(|it| match status.unhealthy.get(&it.id) {
-            // A voter that cannot call this leader is not healthy, and so vouches for no other.
+            // If this leader is unreachable, no voter is healthy, so `cut_off` is empty.
             Some(VoterProblem::Silent) => {
                 status.cut_off.contains(&it.id) || status.stall == Some(Stall::Unreachable)
             }

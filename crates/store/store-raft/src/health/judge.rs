@@ -146,16 +146,24 @@ impl Judge {
 impl Inputs<'_> {
     /// See [`RaftStatus::cut_off`].
     pub(crate) fn cut_off(&self, problems: &Problems) -> Vec<NodeId> {
+        // Another voter's report can be this old, and so may be from before a crash.
+        let report_age_max = (PROBE_INTERVAL + self.timings.call()) * 2;
+        let is_unreachable = |id: &NodeId| {
+            // A member whose store has stopped still responds to probes.
+            self.peers.get(id).is_some_and(|peer| peer.is_failing)
+                && self
+                    .ack_ages
+                    .get(id)
+                    .is_none_or(|age| *age > report_age_max)
+        };
         let is_reached = |id: &NodeId| {
             let healthy = self.voters().filter(|it| !problems.contains_key(it));
             healthy
                 .filter_map(|it| self.received(it))
                 .any(|it| it.reached.contains(&id.0))
         };
-        let silent = self
-            .voters()
-            .filter(|id| problems.get(id) == Some(&VoterProblem::Silent));
-        silent.filter(is_reached).collect()
+        let voters = self.voters().filter(|_| self.status.role == Role::Leader);
+        voters.filter(is_unreachable).filter(is_reached).collect()
     }
 
     fn voters(&self) -> impl Iterator<Item = NodeId> {

@@ -152,19 +152,22 @@ fn a_leader_whose_disk_hangs_hands_over_although_it_reaches_only_one_follower() 
 /// No successor could win, and reads and keep-alives would stop for nothing.
 #[test]
 fn a_leader_whose_disk_hangs_stays_if_the_others_are_no_working_majority() {
-    for is_down in [false, true] {
+    // The other follower learns of a crash only after some seconds.
+    let crashes = (0..10).map(|step| Some(Duration::from_millis(step * 500)));
+    for crash_after in crashes.chain([None]) {
         store_sim::run(1, async {
             let (mut mesh, term) = settled_mesh().await;
             let index = mesh.leader().await;
             let other = (index + 1) % 3;
-            if is_down {
-                mesh.kill(other);
+            if let Some(delay) = crash_after {
                 mesh.node(index).machine.disk().set_stalled(true);
+                sleep(delay).await;
+                mesh.kill(other);
             } else {
                 set_link(mesh.node(index), mesh.node(other), Flow::Held);
                 set_stalled(&mesh, true);
             }
-            holds(&mesh, term, LONG_STALL, |_| true).await;
+            holds(&mesh, term, AFTERMATH * 2, |_| true).await;
             mesh.node(index).store.read_barrier().await.unwrap();
         });
     }
