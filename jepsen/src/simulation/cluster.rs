@@ -11,6 +11,7 @@ use store_api::etcdserverpb::PutRequest;
 use store_client::{Client, ClientOptions};
 use store_raft::{RaftStatus, Role, Store};
 use store_sim::wait_for;
+use tokio::task::JoinHandle;
 
 use super::server::{CLIENT_PORT, Mesh, Server};
 
@@ -109,14 +110,12 @@ impl Cluster {
         self.stores().map(|it| it.status().term).max().unwrap_or(0)
     }
 
-    /// Asks the leader to hand over, without waiting. It may refuse.
-    pub(super) fn move_leader(&self, to: usize) {
-        if let Some(from) = self.leader().map(|index| &self.servers[index])
-            && let Some((store, to)) = from.store().zip(self.servers[to].store().map(|it| it.id()))
-        {
-            from.machine
-                .spawn(async move { store.transfer_leadership(Some(to)).await });
-        }
+    /// Asks the leader to hand over, and returns that call without waiting. The leader may refuse.
+    pub(super) fn move_leader(&self, to: usize) -> Option<JoinHandle<()>> {
+        let from = &self.servers[self.leader()?];
+        let (store, to) = (from.store()?, self.servers[to].store()?.id());
+        let call = async move { drop(store.transfer_leadership(Some(to)).await) };
+        Some(from.machine.spawn(call))
     }
 
     /// Whether the servers are exactly the voters, and all of them report a healthy cluster.

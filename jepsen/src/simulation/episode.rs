@@ -25,9 +25,10 @@ pub(super) async fn run(
         cluster,
         faults: Vec::new(),
     };
+    let mut transfers = Vec::new();
     for kind in draw_kinds(is_settled, rng) {
         let fault = Fault::aim(kind, cluster, rng);
-        fault.begin(cluster).await?;
+        transfers.extend(fault.begin(cluster).await?);
         episode.faults.push(fault);
         let millis = match kind {
             Kind::DiskStall | Kind::Revert => 2_000..8_000,
@@ -39,6 +40,10 @@ pub(super) async fn run(
         episode.check_liveness().await?;
     }
     episode.end().await?;
+    // Otherwise their elections would be blamed on the next episode. A kill cancels the call.
+    for transfer in transfers {
+        drop(transfer.await);
+    }
     let is_harmless = leader.is_some_and(|leader| episode.spares(leader));
     if !is_harmless && !episode.has(Kind::changes_a_member) && rng.random_bool(0.3) {
         return Ok(false);

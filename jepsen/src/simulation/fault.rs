@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use store_api::etcdserverpb::MemberRemoveRequest;
 use store_sim::{Flow, wait_for};
+use tokio::task::JoinHandle;
 
 use super::cluster::{Cluster, RECOVERY_TIMEOUT, client, pick};
 
@@ -130,7 +131,8 @@ impl Fault {
         Self { kind, targets }
     }
 
-    pub(super) async fn begin(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    /// Returns the call that a transfer of the leadership makes. That fault ends only with its call.
+    pub(super) async fn begin(&self, cluster: &Cluster) -> anyhow::Result<Option<JoinHandle<()>>> {
         tracing::info!(leader = ?cluster.leader(), "begin {self:?}");
         for &index in &self.targets {
             let server = &cluster.servers[index];
@@ -152,7 +154,7 @@ impl Fault {
                         machine.spawn(async move { store.snapshot().await });
                     }
                 }
-                Kind::MoveLeader => cluster.move_leader(index),
+                Kind::MoveLeader => return Ok(cluster.move_leader(index)),
                 Kind::Revert => server.save_copy()?,
                 Kind::Replace => {
                     server.wipe()?;
@@ -161,7 +163,7 @@ impl Fault {
                 Kind::Grow => cluster.spare.start().await?,
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Ends the fault. The caller starts the servers that are down, and removes the spare.
