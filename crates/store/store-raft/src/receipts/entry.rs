@@ -3,6 +3,7 @@
 use bytes::{Buf, Bytes};
 use model::ConfigRevision;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use store_api::skeinpb::Row;
 use store_mvcc::{
     Caller, DeleteResult, GrantResult, Outcome, ProposalId, PutResult, RangeResult, Response,
@@ -95,28 +96,42 @@ pub(super) fn write(
     caller: &Caller,
     id: &ProposalId,
     outcome: &Outcome,
-    mut budget: usize,
+    budget: usize,
 ) {
-    let body = Body {
-        user: user_of(caller).to_owned(),
-        is_cancelled: id.cancels,
-        revision: outcome.revision,
-        config_revision: outcome.config_revision.0,
-        response: outcome
-            .result
-            .as_ref()
-            .ok()
-            .and_then(|it| Stored::new(it, &mut budget)),
-        note: id.note.clone(),
-    };
     page.extend_from_slice(&id.nonce.to_be_bytes());
     page.extend_from_slice(&id.position.to_be_bytes());
     page.extend_from_slice(&[0; 4]);
     let start = page.len();
-    body.encode_raw(page);
+    match &outcome.result {
+        Ok(Response::Put(PutResult { prev: None })) if !id.cancels && id.note.is_none() => {
+            encode_plain_put(page, caller, outcome);
+        }
+        _ => Body::new(caller, id, outcome, budget).encode_raw(page),
+    }
     let length =
         u32::try_from(page.len() - start).expect("a proposal and its response are limited");
     page[start - 4..start].copy_from_slice(&length.to_be_bytes());
+}
+
+/// Writes the bytes of a [`Body`] without building one. Every member does this for most writes.
+fn encode_plain_put(page: &mut Vec<u8>, caller: &Caller, outcome: &Outcome) {
+    let user = user_of(caller);
+    if !user.is_empty() {
+        encode_key(1, WireType::LengthDelimited, page);
+        encode_varint(user.len() as u64, page);
+        page.extend_from_slice(user.as_bytes());
+    }
+    for (tag, value) in [
+        (3, outcome.revision.cast_unsigned()),
+        (4, outcome.config_revision.0),
+    ] {
+        if value != 0 {
+            encode_key(tag, WireType::Varint, page);
+            encode_varint(value, page);
+        }
+    }
+    encode_key(5, WireType::LengthDelimited, page);
+    page.push(0);
 }
 
 pub(super) fn split(mut page: &[u8]) -> impl Iterator<Item = Entry<'_>> {
@@ -160,6 +175,20 @@ fn user_of(caller: &Caller) -> &str {
     match caller {
         Caller::User { name, .. } => name,
         Caller::Anonymous | Caller::Internal => "",
+    }
+}
+
+impl Body {
+    fn new(caller: &Caller, id: &ProposalId, outcome: &Outcome, mut budget: usize) -> Self {
+        let response = outcome.result.as_ref().ok();
+        Self {
+            user: user_of(caller).to_owned(),
+            is_cancelled: id.cancels,
+            revision: outcome.revision,
+            config_revision: outcome.config_revision.0,
+            response: response.and_then(|it| Stored::new(it, &mut budget)),
+            note: id.note.clone(),
+        }
     }
 }
 
@@ -226,5 +255,34 @@ impl Stored {
             }),
             Kind::Revoke => Response::Revoke,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_plain_put_has_the_bytes_of_its_body(
+            name in proptest::option::of("[a-z]{1,200}"),
+            revision in prop_oneof![Just(0), 0..i64::MAX],
+            config_revision in prop_oneof![Just(0), any::<u64>()],
+        ) {
+            let caller = name.map_or(Caller::Anonymous, |name| Caller::User { name, revision: 1 });
+            let outcome = Outcome {
+                revision,
+                config_revision: ConfigRevision(config_revision),
+                result: Ok(Response::Put(PutResult { prev: None })),
+            };
+            let mut page = Vec::new();
+            encode_plain_put(&mut page, &caller, &outcome);
+            let body = Body::new(&caller, &ProposalId::default(), &outcome, 0);
+            prop_assert_eq!(page, body.encode_to_vec());
+        }
     }
 }

@@ -9,23 +9,26 @@ use store_mvcc::{CommandError, Machine, Outcome, Proposal, ProposalId, Response}
 use super::{Head, Receipts, entry};
 
 const SINCE: Version = Version { major: 0, minor: 5 };
-/// The index is never rebuilt below this many ids.
+/// The index is never pruned below this many ids.
 const IDS_MIN: usize = 4_096;
 
 /// The state machine's receipts, with an index that is not replicated.
 pub(crate) struct Recorder {
     pub(crate) receipts: Receipts,
-    /// The positions and nonces of all receipts, and of some that have expired.
+    /// The positions and nonces of all receipts whose ids have not expired, and of some others.
     ids: HashSet<(u64, u64), foldhash::fast::RandomState>,
-    rebuild_at: usize,
+    prune_at: usize,
 }
 
 impl Recorder {
     pub(crate) fn new(receipts: Receipts) -> Self {
+        let pages = receipts.pages();
+        let entries = pages.flat_map(|page| entry::split(&page.entries));
+        let ids = entries.map(|entry| (entry.position, entry.nonce)).collect();
         Self {
             receipts,
-            ids: HashSet::default(),
-            rebuild_at: 0,
+            ids,
+            prune_at: IDS_MIN,
         }
     }
 
@@ -86,16 +89,11 @@ impl Recorder {
         if self.receipts.has_expired(id) || id.position >= index {
             return Err(CommandError::ExpiredId);
         }
-        if self.ids.len() >= self.rebuild_at {
-            let entries = self
-                .receipts
-                .pages()
-                .flat_map(|page| entry::split(&page.entries));
-            self.ids.clear();
-            self.ids
-                .extend(entries.map(|entry| (entry.position, entry.nonce)));
-            self.rebuild_at = IDS_MIN.max(2 * self.ids.len());
-            self.ids.shrink_to(self.rebuild_at);
+        if self.ids.len() >= self.prune_at {
+            let horizon = self.receipts.head.map_or(0, |head| head.horizon);
+            self.ids.retain(|(position, _)| *position >= horizon);
+            self.prune_at = IDS_MIN.max(2 * self.ids.len());
+            self.ids.shrink_to(self.prune_at);
         }
         if self.ids.contains(&(id.position, id.nonce)) {
             return Err(CommandError::RepeatedId);

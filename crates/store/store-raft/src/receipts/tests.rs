@@ -213,3 +213,21 @@ fn a_new_leader_with_another_clock_drops_nothing() {
     log.recorder.receipts.drop_old_pages();
     assert!(matches!(log.find(&id), Some(Receipt::Applied { .. })));
 }
+
+#[test]
+fn pruning_the_index_forgets_no_id_that_is_still_valid() {
+    let (mut log, mut ids) = (Log::new(), Vec::new());
+    for number in 0..10_000 {
+        log.uptime = number / 10;
+        ids.push(log.id());
+        log.apply(Command::Put(put(1)), ids.last()).result.unwrap();
+    }
+    let errors = ids.iter().map(|id| {
+        log.apply(Command::Put(put(1)), Some(id))
+            .result
+            .unwrap_err()
+    });
+    let mut errors = Vec::from_iter(errors);
+    errors.dedup();
+    assert_eq!(errors, [CommandError::ExpiredId, CommandError::RepeatedId]);
+}
