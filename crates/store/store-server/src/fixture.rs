@@ -74,23 +74,23 @@ pub(crate) fn images(puts: usize) -> impl Iterator<Item = Image> {
     })
 }
 
-/// How often another task was polled on a single worker thread while `work` ran repeatedly.
-pub(crate) fn other_task_polls(mut work: impl FnMut() + Send + 'static) -> usize {
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(1).build().unwrap();
-    let runs = Arc::new(AtomicUsize::new(0));
-    let counted = runs.clone();
-    let working = runtime.spawn(async move {
-        tokio::spawn(async move {
-            loop {
-                counted.fetch_add(1, Ordering::Relaxed);
-                tokio::task::yield_now().await;
-            }
-        });
-        (0..50).for_each(|_| work());
-        runs.load(Ordering::Relaxed)
-    });
-    runtime.block_on(working).unwrap()
+/// Whether `work` passes the runtime's only worker on to another thread, so that other tasks can run.
+///
+/// It counts the runtime's threads, because the new one may not be scheduled before `work` ends.
+pub(crate) fn hands_off_worker(work: impl FnOnce() + Send + 'static) -> bool {
+    let threads = Arc::new(AtomicUsize::new(0));
+    let counted = threads.clone();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .on_thread_start(move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+        })
+        .build()
+        .unwrap();
+    runtime.block_on(runtime.spawn(async { work() })).unwrap();
+    // This joins the threads.
+    drop(runtime);
+    threads.load(Ordering::Relaxed) > 1
 }
 
 /// A single-member cluster without ports.

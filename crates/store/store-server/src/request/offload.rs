@@ -50,7 +50,7 @@ mod tests {
     use store_mvcc::{Command, KeyRange, Machine, Op, Proposal, PutOp};
 
     use super::*;
-    use crate::fixture::other_task_polls;
+    use crate::fixture::hands_off_worker;
 
     fn machine(keys: u32) -> Machine {
         let mut machine = Machine::default();
@@ -76,25 +76,33 @@ mod tests {
             ..TxnOp::default()
         };
         let image = long.clone();
-        assert!(
-            other_task_polls(move || assert_eq!(range(&image, &all).unwrap().kvs.len(), 5_000)) > 0
-        );
+        assert!(hands_off_worker(move || assert_eq!(
+            range(&image, &all).unwrap().kvs.len(),
+            5_000
+        )));
         let image = long.clone();
-        assert!(other_task_polls(move || drop(read_txn(&image, &txn).unwrap())) > 0);
+        assert!(hands_off_worker(move || drop(
+            read_txn(&image, &txn).unwrap()
+        )));
         let image = long.clone();
-        assert!(other_task_polls(move || drop(read_txn(&image, &nested).unwrap())) > 0);
-        assert!(other_task_polls(move || assert_eq!(key_values(found.clone()).len(), 5_000)) > 0);
+        assert!(hands_off_worker(move || drop(
+            read_txn(&image, &nested).unwrap()
+        )));
+        assert!(hands_off_worker(move || assert_eq!(
+            key_values(found).len(),
+            5_000
+        )));
         let image = long.clone();
-        assert!(other_task_polls(move || assert_ne!(hash(&image, image.revision()), 0)) > 0);
+        assert!(hands_off_worker(move || assert_ne!(
+            hash(&image, image.revision()),
+            0
+        )));
 
         let one = RangeOp::new(KeyRange::key("k000007"));
         let few = RangeOp::new(KeyRange::prefix("k00000"));
-        assert_eq!(
-            other_task_polls(move || {
-                assert_eq!(range(&long, &one).unwrap().kvs.len(), 1);
-                assert_eq!(key_values(range(&long, &few).unwrap().kvs).len(), 10);
-            }),
-            0
-        );
+        assert!(!hands_off_worker(move || {
+            assert_eq!(range(&long, &one).unwrap().kvs.len(), 1);
+            assert_eq!(key_values(range(&long, &few).unwrap().kvs).len(), 10);
+        }));
     }
 }

@@ -360,21 +360,21 @@ mod tests {
     use store_mvcc::KeyRange;
 
     use super::*;
-    use crate::fixture::{hub, images, other_task_polls};
+    use crate::fixture::{hands_off_worker, hub, images};
 
     #[test]
     fn other_tasks_run_while_a_huge_revision_is_dispatched() {
-        let polls_during = |puts| {
+        let hands_off = |puts| {
             let (hub, mut images) = (hub(Image::default()), images(puts));
-            other_task_polls(move || {
+            hands_off_worker(move || {
                 let image = images.next().expect("the iterator is endless");
                 hub.dispatch(&image, 0)
                     .now_or_never()
                     .expect("the registry is not locked");
             })
         };
-        assert!(polls_during(3_000) > 0);
-        assert_eq!(polls_during(30), 0);
+        assert!(hands_off(3_000));
+        assert!(!hands_off(30));
     }
 
     fn everything() -> WatchFilter {

@@ -211,7 +211,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::fixture::{hub, images, other_task_polls};
+    use crate::fixture::{hands_off_worker, hub, images};
 
     fn from_the_first_revision() -> Watcher {
         let request = WatchCreateRequest {
@@ -238,15 +238,15 @@ mod tests {
 
     #[test]
     fn other_tasks_run_while_a_watcher_reads_a_huge_revision() {
-        let polls_during = |puts| {
+        let hands_off = |puts| {
             let hub = hub(images(puts).next().unwrap());
-            other_task_polls(move || {
+            hands_off_worker(move || {
                 let (mut watcher, mailbox) = (from_the_first_revision(), Arc::default());
                 let step = watcher.catch_up(&hub, &mailbox).now_or_never();
                 assert!(matches!(step, Some(Ok(Step::Live(Some(_))))));
             })
         };
-        assert!(polls_during(STEP_CHANGES + 1) > 0);
-        assert_eq!(polls_during(30), 0);
+        assert!(hands_off(STEP_CHANGES + 1));
+        assert!(!hands_off(30));
     }
 }
