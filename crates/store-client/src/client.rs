@@ -132,6 +132,8 @@ impl Client {
     {
         let deadline = Instant::now() + self.options.deadline;
         let mut selection = self.selection(CallKind::Read, deadline);
+        // A sole endpoint has the whole timeout.
+        let whole = (selection.remaining() == 1).then_some(self.options.deadline);
         while let Some(index) = selection.next().await {
             let left = deadline.saturating_duration_since(Instant::now());
             let share = if selection.remaining() > 1 {
@@ -141,7 +143,12 @@ impl Client {
             };
             let share_end = Instant::now() + share;
             let attempt = self.attempt(self.endpoints.get(index), share_end, &call);
+            let timed_out = || timeout_reason(whole.unwrap_or(share));
             match timeout_at(share_end, attempt).await {
+                // After a stall, the transport's own timeout can come first.
+                Ok(Err(status)) if is_retryable_read(&status) && Instant::now() >= share_end => {
+                    selection.fail(index, timed_out());
+                }
                 Ok(Err(status)) if is_retryable_read(&status) => {
                     selection.fail(index, reason(&status));
                 }
@@ -149,7 +156,7 @@ impl Client {
                     self.record_response(&selection, index);
                     return result.map_err(|status| ClientError::from_status(&status));
                 }
-                Err(_elapsed) => selection.fail(index, timeout_reason(share)),
+                Err(_elapsed) => selection.fail(index, timed_out()),
             }
         }
         let tried = selection.tried();

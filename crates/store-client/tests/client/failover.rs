@@ -28,6 +28,17 @@ fn put() -> PutRequest {
     }
 }
 
+/// A client that has verified its first endpoint, so that a slow probe cannot make it skip that one.
+async fn client_on_first(endpoints: &[std::net::SocketAddr], deadline: Duration) -> Client {
+    for _ in 0..20 {
+        let client = client(endpoints, deadline);
+        if client.select_endpoint().await == Some(0) {
+            return client;
+        }
+    }
+    panic!("the first endpoint is never selected");
+}
+
 #[tokio::test]
 async fn a_write_skips_a_closed_port_and_remembers_the_endpoint() {
     let good = Fake::store(Behaviour::Respond);
@@ -44,7 +55,7 @@ async fn a_write_skips_a_closed_port_and_remembers_the_endpoint() {
 async fn a_write_fails_over_if_it_was_not_proposed() {
     let behind = Fake::store(Behaviour::Fail(Proposed::No.mark(errors::no_leader())));
     let good = Fake::store(Behaviour::Respond);
-    let client = client(&[behind.address, good.address], DEADLINE);
+    let client = client_on_first(&[behind.address, good.address], DEADLINE).await;
     client
         .put(put())
         .await
@@ -78,7 +89,7 @@ async fn a_write_with_an_unknown_outcome_is_never_sent_twice() {
     for error_status in errors {
         let lost = Fake::store(Behaviour::Fail(error_status.clone()));
         let other = Fake::store(Behaviour::Respond);
-        let client = client(&[lost.address, other.address], DEADLINE);
+        let client = client_on_first(&[lost.address, other.address], DEADLINE).await;
         let error = client.put(put()).await.expect_err("unknown");
         assert!(
             matches!(error, ClientError::OutcomeUnknown { .. }),
@@ -96,7 +107,7 @@ async fn a_write_with_an_unknown_outcome_is_never_sent_twice() {
 async fn an_interrupted_write_is_unknown_and_the_next_one_fails_over() {
     let mut first = Fake::store(Behaviour::Hang);
     let second = Fake::store(Behaviour::Respond);
-    let client = client(&[first.address, second.address], DEADLINE);
+    let client = client_on_first(&[first.address, second.address], DEADLINE).await;
     let writing = tokio::spawn({
         let client = client.clone();
         async move { client.put(put()).await }
@@ -124,7 +135,7 @@ async fn an_interrupted_write_is_unknown_and_the_next_one_fails_over() {
 async fn a_write_that_hangs_is_unknown_at_the_deadline() {
     let hangs = Fake::store(Behaviour::Hang);
     let other = Fake::store(Behaviour::Respond);
-    let client = client(&[hangs.address, other.address], Duration::from_secs(1));
+    let client = client_on_first(&[hangs.address, other.address], Duration::from_secs(3)).await;
     let error = client.put(put()).await.expect_err("no response");
     assert!(
         matches!(error, ClientError::OutcomeUnknown { .. }),
@@ -143,7 +154,7 @@ async fn an_admission_error_is_final_and_keeps_its_message() {
     let message = format!("{CONFIG_REFUSED}: Cluster/web: endpoints: empty; add one");
     let refuses = Fake::store(Behaviour::Fail(Status::invalid_argument(message.clone())));
     let other = Fake::store(Behaviour::Respond);
-    let client = client(&[refuses.address, other.address], DEADLINE);
+    let client = client_on_first(&[refuses.address, other.address], DEADLINE).await;
     let error = client.put(put()).await.expect_err("refused");
     assert_eq!(error, ClientError::Refused { message });
     assert_eq!(other.calls(), 0);

@@ -246,9 +246,12 @@ async fn until_headers(stream: &mut TcpStream) -> std::io::Result<()> {
 
 /// An address where nothing listens.
 pub(crate) fn closed_port() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0")
-        .and_then(|l| l.local_addr())
-        .expect("a port")
+    // A bound socket that does not listen refuses connections, and keeps its port from other tests.
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("a port");
+    Box::leak(Box::new(socket))
+        .local_addr()
+        .expect("an address")
 }
 
 pub(crate) fn client(endpoints: &[SocketAddr], deadline: Duration) -> Client {
