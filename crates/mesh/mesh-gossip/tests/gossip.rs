@@ -235,29 +235,32 @@ async fn a_stalled_node_does_not_declare_its_peers_dead() {
                 is(peers, 1, Liveness::Alive)
             })
             .await;
-            // Far longer than the failure detector's timeout.
-            std::thread::sleep(TEST_INTERVAL * 20);
-            let mut peers = stalled.peers();
-            let declared_dead = peers.wait_for(|peers| is(peers, 1, Liveness::Down));
-            let declared_dead = tokio::time::timeout(TEST_INTERVAL * 15, declared_dead)
-                .await
-                .is_ok();
-            let text = {
+            let freezes = || {
                 let mut registry = prometheus_client::registry::Registry::default();
                 stalled.counters().register(&mut registry);
                 let mut text = String::new();
                 prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-                text
+                let mut lines = text.lines();
+                let value = lines.find_map(|it| it.strip_prefix("skein_gossip_freezes_total "));
+                value.unwrap().parse::<u64>().unwrap()
             };
-            (declared_dead, text)
+            // The machine's own stalls count too, so look only at the time around this one.
+            let before = freezes();
+            // Far longer than the failure detector's timeout.
+            std::thread::sleep(TEST_INTERVAL * 20);
+            let mut peers = stalled.peers();
+            let dead = peers.wait_for(|peers| is(peers, 1, Liveness::Down));
+            let dead = async { tokio::time::timeout(TEST_INTERVAL * 15, dead).await.is_ok() };
+            let counted = async {
+                until_count("the stall", &freezes, before + 1).await;
+                freezes() - before
+            };
+            tokio::join!(dead, counted)
         })
     });
-    let (declared_dead, metrics) = stalled.await.unwrap();
+    let (declared_dead, freezes) = stalled.await.unwrap();
     assert!(!declared_dead, "the healthy node was declared dead");
-    assert!(
-        metrics.contains("skein_gossip_freezes_total 1"),
-        "{metrics}"
-    );
+    assert_eq!(freezes, 1);
 }
 
 #[tokio::test]
@@ -487,7 +490,8 @@ async fn another_mesh_is_shown_as_foreign() {
 
 #[tokio::test]
 async fn a_node_may_be_among_its_own_seeds_and_seeds_may_come_later() {
-    let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    // No other test binds this address, so the port stays free.
+    let free = std::net::UdpSocket::bind("127.0.1.1:0").unwrap();
     let later = free.local_addr().unwrap();
     drop(free);
     let local = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -551,7 +555,8 @@ async fn every_node_contacts_a_silent_seed_at_every_interval() {
 
 #[tokio::test]
 async fn a_node_started_at_a_dead_seeds_address_finds_the_mesh_in_time() {
-    let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    // No other test binds this address, so the port stays free.
+    let free = std::net::UdpSocket::bind("127.0.1.2:0").unwrap();
     let dead = free.local_addr().unwrap();
     drop(free);
     let _survivors = survivors(dead, GOSSIP_INTERVAL).await;

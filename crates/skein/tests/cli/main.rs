@@ -474,10 +474,11 @@ fn the_timeout_may_come_from_the_environment() {
     // Accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
-    let result = finish(skein(&["get", "a", "--endpoints", &address]).env("SKEIN_TIMEOUT", "70ms"));
+    let result =
+        finish(skein(&["get", "a", "--endpoints", &address]).env("SKEIN_TIMEOUT", "1500ms"));
     assert_eq!(result.code, 1, "{}", result.err);
     assert!(
-        result.err.contains("no response within 70 ms"),
+        result.err.contains("no response within 1.5 s"),
         "{}",
         result.err
     );

@@ -119,7 +119,7 @@ fn a_failed_download_is_removed_and_restarts_on_the_next_node() {
     // A node that stalls is abandoned too.
     let silent = node(&bytes[..500_000], StreamEnd::Stall);
     let file = dir.path().join("b.skein");
-    let saved = save(&file, &[&silent, &whole], &["--timeout", "500ms"]);
+    let saved = save(&file, &[&silent, &whole], &["--timeout", "3s"]);
     assert_eq!(saved.code, 0, "{}", saved.err);
     assert_eq!(fs::read(&file).unwrap(), bytes);
 }

@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(timer.until(|| None, async { 7 }).await, Ok(7));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn progress_postpones_the_idle_deadline() {
         let start = Instant::now();
         let mut timer = Timer::new(start);

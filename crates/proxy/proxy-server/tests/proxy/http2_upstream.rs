@@ -159,26 +159,27 @@ async fn a_connection_is_shared_up_to_the_lower_stream_limit() {
         let mut builder = server::Builder::new();
         builder.max_concurrent_streams(theirs);
         let highest = opened.clone();
-        let backend = upstream(builder, move |(_request, respond): Call, number| {
+        let backend = upstream(builder, move |(request, respond): Call, number| {
             let (all, highest) = (all.clone(), highest.clone());
             async move {
                 highest.fetch_max(number + 1, Ordering::Relaxed);
-                all.wait().await;
+                if request.uri().path() != "/first" {
+                    all.wait().await;
+                }
                 send_text(respond, "x");
             }
         })
         .await;
         let limit = format!("http2: {{ max_concurrent_streams: {ours} }}");
         let proxy = start_proxy(&backend, "", &limit).await;
-        // One downstream connection means one worker, and so one pool. The first request goes
-        // ahead, so that the upstream's limit is known.
+        // One downstream connection means one worker, and so one pool. The upstream's limit is
+        // known once it has responded.
         let client = Client::connect(proxy.address("edge")).await;
+        let first = client.start(request_to("GET", "/first"), true).await.0;
+        read_response(first).await.unwrap();
         let mut responses = Vec::new();
-        for n in 0..requests {
+        for _ in 0..requests {
             responses.push(client.start(request_to("GET", "/"), true).await.0);
-            if n == 0 {
-                eventually("the first one", || opened.load(Ordering::Relaxed) == 1).await;
-            }
         }
         for response in responses {
             assert_eq!(read_response(response).await.unwrap().text(), "x");

@@ -122,7 +122,7 @@ mod tests {
         heartbeats
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_late_response_is_credited_to_the_next_heartbeat_only() {
         let mut heartbeats = with_late(Ok(entry(1))).await;
         let next = heartbeats.send(entry(2), INTERVAL, pending()).await;
@@ -131,7 +131,7 @@ mod tests {
         assert!(third.is_err());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_late_conflict_counts_only_for_the_same_entry() {
         let mut heartbeats = with_late(conflict()).await;
         let same = heartbeats.send(entry(1), INTERVAL, pending()).await;

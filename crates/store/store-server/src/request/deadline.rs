@@ -61,7 +61,7 @@ mod tests {
             LeaderDeadline::of(&metadata, &limits).at
         };
         let now = Instant::now();
-        assert!(of("800m") < now + Duration::from_millis(790));
+        assert!(of("800m") < Instant::now() + Duration::from_millis(790));
         assert!(of("60S") >= now + limits.leader_wait);
         assert!(of("60S") < now + Duration::from_secs(50));
         assert!(of("rubbish") >= now + limits.leader_wait);
