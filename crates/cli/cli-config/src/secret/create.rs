@@ -75,6 +75,7 @@ impl MeshCommand for Create {
         let namespace = session.namespace().unwrap_or(DEFAULT_NAMESPACE).parse();
         let namespace =
             namespace.map_err(|error| CommandError::usage(format!("--namespace: {error}")))?;
+        let mut warnings = Vec::new();
         let mut secret = Resource {
             metadata: Metadata {
                 namespace,
@@ -86,7 +87,7 @@ impl MeshCommand for Create {
                 private_key: read_pem("--key-file", self.key_file.as_deref())?,
                 trusted_ca: read_pem("--ca-file", self.ca_file.as_deref())?,
                 values: match &self.from_env_file {
-                    Some(path) => read_env_file(path)?,
+                    Some(path) => read_env_file(path, &mut warnings)?,
                     None => read_values(&self.from_file)?,
                 },
             }),
@@ -123,6 +124,7 @@ impl MeshCommand for Create {
             ..self.change.submission(request)
         };
         let mut report = submit::send(session, &request, &self.change, output).await?;
+        report.warnings.extend(warnings);
         if !removed.is_empty() {
             let (id, keys) = (secret.id(), removed.join(", "));
             let text = format!("{id}: values: this removes {keys}; --merge keeps other values");
@@ -200,7 +202,10 @@ fn read_values(arguments: &[String]) -> Result<BTreeMap<String, SecretValue>, Co
 }
 
 /// Reads the argument of `--from-env-file`. No error quotes its contents.
-fn read_env_file(path: &Path) -> Result<BTreeMap<String, SecretValue>, CommandError> {
+fn read_env_file(
+    path: &Path,
+    warnings: &mut Vec<DiagnosticLine>,
+) -> Result<BTreeMap<String, SecretValue>, CommandError> {
     let source = path.display().to_string();
     let describe = |problem: &str| format!("--from-env-file {source}: {problem}");
     let refused = |problem: &str| CommandError::new(ErrorKind::Refused, describe(problem));
@@ -212,7 +217,9 @@ fn read_env_file(path: &Path) -> Result<BTreeMap<String, SecretValue>, CommandEr
         return Err(refused("the file is larger than a Secret can be; split it"));
     }
     let text = decode_text(&source, &bytes).map_err(|errors| CommandError::invalid(&errors))?;
-    let variables = parse_env_file(&text).map_err(|error| refused(&error.to_string()))?;
+    let file = parse_env_file(&text).map_err(|error| refused(&error.to_string()))?;
+    let (variables, lines) = (file.variables, file.warnings.iter());
+    warnings.extend(lines.map(|it| DiagnosticLine::from_text(describe(it))));
     if variables.is_empty() {
         return Err(refused(
             "it sets no variable; check that it is the right file",
