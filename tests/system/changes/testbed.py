@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import re
 import subprocess
 import sys
 import time
@@ -112,13 +113,16 @@ class Testbed:
         until("the instances listen", lambda: not any(is_refused(backends.IP, int(it)) for it in ports))
 
     async def _watch(self, clients: Sequence[Client], result: Result) -> None:
-        """Waits for late harm, and for the revert that may follow it."""
+        """Waits for late harm. A change that Skein reports and keeps is undone with the command in the report."""
         deadline = time.monotonic() + result.trial.case.watch
         while result.has_completed and time.monotonic() < deadline:
             await asyncio.sleep(3)
             if result.outcome == "completed":
                 rollout = (await asyncio.to_thread(self._mesh.server().json, "rollout", "status"))["rollout"]
-                if rollout["state"] == "reverted":
+                undo = re.search(r"`skein (config rollback \d+)`", rollout["reason"])
+                if undo and result.trial.case.is_bad:
+                    await asyncio.to_thread(self._mesh.server().skein, *undo[1].split(), "--yes")
+                if rollout["state"] == "reverted" or (undo and result.trial.case.is_bad):
                     result.outcome = "reverted"
                     result.evidence.append(rollout["reason"])
                     result.is_late = True

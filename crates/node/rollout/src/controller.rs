@@ -89,10 +89,14 @@ impl Controller {
             let judge = self.late_judge.take();
             let judge = judge.unwrap_or_else(|| LateJudge::new(self.baseline(stored).clone()));
             let harm = self.late_judge.insert(judge).judge(stored, nodes, now_ms)?;
+            let cause = match stored.change.suspects.may_protect {
+                true => "that could undo a protection or a rotation",
+                false => "it may be unrelated or intended",
+            };
             next.late_harm = Some(LateHarm {
                 at_ms: now.unix_ms,
                 reason: harm.reason,
-                kept_because: (!harm.is_blamed).then(|| "it may be unrelated or intended".into()),
+                kept_because: (!harm.is_blamed).then(|| cause.to_owned()),
             });
             if !harm.is_blamed {
                 return stored.late_harm.is_none().then_some(next);
@@ -102,8 +106,6 @@ impl Controller {
             next.end_watch("a later change has been made");
         } else if !stored.change.reverts_late {
             next.end_watch("that needs edition v0.4");
-        } else if stored.change.suspects.may_protect {
-            next.end_watch("that could undo a protection or a rotation");
         }
         (next != *stored).then_some(next)
     }

@@ -93,13 +93,11 @@ impl Accepted {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Suspects {
-    /// Whether it edits the rate of a limit that was already enforced.
-    pub edits_limit: bool,
     /// Whether it gives a route or listener other targets.
     pub edits_targets: bool,
     /// The clusters that keep none of their endpoints.
     pub replaced: Vec<Series>,
-    /// Whether another part may be a protection or a rotation, which no late revert must undo.
+    /// Whether another part may be a protection or a rotation. It then has no other suspects.
     pub may_protect: bool,
 }
 

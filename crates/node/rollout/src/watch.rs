@@ -31,8 +31,10 @@ impl Rollout {
     pub fn late_warning(&self) -> Option<String> {
         let harm = self.late_harm.as_ref()?;
         let (reason, cause) = (&harm.reason, harm.kept_because.as_ref()?);
+        let previous = self.change.version.saturating_sub(1);
         Some(format!(
-            "after the last stage, {reason} (not reverted, because {cause})"
+            "after the last stage, {reason} (not reverted, because {cause}); to undo the change \
+             and any later one, run `skein config rollback {previous}`"
         ))
     }
 

@@ -1,12 +1,11 @@
 //! Finds the parts of a change that late failures of requests may be blamed on.
 //!
 //! A revert undoes the whole version, and clients can make requests and instances fail. So a version
-//! is reverted only if it edits nothing but rates, upstreams and Settings: any other edit may be a
-//! new protection or a rotation.
+//! is reverted only if it edits nothing but upstreams: any other edit may be a new protection, a
+//! tighter limit or a rotation.
 
 use std::collections::BTreeSet;
 
-use proxy_config::filter::FilterSpec;
 use proxy_config::resource::{EndpointSpec, Spec};
 use proxy_config::{ConfigSet, implicit_endpoint};
 use rollout::{Series, Suspects};
@@ -16,7 +15,6 @@ const REPLACED_MAX: usize = 64;
 
 pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
     let mut found = Suspects::default();
-    let mut edits_settings = false;
     let (mut removed, mut added) = (
         dropped_addresses(before, after),
         dropped_addresses(after, before),
@@ -42,17 +40,12 @@ pub(super) fn find(before: &ConfigSet, after: &ConfigSet) -> Suspects {
             }
             (Some(Spec::Cluster(old)), None) => removed.extend_from_slice(&old.endpoints),
             (None, Some(Spec::Cluster(new))) => added.extend_from_slice(&new.endpoints),
-            (Some(Spec::Settings(_)), _) | (_, Some(Spec::Settings(_))) => edits_settings = true,
             (None, Some(Spec::Service(_)))
             | (Some(Spec::KeyPolicy(_)), None)
             | (_, Some(Spec::RolloutPolicy(_) | Spec::KeyPolicy(_))) => {}
             (Some(old), Some(new)) if without_suspects(old, new, &mut found) == *old => {}
             _ => return protected(),
         }
-    }
-    // Only a crash reverts Settings.
-    if edits_settings {
-        return Suspects::default();
     }
     // A renamed cluster is the same upstream.
     found.edits_targets &= !overlap(&removed, &added);
@@ -85,44 +78,21 @@ fn overlap(old: &[EndpointSpec], new: &[EndpointSpec]) -> bool {
         .any(|it| addresses.contains(&it.address().to_string()))
 }
 
-/// `new` with the targets and rates of `old`. Their differences are added to `found`.
+/// `new` with the targets of `old`. Their differences are added to `found`.
 fn without_suspects(old: &Spec, new: &Spec, found: &mut Suspects) -> Spec {
     let mut rest = new.clone();
     match (old, &mut rest) {
         (Spec::Listener(old), Spec::Listener(new)) => {
-            found.edits_limit |= restore_rates(&old.filters, &mut new.filters);
             found.edits_targets |= restore(&old.to, &mut new.to);
         }
         (Spec::VirtualHost(old), Spec::VirtualHost(new)) => {
-            found.edits_limit |= restore_rates(&old.filters, &mut new.filters);
             for (old, new) in old.routes.iter().zip(new.routes.iter_mut()) {
-                found.edits_limit |= restore_rates(&old.filters, &mut new.filters);
                 found.edits_targets |= restore(&old.to, &mut new.to);
             }
         }
         _ => {}
     }
     rest
-}
-
-/// Returns whether any differed. A first rate and a further plan are new protections, and stay.
-fn restore_rates(old: &[FilterSpec], new: &mut [FilterSpec]) -> bool {
-    let mut has_differed = false;
-    for (old, new) in old.iter().zip(new) {
-        if let (Some(old), Some(new)) = (&old.rate_limit, &mut new.rate_limit)
-            && !old.dry_run
-            && old.requests.is_some() == new.requests.is_some()
-            && new.plans.len() <= old.plans.len()
-        {
-            has_differed |= restore(&old.requests, &mut new.requests);
-            has_differed |= restore(&old.per, &mut new.per);
-            has_differed |= restore(&old.burst, &mut new.burst);
-            has_differed |= restore(&old.by, &mut new.by);
-            has_differed |= restore(&old.scope, &mut new.scope);
-            has_differed |= restore(&old.plans, &mut new.plans);
-        }
-    }
-    has_differed
 }
 
 /// Returns whether the values differed.
@@ -150,15 +120,9 @@ mod tests {
     }
 
     #[test]
-    fn only_edited_rates_and_other_upstreams_are_suspects() {
-        assert!(after(&[("1m", "1h")]).edits_limit && after(&[("acme", "acne")]).edits_limit);
+    fn only_other_upstreams_are_suspects() {
         assert!(after(&[("to: app", "to: other")]).edits_targets);
         assert_eq!(after(&[(":80", ":81")]).replaced.len(), 1);
-        let settings = "---\n{kind: Settings, name: api, env: {A: b}}\n---";
-        assert_eq!(
-            after(&[("1m", "1h"), ("---", settings)]),
-            Suspects::default()
-        );
         assert_eq!(after(&[("app", "renamed")]), Suspects::default());
         assert_eq!(
             after(&[(":80'", ":80', '10.0.0.2:80'")]),
@@ -179,6 +143,9 @@ mod tests {
     #[test]
     fn a_version_with_a_new_protection_has_no_suspects() {
         for protection in [
+            ("1m", "1h"),
+            ("acme", "acne"),
+            ("---", "---\n{kind: Settings, name: api, env: {A: b}}\n---"),
             (":80']", ":443'], tls: {sni: app.test}"),
             (
                 "---",
@@ -197,7 +164,7 @@ mod tests {
                 "routes: [{match: {path: /a}, respond: {status: 403}}, ",
             ),
         ] {
-            assert_eq!(after(&[("1m", "1h"), protection]), protected());
+            assert_eq!(after(&[protection, ("10.0.0.1", "10.0.0.2")]), protected());
         }
     }
 }

@@ -1,25 +1,23 @@
 //! Judges a change that all nodes run.
 //!
 //! No unchanged node is left to show that a failure is unrelated, and in minutes many are. So harm
-//! is blamed on the change only if an instance fails with its Settings, or if requests that used to
-//! be served now fail at one of its suspects. Other harm is only reported, and lost nodes, stopped
-//! instances and silence are not judged.
+//! is blamed on the change only if requests that used to be served now fail at an upstream that it
+//! chose. Other harm is only reported, and lost nodes, stopped instances and silence are not judged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
-
-use model::NodeName;
 
 use super::finding::{Finding, Persistence, Severity};
 use super::instances::InstanceWatch;
 use super::outcome::Outcome;
 use super::requests::Comparison;
 use super::span::{Bursts, Span};
-use super::table::{References, Row, Side};
+use super::table::{References, Row, Side, Table};
 use crate::baseline::Baseline;
 use crate::evidence::{Latest, Window};
-use crate::observation::{InstanceState, Node};
+use crate::observation::Node;
 use crate::record::{Audience, Change, Rollout};
+use crate::scope::Suspects;
 use crate::series::{Flow, Series};
 use crate::traffic::Counts;
 
@@ -46,8 +44,6 @@ pub(crate) struct LateJudge {
     period: Span,
     latest: Latest,
     instances: InstanceWatch,
-    /// The instances in each node's first report.
-    established: BTreeMap<NodeName, BTreeSet<String>>,
     blamed: Persistence,
     unexplained: Persistence,
 }
@@ -74,7 +70,7 @@ impl LateJudge {
         let unexplained = traffic.unexplained.or(instances.unhealthy);
         let findings = [
             (self.blamed.filter(traffic.blamed, needed_ms, now_ms), true),
-            (instances.finding, self.has_established_failed(nodes)),
+            (instances.finding, false),
             (
                 self.unexplained.filter(unexplained, needed_ms, now_ms),
                 false,
@@ -86,24 +82,6 @@ impl LateJudge {
                 .reason;
             Some(Harm { reason, is_blamed })
         })
-    }
-
-    /// An instance that is added later may fail for its own command or machine.
-    fn has_established_failed(&mut self, nodes: &[Node]) -> bool {
-        let mut has_failed = false;
-        for node in nodes {
-            let Some(report) = node.usable_report() else {
-                continue;
-            };
-            let ids = || report.instances.iter().map(|it| it.id.clone()).collect();
-            let known = self
-                .established
-                .entry(node.name.clone())
-                .or_insert_with(ids);
-            has_failed |= (report.instances.iter())
-                .any(|it| matches!(it.state, InstanceState::Failed(_)) && known.contains(&it.id));
-        }
-        has_failed
     }
 
     fn assess(&mut self, rollout: &Rollout, nodes: &[Node], now_ms: u64) -> Findings {
@@ -155,7 +133,8 @@ impl Findings {
                     Outcome::ClientError | Outcome::Redirect => is_loss,
                     _ => comparison.latest.get(table, series, outcome).requests > 0,
                 };
-                if is_harm && is_loss && explains(change, comparison, series, outcome) {
+                let is_outage = is_harm && is_loss && outcome == Outcome::Error;
+                if is_outage && explains(&change.suspects, table, series) {
                     self.blamed.get_or_insert(finding);
                 } else if is_harm {
                     self.unexplained.get_or_insert(finding);
@@ -178,37 +157,23 @@ fn has_lost(side: &Side, outcome: Outcome) -> bool {
     is_down || missing_successes(side) > DEVIATIONS * variance.sqrt()
 }
 
-/// Whether about as many requests fail at a suspect as successes are missing. Many more are a
-/// flood that a limit holds off, and many fewer mean that the clients have left.
-fn explains(
-    change: &Change,
-    comparison: &Comparison<'_>,
-    series: &Series,
-    outcome: Outcome,
-) -> bool {
-    let (suspects, table) = (&change.suspects, comparison.table);
-    let is_suspect = |flow: &Flow, row: &Row| match (outcome, &flow.target) {
-        // A filter rejects a request before it has a target.
-        (Outcome::ClientError, None) => suspects.edits_limit && change.accepted.is_empty(),
-        (Outcome::Error, Some(target)) => {
+/// Whether about as many requests fail at a suspect as successes are missing. Many fewer mean that
+/// the clients have left.
+fn explains(suspects: &Suspects, table: &Table<'_>, series: &Series) -> bool {
+    let is_suspect = |flow: &Flow, row: &Row| {
+        flow.target.as_ref().is_some_and(|target| {
             suspects.replaced.contains(target)
                 || (suspects.edits_targets && row.staged.before.requests == 0)
-        }
-        _ => false,
+        })
     };
-    let bad = |it: &Counts| outcome.rate(it, 0).bad as u64;
-    let excess = |row: Row| bad(&row.staged.now) as f64 - row.staged.expected(bad);
+    let bad = |it: &Counts| Outcome::Error.rate(it, 0).bad as u64;
     let own = table.sum(|flow, row| row.is_watched && series.covers(flow));
     let failing =
         table.sum(|flow, row| row.is_proof && series.covers(flow) && is_suspect(flow, row));
-    // Routes can share a bucket, so the flood may be on another one.
-    let all = table.sum(|_, row| row.is_proof);
-    let is_flood =
-        outcome == Outcome::ClientError && excess(all) > 2.0 * missing_successes(&all.staged);
     let mut missing = missing_successes(&own.staged).max(0.0);
     // Retries and timeouts make errors slow, so clients send fewer requests during an outage.
-    if outcome == Outcome::Error && own.staged.now.successes() == 0 {
+    if own.staged.now.successes() == 0 {
         missing = missing.min(own.staged.now.requests as f64);
     }
-    excess(failing) > missing / 2.0 && !is_flood
+    bad(&failing.staged.now) as f64 - failing.staged.expected(bad) > missing / 2.0
 }

@@ -6,25 +6,28 @@ use crate::mesh::{Mesh, changing};
 use crate::seeds;
 use crate::workload::{Behavior, Route, cluster, healthy};
 
+fn replaced() -> Suspects {
+    Suspects {
+        replaced: vec![cluster("main")],
+        ..Suspects::default()
+    }
+}
+
 fn limit() -> Suspects {
     Suspects {
-        edits_limit: true,
+        may_protect: true,
         ..Suspects::default()
     }
 }
 
 /// Three nodes with 270 requests a minute in all, 40 s after a change of their host has completed.
 fn completed(suspects: Suspects, seed: u64) -> Mesh {
-    completed_with(healthy(1.5), suspects, seed)
-}
-
-fn completed_with(routes: Vec<Route>, suspects: Suspects, seed: u64) -> Mesh {
     let change = Change {
         suspects,
         reverts_late: true,
         ..changing([Series::Host("shop".into())])
     };
-    let mut mesh = Mesh::new("abc", routes, seed);
+    let mut mesh = Mesh::new("abc", healthy(1.5), seed);
     mesh.warm_up(60);
     let mut mesh = mesh.start_with(change, Policy::default());
     mesh.expect(State::Completed, "");
@@ -40,7 +43,7 @@ fn deny(mesh: &mut Mesh, served: f64, denied: f64) {
 }
 
 #[test]
-fn a_bucket_that_runs_empty_reverts_its_limit_under_any_leader() {
+fn a_bucket_that_runs_empty_is_reported_and_keeps_its_limit_under_any_leader() {
     for seed in seeds() {
         // 600 an hour, and 120 a minute.
         for served in [0.055, 0.67] {
@@ -50,28 +53,25 @@ fn a_bucket_that_runs_empty_reverts_its_limit_under_any_leader() {
                 mesh.change_leader(3000);
             }
             mesh.watch_for(300);
-            let reverted = mesh.rollout().clone().reverted_late(8, 0);
+            let warning = mesh.rollout().late_warning().unwrap_or_default();
             assert!(
-                reverted.is_some_and(|it| it.reason.contains("4xx")),
-                "seed {seed}, {served}"
+                warning.contains("4xx") && warning.contains("`skein config rollback "),
+                "seed {seed}, {served}: {warning}"
             );
+            assert_eq!(mesh.rollout().late_revert_reason(), None);
         }
     }
 }
 
 #[test]
 fn an_outage_reverts_only_a_change_that_chose_the_upstream_and_only_if_it_lasts() {
-    let replaced = Suspects {
-        replaced: vec![cluster("main")],
-        ..Suspects::default()
-    };
     for seed in seeds() {
         for (suspects, seconds, is_due) in [
-            (&replaced, 90, true),
-            (&replaced, 10, false),
-            (&limit(), 90, false),
+            (replaced(), 90, true),
+            (replaced(), 10, false),
+            (limit(), 90, false),
         ] {
-            let mut mesh = completed(suspects.clone(), seed);
+            let mut mesh = completed(suspects, seed);
             mesh.routes[0].new = Behavior::failing(1.0);
             mesh.watch_for(seconds);
             mesh.routes[0].new = Behavior::default();
@@ -93,11 +93,7 @@ fn an_outage_reverts_only_a_change_that_chose_the_upstream_and_only_if_it_lasts(
 #[test]
 fn an_outage_is_blamed_although_it_slows_the_clients_down() {
     for seed in seeds() {
-        let replaced = Suspects {
-            replaced: vec![cluster("main")],
-            ..Suspects::default()
-        };
-        let mut mesh = completed(replaced, seed);
+        let mut mesh = completed(replaced(), seed);
         mesh.routes[0].new = Behavior::failing(1.0);
         mesh.routes[0].rate /= 4.0;
         mesh.watch_for(180);
@@ -121,7 +117,7 @@ fn unrelated_events_and_floods_revert_nothing() {
     ];
     for seed in seeds() {
         for (index, event) in events.iter().enumerate() {
-            let mut mesh = completed(limit(), seed);
+            let mut mesh = completed(replaced(), seed);
             event(&mut mesh);
             mesh.watch_for(500);
             assert_eq!(
@@ -133,28 +129,18 @@ fn unrelated_events_and_floods_revert_nothing() {
     }
 }
 
-/// The few requests before the change overstate the usual rate in some of the runs.
-#[test]
-fn a_limit_that_holds_off_a_new_client_of_a_quiet_site_stays() {
-    for seed in 0..24 {
-        let mut mesh = completed_with(healthy(0.11), limit(), seed);
-        deny(&mut mesh, 0.11, 0.11);
-        mesh.watch_for(550);
-        assert_eq!(mesh.rollout().late_revert_reason(), None, "seed {seed}");
-    }
-}
-
 #[test]
 fn a_new_protection_a_later_change_and_an_old_edition_get_only_a_report() {
     for (suspects, is_last, reverts_late, cause) in [
         (Suspects::default(), true, true, "intended"),
-        (limit(), false, true, "later change"),
-        (limit(), true, false, "edition v0.4"),
+        (limit(), true, true, "protection"),
+        (replaced(), false, true, "later change"),
+        (replaced(), true, false, "edition v0.4"),
     ] {
         let mut mesh = completed(suspects, 0);
         mesh.is_last = Some(is_last);
         mesh.record.as_mut().unwrap().change.reverts_late = reverts_late;
-        deny(&mut mesh, 0.0, 1.5);
+        mesh.routes[0].new = Behavior::failing(1.0);
         mesh.watch_for(120);
         assert!(mesh.rollout().late_warning().unwrap().contains(cause));
         assert_eq!(mesh.rollout().late_revert_reason(), None);

@@ -185,40 +185,26 @@ fn a_forced_kill_and_the_reason_for_a_hold_are_reported() {
 }
 
 #[test]
-fn a_late_crash_is_reverted_but_a_stopped_or_unhealthy_instance_is_not() {
-    let mut mesh = staged(&[3], vec![]);
-    mesh.record.as_mut().unwrap().change.reverts_late = true;
-    for index in 0..3 {
-        instance(&mut mesh, index).state = InstanceState::Current;
+fn a_late_crash_and_a_loss_of_health_are_reported_and_revert_nothing() {
+    let crash = InstanceState::Failed("it exited with 3".into());
+    for (state, expected) in [
+        (crash, "exited with 3"),
+        (InstanceState::Current, "unhealthy"),
+    ] {
+        let mut mesh = staged(&[3], vec![]);
+        mesh.record.as_mut().unwrap().change.reverts_late = true;
+        for index in 0..3 {
+            instance(&mut mesh, index).state = InstanceState::Current;
+        }
+        mesh.expect(State::Completed, "");
+        mesh.watch_for(10);
+        mesh.machines[0].report.instances.pop();
+        mesh.watch_for(60);
+        assert_eq!(mesh.rollout().late_warning(), None);
+        let harmed = instance(&mut mesh, 0);
+        (harmed.state, harmed.is_healthy) = (state, false);
+        mesh.watch_for(60);
+        assert!(mesh.rollout().late_warning().unwrap().contains(expected));
+        assert_eq!(mesh.rollout().late_revert_reason(), None);
     }
-    mesh.expect(State::Completed, "");
-    mesh.watch_for(10);
-    mesh.machines[0].report.instances.pop();
-    instance(&mut mesh, 1).is_healthy = false;
-    mesh.watch_for(60);
-    assert!(mesh.rollout().late_warning().unwrap().contains("unhealthy"));
-    instance(&mut mesh, 0).state = InstanceState::Failed("it exited with 3".into());
-    mesh.watch_for(5);
-    assert!(
-        mesh.rollout()
-            .late_revert_reason()
-            .unwrap()
-            .contains("exited with 3")
-    );
-}
-
-#[test]
-fn a_late_crash_does_not_undo_a_rotation() {
-    let mut mesh = staged(&[3], vec![]);
-    let change = &mut mesh.record.as_mut().unwrap().change;
-    (change.reverts_late, change.suspects.may_protect) = (true, true);
-    for index in 0..3 {
-        instance(&mut mesh, index).state = InstanceState::Current;
-    }
-    mesh.expect(State::Completed, "");
-    mesh.watch_for(10);
-    instance(&mut mesh, 0).state = InstanceState::Failed("it exited with 3".into());
-    mesh.watch_for(10);
-    assert!(mesh.rollout().late_warning().unwrap().contains("rotation"));
-    assert_eq!(mesh.rollout().late_revert_reason(), None);
 }

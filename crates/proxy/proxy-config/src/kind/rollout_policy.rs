@@ -79,8 +79,8 @@ pub struct RolloutPolicySpec {
     #[schemars(extend("x-since" = "0.4"))]
     pub confirm_not_judged: Option<bool>,
     /// How long a completed roll-out is monitored. Skein reports a regression. With edition v0.4 it
-    /// also reverts the change, if that is the likely cause and no other change has followed. `0s`
-    /// disables the watch.
+    /// also reverts a change of upstreams, if that is the likely cause and no other change has
+    /// followed. `0s` disables the watch.
     ///
     /// Default: `10m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
