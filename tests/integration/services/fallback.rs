@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Child;
 
-use crate::harness::{Lines, SecureMesh, real_timeouts, until};
+use crate::harness::{SecureMesh, real_timeouts, until};
 
 /// Writes its mode and release to the file `$0`, and exits with 0 once `$0.exit` appears. It
 /// records a stop only for SIGUSR2.
@@ -16,7 +17,7 @@ until rm "$0.exit" 2>/dev/null; do sleep 0.1; done
 "#;
 
 struct Worker {
-    _run: Lines,
+    run: Child,
     journal: PathBuf,
 }
 
@@ -29,10 +30,24 @@ impl Worker {
         run.args(flags)
             .args(["--", "sh", "-c", WORKER])
             .arg(&journal);
+        run.env("SKEIN_PARENT_PID", std::process::id().to_string());
+        let log = fs::File::create(journal.with_extension("log")).unwrap();
         Self {
-            _run: Lines::spawn(run.env("SKEIN_PARENT_PID", std::process::id().to_string())),
+            run: run.stderr(log).spawn().unwrap(),
             journal,
         }
+    }
+
+    /// Makes it exit once it has passed its trial, and expects the line `next`.
+    #[track_caller]
+    fn exit(&self, lines: &mut Vec<&'static str>, next: &'static str) {
+        until("the worker has passed its trial", || {
+            let log = fs::read_to_string(self.journal.with_extension("log")).unwrap();
+            log.rfind("running with") > log.rfind("restarting the command")
+        });
+        fs::write(self.journal.with_extension("exit"), "").unwrap();
+        lines.push(next);
+        self.wrote(lines);
     }
 
     #[track_caller]
@@ -42,6 +57,13 @@ impl Worker {
             read().lines().count() >= lines.len()
         });
         assert_eq!(Vec::from_iter(read().lines()), lines);
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        let _ = self.run.kill();
+        let _ = self.run.wait();
     }
 }
 
@@ -76,7 +98,7 @@ fn wait_listed(mesh: &SecureMesh, text: &str) {
 }
 
 #[test]
-fn a_late_exit_falls_back_also_after_a_reboot_without_the_store() {
+fn the_third_late_exit_falls_back_also_after_a_reboot_without_the_store() {
     real_timeouts();
     let (mut mesh, agent) = mesh_with_agent();
     let worker = Worker::start(
@@ -94,19 +116,15 @@ fn a_late_exit_falls_back_also_after_a_reboot_without_the_store() {
     assert!(stderr.contains("the check command failed"), "{stderr}");
 
     mesh.try_apply(&settings("late-crash"), &["--wait"]).ok();
-    fs::write(worker.journal.with_extension("exit"), "").unwrap();
-    worker.wrote(&["good r1", "stopped", "late-crash r1", "good r1"]);
+    let mut lines = vec!["good r1", "stopped", "late-crash r1"];
+    for next in ["late-crash r1", "late-crash r1", "good r1"] {
+        worker.exit(&mut lines, next);
+    }
     wait_listed(&mesh, r#""state":"failed""#);
     // A deployment keeps the version that works.
     mesh.skein(&["restart", "jobs"]).ok();
-    worker.wrote(&[
-        "good r1",
-        "stopped",
-        "late-crash r1",
-        "good r1",
-        "stopped",
-        "good r1",
-    ]);
+    lines.extend(["stopped", "good r1"]);
+    worker.wrote(&lines);
 
     assert!(mesh.nodes[agent].stop().success());
     mesh.nodes[0].kill();
@@ -133,6 +151,30 @@ fn a_late_exit_falls_back_also_after_a_reboot_without_the_store() {
         (one_off.stdout, one_off.stderr),
         (b"late-crash\n".to_vec(), Vec::new())
     );
+}
+
+#[test]
+fn an_exit_returns_to_no_retired_secret_value_and_to_no_old_release() {
+    let (mesh, agent) = mesh_with_agent();
+    let secret = |value| format!("{{kind: Secret, name: s, values: {{a: {value}}}}}");
+    mesh.apply(&secret("old"));
+    mesh.apply(&settings("{secret: s, key: a}"));
+    let worker = Worker::start(&mesh, agent, "worker", &[]);
+    worker.wrote(&["old r1"]);
+    wait_listed(&mesh, r#""state":"current""#);
+    mesh.try_apply(&secret("new"), &["--wait"]).ok();
+    let mut lines = vec!["old r1", "stopped", "new r1"];
+    worker.exit(&mut lines, "new r1");
+    worker.exit(&mut lines, "new r1");
+    wait_listed(&mesh, "run `skein config rollback`");
+
+    link_release(mesh.dir.path(), "r2");
+    mesh.skein(&["restart", "jobs"]).ok();
+    lines.extend(["stopped", "new r2"]);
+    link_release(mesh.dir.path(), "r3");
+    worker.exit(&mut lines, "new r2");
+    wait_listed(&mesh, "link the previous one");
+    assert!(mesh.skein(&["services", "jobs"]).stdout.contains("/r2"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use cli_base::error::CommandError;
 use cli_base::output::table::Table;
 use cli_base::output::{Output, Report};
 use mesh_report::report::SettingsState;
-use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, ServiceSettings, ViewName};
+use mesh_report::view::{InstanceHealth, Instances, ServiceInstances, SettingsRow, ViewName};
 use serde::Serialize;
 
 /// List the services, or the instances of one
@@ -64,7 +64,10 @@ impl MeshCommand for ServicesCommand {
             let failure = row.report.restart_failure.as_ref();
             let failure = failure.map(|it| format!("{} failed to restart: {it}", row.name()));
             let service = short_name(&row.report.service);
-            for warning in failure.into_iter().chain(row.kill_warning()) {
+            for warning in [failure, row.exit_warning(), row.kill_warning()]
+                .iter()
+                .flatten()
+            {
                 output.note(&format!("warning: {service}: {warning}"));
             }
         }
@@ -97,16 +100,26 @@ impl Report for ServicesReport {
             writeln!(out)?;
             probe_table(&services[0]).write(out)?;
         }
-        if !has_settings(services) {
-            return Ok(());
-        }
-        writeln!(out)?;
-        match &services[0].settings {
-            Some(settings) if self.lists_instances && !settings.instances.is_empty() => {
-                version_table(&services[0], settings).write(out)
+        match services.first().map(|it| (it, commands(it))) {
+            Some((service, rows)) if self.lists_instances && !rows.is_empty() => {
+                writeln!(out)?;
+                version_table(service, rows).write(out)
             }
-            _ => settings_table(services).write(out),
+            _ if has_settings(services) => {
+                writeln!(out)?;
+                settings_table(services).write(out)
+            }
+            _ => Ok(()),
         }
+    }
+}
+
+/// The commands and containers that have a version of Settings, or else a release.
+fn commands(service: &ServiceInstances) -> &[SettingsRow] {
+    match (&service.settings, &service.holders) {
+        (Some(settings), _) => &settings.instances,
+        (None, Some(rows)) if rows.iter().any(|it| it.report.release.is_some()) => rows,
+        (None, _) => &[],
     }
 }
 
@@ -204,11 +217,11 @@ fn settings_table(services: &[ServiceInstances]) -> Table {
 }
 
 /// An instance has no address while it restarts, or if it has no port.
-fn version_table(service: &ServiceInstances, settings: &ServiceSettings) -> Table {
+fn version_table(service: &ServiceInstances, rows: &[SettingsRow]) -> Table {
     let mut table = Table::new(&[
-        "NODE", "ADDRESS", "HOLDER", "SETTINGS", "WANTED", "STATE", "REASON",
+        "NODE", "ADDRESS", "HOLDER", "SETTINGS", "WANTED", "STATE", "RELEASE", "REASON",
     ]);
-    for row in &settings.instances {
+    for row in rows {
         let report = row.report.clone();
         let registered = service
             .instances
@@ -234,6 +247,7 @@ fn version_table(service: &ServiceInstances, settings: &ServiceSettings) -> Tabl
                 .unwrap_or_default(),
             report.wanted.unwrap_or_default(),
             state.to_owned(),
+            report.release.unwrap_or_default(),
             report.reason.unwrap_or_default(),
         ]);
     }

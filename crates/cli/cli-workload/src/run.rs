@@ -8,8 +8,8 @@ mod environment;
 pub(crate) mod exec;
 mod flags;
 mod isolation;
-mod leftovers;
 mod probe;
+mod processes;
 mod progress;
 mod release;
 pub(crate) mod session;
@@ -135,17 +135,16 @@ impl Run {
     }
 
     fn target(&self, directory: Option<Directory>) -> Target {
-        let is_instance = self.is_instance();
         Target {
             subject: Subject {
-                is_instance,
+                is_instance: self.is_instance(),
                 is_container: false,
                 has_probe: self.probe_command.is_some(),
                 has_check: self.check_command.is_some(),
             },
             directory: directory.map(|it| Rc::new(RefCell::new(it))),
             allowed_variables: self.settings_env.clone(),
-            is_one_off: !is_instance && !self.follow_settings,
+            is_one_off: !self.is_long_running(),
             stop_time: self.drain_timeout.saturating_add(self.stop_timeout),
         }
     }
@@ -233,11 +232,11 @@ impl Run {
             .collect()
     }
 
-    /// Ends the processes that an isolated command has left, and delivers what they all sent.
+    /// Ends what else has entered the namespace of an isolated command, and delivers what it sent.
     async fn finish(&self, isolation: Isolation, mut progress: Progress, signals: &Signals) {
         progress.session.drain();
         tokio::select! {
-            () = isolation.reaper.finish(self.drain_timeout) => {}
+            () = isolation.reaper.finish() => {}
             () = interrupted(signals) => {}
             () = async { loop { progress.session.next().await; } } => {}
         }

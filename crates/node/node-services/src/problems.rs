@@ -113,7 +113,7 @@ impl ReportPart for Problems {
                 self.sockets(),
                 self.unregistered(),
                 self.settings.problems(),
-                self.settings.failed_releases(),
+                self.settings.instance_failures(),
                 self.of_containers(),
                 self.warnings(),
             ]

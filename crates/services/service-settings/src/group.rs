@@ -125,6 +125,7 @@ impl Group {
             state.is_blamed,
             is_latest(&state) && state.is_blamed != was_blamed,
         );
+        self.history.was_awaited |= is_latest(&state) && state.running != state.offered;
         let has_failed = member.set_state(state, now);
         if is_news {
             self.history.failure = member.failure().filter(|_| is_blamed).map(str::to_owned);

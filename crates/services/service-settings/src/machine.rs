@@ -6,9 +6,11 @@ mod stage;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use service_local::protocol::{History, Proof, RestartOrder, SettingsPhase, SettingsState};
+use service_local::protocol::{
+    Evidence, History, Proof, RestartOrder, SettingsPhase, SettingsState,
+};
 
-use self::stage::{Health, Next, Probation, Remedy, Stage, Trial};
+use self::stage::{Failures, Health, Next, Probation, Remedy, Stage, Trial};
 use crate::offer::{Loaded, Offer, Subject, Taken};
 
 /// An exit within this time counts against the change that the command took.
@@ -32,7 +34,7 @@ pub enum Release {
     /// The one that its path names now.
     #[default]
     Current,
-    /// The one in which the command last worked before the change.
+    /// The one in which the command was last [proven](Machine::is_release_proven).
     Previous,
 }
 
@@ -51,6 +53,7 @@ pub struct Machine {
     failure: Option<String>,
     loaded: Loaded,
     release: Release,
+    is_release_proven: bool,
     stage: Stage,
     probation: Option<Probation>,
     health: Health,
@@ -60,6 +63,7 @@ pub struct Machine {
     was_killed: bool,
     restarts: u32,
     restart_failure: Option<String>,
+    late_exit: Option<String>,
 }
 
 impl Machine {
@@ -76,14 +80,18 @@ impl Machine {
         if offer.version.is_some() && history.failure.is_none() && !history.is_stopped {
             history = history.filter_map(|it| it.version.is_some().then(|| it.clone()));
         }
-        let (evidence, earlier) = (
-            history.evidence(offer.version()),
-            history.before(offer.version()).cloned(),
-        );
+        let version = offer.version();
+        let is_untried = history.before(version).is_some() && history.evidence(version).is_none();
+        // The change may have finished while this machine ran no instance.
+        let is_unseen = !history.was_awaited && history.failure.is_none();
+        if is_unseen && offer.refusal.is_none() && is_final(&offer, &history) {
+            settle(&offer, &mut history);
+        }
+        let earlier = history.before(version).cloned();
         history.failure.take_if(|_| earlier.is_none());
         let failure = offer.refusal.clone().or_else(|| history.failure.clone());
-        let is_untried = earlier.is_some() && evidence.is_none();
-        let is_avoided = failure.is_some() || (history.is_stopped && is_untried);
+        let is_avoided =
+            failure.is_some() || (history.is_stopped && is_untried && earlier.is_some());
         let mut loaded = Loaded::of(&if is_avoided {
             earlier.unwrap_or_default()
         } else {
@@ -112,6 +120,7 @@ impl Machine {
             order: None,
             failure,
             release: Release::Current,
+            is_release_proven: false,
             stage: Stage::Trial(Trial {
                 since: now,
                 remedy: if is_change {
@@ -128,6 +137,7 @@ impl Machine {
             was_killed: false,
             restarts: 0,
             restart_failure: None,
+            late_exit: None,
         }
     }
 
@@ -148,11 +158,17 @@ impl Machine {
         }
     }
 
-    pub fn is_on_probation(&self) -> bool {
-        self.probation.is_some()
+    /// Whether the command has passed a trial since its last start.
+    pub fn is_release_proven(&self) -> bool {
+        self.is_release_proven
     }
 
-    pub fn is_healthy(&self) -> bool {
+    /// Whether the running command has passed the trial of its start or its last reload.
+    fn has_finished(&self) -> bool {
+        matches!(self.stage, Stage::Steady)
+    }
+
+    fn is_healthy(&self) -> bool {
         matches!(self.health, Health::Healthy(_))
     }
 
@@ -164,10 +180,13 @@ impl Machine {
         };
         let has_all =
             self.has_offer() && self.loaded.is_complete() && self.offer.undelivered.is_empty();
+        // New files can crash a command without a signal too.
+        let has_new_files = !self.loaded.is_from_start && self.probation.is_some();
+        let is_observed = has_all && has_new_files && self.is_healthy() && !self.has_finished();
         let phase = match self.failure.clone() {
             Some(reason) => SettingsPhase::Failed { reason },
             _ if self.wants_restart() && !self.is_stopping() => SettingsPhase::WantsRestart,
-            _ if is_restarting || self.is_pending => SettingsPhase::Trying,
+            _ if is_restarting || is_observed || self.is_pending => SettingsPhase::Trying,
             _ if has_all => SettingsPhase::Current,
             _ => SettingsPhase::AwaitsStart,
         };
@@ -182,6 +201,7 @@ impl Machine {
             was_killed: self.was_killed,
             restarts: (!self.subject.is_container).then_some(self.restarts),
             restart_failure: self.restart_failure.clone(),
+            late_exit: self.late_exit.clone(),
             undelivered: self.offer.undelivered.clone(),
             ..SettingsState::default()
         }
@@ -201,7 +221,7 @@ impl Machine {
         self.offer = offer;
         self.is_pending = self.failure.is_none();
         self.is_checked = !self.subject.has_check || !self.differs();
-        (self.is_permitted, self.was_killed) = (false, false);
+        (self.is_permitted, self.was_killed, self.late_exit) = (false, false, None);
     }
 
     /// The version that the check command must examine, if any.
@@ -349,7 +369,7 @@ impl Machine {
             ..Probation::induced(now)
         });
         self.restarts += u32::from(order.is_some());
-        self.is_permitted = false;
+        (self.is_permitted, self.late_exit) = (false, None);
         self.restart_failure.take_if(|_| order.is_some());
         self.stage = Stage::Stopping(Next {
             offer,
@@ -385,6 +405,23 @@ impl Machine {
         (self.probation, self.loaded.is_from_start) = (Some(Probation::induced(now)), false);
         Action::Reload(rules.signal)
     }
+}
+
+/// Whether a command that has been healthy with `offer` must keep it.
+fn is_final(offer: &Offer, history: &History<Offer>) -> bool {
+    let before = |it: &Offer| history.before(it.version());
+    let mut fall_backs = std::iter::successors(before(offer), |it| before(it));
+    offer.rules.is_final || fall_backs.any(|it| offer.retires(it))
+}
+
+/// Ends all fall-backs from `offer`.
+fn settle(offer: &Offer, history: &mut History<Offer>) {
+    history.failure = None;
+    let proof = Proof {
+        version: offer.version.clone(),
+        evidence: Evidence::Settled,
+    };
+    history.record(proof, offer.clone());
 }
 
 fn first_health(subject: Subject, now: Instant) -> Health {

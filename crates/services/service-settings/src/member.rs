@@ -177,6 +177,8 @@ impl Member {
             &mut state.running,
             &mut state.offered,
             &mut state.restart_failure,
+            &mut state.late_exit,
+            &mut state.release,
         ];
         for text in texts.into_iter().flatten().chain(&mut state.undelivered) {
             *text = plain(text);
@@ -232,6 +234,10 @@ impl Member {
             SettingsPhase::Failed { reason } => Some(reason),
             _ => None,
         }
+    }
+
+    pub fn has_exited_late(&self) -> bool {
+        self.state.iter().any(|it| it.late_exit.is_some())
     }
 
     pub fn is_trying(&self) -> bool {
@@ -306,10 +312,14 @@ impl Member {
         // If it was stopped for a deployment, its successor will inherit the failure.
         let awaits_successor =
             self.has_failed && self.ended.is_some_and(|it| now < it + RECOVERY_TIME);
-        let phase = if awaits_successor {
-            Phase::Exited
-        } else {
-            self.phase()
+        // It keeps its version after a late exit, but no further instance should take that.
+        let has_exited = self.has_exited_late();
+        let phase = match self.phase() {
+            _ if awaits_successor => Phase::Exited,
+            Phase::Current | Phase::Busy if has_exited && self.offer.borrow().order.is_none() => {
+                Phase::Failed
+            }
+            phase => phase,
         };
         RestartInstance {
             id: self.id.clone(),

@@ -1,6 +1,6 @@
 //! A version of Settings as a holder has it, and what a command has read of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,6 +18,8 @@ pub struct Offer {
     pub version: Option<String>,
     pub env: Values,
     pub files: Values,
+    /// The digests of its Secret values, if they are known.
+    pub secrets: Option<Rc<BTreeSet<SettingBytes>>>,
     pub rules: Rules,
     /// Why this machine does not let the command have it.
     pub refusal: Option<String>,
@@ -32,6 +34,8 @@ pub struct Rules {
     pub signal: Option<Signal>,
     pub start_timeout: Duration,
     pub min_healthy_time: Duration,
+    /// A command that has been healthy with it never falls back.
+    pub is_final: bool,
 }
 
 /// What sort of command it is.
@@ -73,6 +77,15 @@ impl Offer {
     pub(crate) fn version(&self) -> Option<&str> {
         self.version.as_deref()
     }
+
+    /// Whether `earlier` may have a Secret value that this version no longer uses.
+    pub(crate) fn retires(&self, earlier: &Self) -> bool {
+        match (&earlier.secrets, &self.secrets) {
+            (Some(old), Some(new)) => !old.is_subset(new),
+            (Some(old), None) => !old.is_empty(),
+            (None, new) => earlier.version.is_some() && new.is_some(),
+        }
+    }
 }
 
 impl Default for Rules {
@@ -83,6 +96,7 @@ impl Default for Rules {
             signal: None,
             start_timeout: Duration::from_secs(60),
             min_healthy_time: Duration::from_secs(5),
+            is_final: false,
         }
     }
 }

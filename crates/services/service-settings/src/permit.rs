@@ -115,7 +115,7 @@ impl Permit {
             ),
             (None, Some(restart)) => format!("{} is restarting", restart.subject()),
             (None, None) => held.map_or_else(String::new, |it| format!(
- "{HELD} while the one on {} ({}) is unhealthy; fix or stop that one, or use `skein restart --force`", it.node, it.id)),
+ "{HELD} while the one on {} ({}) is unhealthy or unreachable; fix or stop that one, or use `skein restart --force`", it.node, it.id)),
         };
         CoordinateResponse {
             permitted: permitted.unwrap_or_default(),

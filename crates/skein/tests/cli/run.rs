@@ -1,6 +1,7 @@
 //! `skein run` with real commands and a fake node: signals, exit codes and reconnecting.
 
 mod settings;
+mod stopping;
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
@@ -19,8 +20,8 @@ use crate::{finish, skein};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints each signal that it gets, and exits with 7 on SIGTERM. `read` ends with the test.
-const REPORT_SIGNALS: &str = "trap 'echo usr1' USR1; trap 'echo term; exit 7' TERM; echo started; \
-                              exec 3<&0; read line <&3 >/dev/null & wait; wait; wait";
+const REPORT_SIGNALS: &str = "trap 'echo usr1' USR1; trap 'echo term; exit 7' TERM; exec 3<&0; \
+                              { echo started; read line <&3; } & wait; wait; wait";
 
 struct FakeNode {
     dir: TempDir,

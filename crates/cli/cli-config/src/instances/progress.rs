@@ -63,6 +63,13 @@ impl Progress {
         if let Some(cause) = list(rows, &[Failed]) {
             return Verdict::Failed(cause);
         }
+        // After such an exit, no further instance restarts.
+        let is_stopped = rows.iter().any(|it| state(it) == Waiting);
+        if let Some(cause) = rows.iter().find_map(SettingsRow::exit_warning)
+            && is_stopped
+        {
+            return Verdict::Failed(cause);
+        }
         let hosts = |node: &String| service.instances.iter().any(|it| it.node == *node);
         let mut missing = view.origin.missing.iter();
         if let Some(it) = missing.find(|it| live_nodes.contains(&it.node) || hosts(&it.node)) {
@@ -103,6 +110,7 @@ impl Progress {
             }
             if state(row) != SettingsState::Waiting {
                 self.warnings.extend(row.kill_warning());
+                self.warnings.extend(row.exit_warning());
             }
         }
     }

@@ -11,6 +11,8 @@ pub(super) struct Sequence {
     pub(super) instances: Vec<Instance>,
     /// The instances and nodes that take no request, each with the cause.
     pub(super) skipped: Vec<String>,
+    /// The nodes that do not respond, and were not known to run the Service.
+    absent: Vec<String>,
     retries: bool,
 }
 
@@ -61,6 +63,9 @@ impl Sequence {
         Self {
             instances: instances.collect(),
             skipped: skipped(view),
+            absent: Vec::from_iter(missing(view, false).map(|(node, reason)| {
+                format!("{node} {reason}; if it runs this service, restart that once it is back")
+            })),
             retries,
         }
     }
@@ -124,6 +129,7 @@ impl Sequence {
         self.instances
             .iter()
             .flat_map(|it| &it.warnings)
+            .chain(&self.absent)
             .cloned()
             .collect()
     }
@@ -143,6 +149,10 @@ fn judge(before: &SettingsRow, row: &SettingsRow, retries: bool) -> (State, Stri
     }
     if !is_taken {
         return (State::Pending, row.describe("waits to restart"));
+    }
+    // The instance keeps the release, but no other should get it.
+    if let Some(warning) = row.exit_warning() {
+        return (State::Failed, warning);
     }
     let has_result = has_ended || now.restart_failure != old.restart_failure;
     match &now.restart_failure {
@@ -176,9 +186,8 @@ fn skipped(view: &Instances) -> Vec<String> {
         }
     }
     let mut lines = Vec::new();
-    for missing in &view.origin.missing {
-        others.retain(|(node, _), _| **node != missing.node);
-        let (node, reason) = (&missing.node, &missing.reason);
+    for (node, reason) in missing(view, true) {
+        others.retain(|(other, _), _| *other != node);
         lines.push(format!(
             "no instance on {node} can be restarted: the node {reason}"
         ));
@@ -192,6 +201,13 @@ fn skipped(view: &Instances) -> Vec<String> {
         lines.push(format!("{} cannot be restarted: {cause}", row.name()));
     }
     lines
+}
+
+/// The nodes that do not respond and have a registered instance, or those that have none.
+fn missing(view: &Instances, has_instance: bool) -> impl Iterator<Item = (&String, &String)> {
+    let instances = || view.services.iter().flat_map(|it| &it.instances);
+    let all = view.origin.missing.iter().map(|it| (&it.node, &it.reason));
+    all.filter(move |(node, _)| instances().any(|it| it.node == **node) == has_instance)
 }
 
 fn holders(view: &Instances) -> impl Iterator<Item = &SettingsRow> {
@@ -250,8 +266,25 @@ mod tests {
         all[0].restarts = Some(1);
         assert_eq!(step(&mut sequence, &all), Some((1, State::Pending)));
         assert_eq!(step(&mut sequence, &all[1..]), Some((0, State::Vanished)));
-        all[0].restart_failure = Some("late".into());
+        all[0].late_exit = Some("late".into());
         assert_eq!(step(&mut sequence, &all), Some((0, State::Failed)));
+    }
+
+    #[test]
+    fn a_missing_node_is_a_problem_only_if_it_has_an_instance() {
+        let mut view = view(&[holder(0)]);
+        view.origin.missing.push(Default::default());
+        let sequence = Sequence::new(&view, false);
+        assert_eq!(
+            (sequence.problems().len(), sequence.warnings().len()),
+            (0, 1)
+        );
+        view.services[0].instances.push(Default::default());
+        let sequence = Sequence::new(&view, false);
+        assert_eq!(
+            (sequence.problems().len(), sequence.warnings().len()),
+            (1, 0)
+        );
     }
 
     #[test]

@@ -26,10 +26,8 @@ use super::signals::{self, Received, Signals};
 
 /// The running command.
 pub(crate) struct Child {
-    pid: Pid,
+    pub(super) pid: Pid,
     has_own_group: bool,
-    /// It was sent a signal that usually ends a process.
-    is_stopping: bool,
     state_changes: unix::Signal,
     pub(super) other: OtherChildren,
 }
@@ -81,32 +79,29 @@ impl Child {
         Ok(Self {
             pid: launcher.spawn(command)?,
             has_own_group,
-            is_stopping: false,
             state_changes,
             other: OtherChildren::default(),
         })
     }
 
-    /// Passes a signal on, and SIGTERM as `stop_signal`. An error means that the command has exited
-    /// or changed its user, and is ignored.
-    pub(super) fn forward(&mut self, received: Received, stop_signal: Signal) {
-        use Signal::{SIGCONT, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
+    /// Passes a signal on. Returns the process group, if all of one has received it. An error means
+    /// that the command has exited or changed its user, and is ignored.
+    pub(super) fn forward(&self, received: Received) -> Option<Pid> {
+        use Signal::{SIGCONT, SIGHUP, SIGINT, SIGTSTP};
         let signal = received.signal;
-        self.is_stopping |= matches!(signal, SIGHUP | SIGINT | SIGQUIT | SIGTERM);
-        if signal == SIGTERM {
-            let _ = kill(self.pid, stop_signal);
-        } else if !self.has_own_group {
+        if !self.has_own_group {
             // On a hang-up, the terminal signals only the session leader.
             let is_leader = getsid(None) == Ok(Pid::this());
-            if !received.is_from_terminal || (signal == SIGHUP && is_leader) {
-                let _ = kill(self.pid, signal);
+            if received.is_from_terminal && !(signal == SIGHUP && is_leader) {
+                return Some(getpgrp());
             }
         } else if received.is_from_terminal || matches!(signal, SIGINT | SIGTSTP | SIGCONT) {
             // A shell script acts on these only if the program that it waits for gets them too.
             let _ = killpg(self.pid, signal);
-        } else {
-            let _ = kill(self.pid, signal);
+            return Some(self.pid);
         }
+        let _ = kill(self.pid, signal);
+        None
     }
 
     /// Whether the command ignores `signal`, as a script's background job does with SIGINT.
@@ -119,7 +114,9 @@ impl Child {
         loop {
             tokio::select! {
                 status = self.wait() => return status,
-                received = signals.next() => self.forward(received?, Signal::SIGTERM),
+                received = signals.next() => {
+                    self.forward(received?);
+                }
             }
         }
     }
@@ -177,10 +174,6 @@ impl Child {
     fn on_exit(&self) {
         if let Some(terminal) = self.terminal() {
             hand_over(&terminal, self.pid, getpgrp());
-        }
-        // A signal to this process group, as from `timeout`, was meant for all of the command's.
-        if self.has_own_group && self.is_stopping {
-            let _ = killpg(self.pid, Signal::SIGTERM);
         }
     }
 

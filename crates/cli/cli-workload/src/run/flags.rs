@@ -100,7 +100,7 @@ pub struct Run {
     /// Working directory of the command; its links are resolved at each start [default: $PWD]
     #[arg(long, value_name = "PATH")]
     pub(super) working_dir: Option<PathBuf>,
-    /// How long the command may take to stop for a restart before it is killed
+    /// How long the command's processes may take to stop before they are killed
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub(super) stop_timeout: Duration,
     /// Variables that Settings may set, such as 'APP_*,LOG_LEVEL' [default: all but those known to
@@ -178,6 +178,11 @@ impl Run {
 
     pub(super) fn is_instance(&self) -> bool {
         !self.ports.is_empty() || self.unix.is_some() || self.address.is_some()
+    }
+
+    /// Whether it is a server or a worker, as opposed to a one-off command.
+    pub(super) fn is_long_running(&self) -> bool {
+        self.is_instance() || self.follow_settings
     }
 
     pub(super) fn switch_user(&self) -> Result<(), CommandError> {

@@ -33,6 +33,11 @@ impl Releases {
         self.running.clone()
     }
 
+    pub(super) fn describe(&self) -> Option<String> {
+        let path = self.running().or_else(|| std::env::current_dir().ok())?;
+        Some(path.display().to_string())
+    }
+
     /// Makes the running release the one to fall back to.
     pub(super) fn confirm(&mut self) {
         self.previous.clone_from(&self.running);

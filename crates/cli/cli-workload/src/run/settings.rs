@@ -66,6 +66,8 @@ impl First {
 pub(crate) struct Follower {
     target: Target,
     pub(super) machine: Machine,
+    /// The command's working directory.
+    pub(super) release: Option<String>,
     reported: SettingsState,
 }
 
@@ -99,6 +101,7 @@ impl Follower {
         Self {
             target,
             machine,
+            release: None,
             reported: SettingsState::default(),
         }
     }
@@ -191,6 +194,7 @@ impl Follower {
     pub(crate) fn report(&mut self, session: &mut Session) -> Option<String> {
         let state = SettingsState {
             stop_time: self.target.stop_time,
+            release: self.release.clone(),
             ..self.machine.state()
         };
         if !self.target.is_one_off {
@@ -227,11 +231,13 @@ impl Target {
                 false => settings.env.clone().into(),
             },
             files: settings.files.clone().into(),
+            secrets: settings.secrets.clone().map(Rc::new),
             rules: Rules {
                 restarts: *on_change == OnChange::Restart,
                 signal: reload_signal(on_change).unwrap_or_default(),
                 start_timeout: settings.start_timeout.min(MAX_DURATION),
                 min_healthy_time: settings.min_healthy_time.min(MAX_DURATION),
+                is_final: settings.is_final,
             },
         }
     }

@@ -15,12 +15,12 @@ use tokio::time::timeout;
 use super::child::Child;
 use super::exec::Launcher;
 use super::flags::Run;
-use super::leftovers::{self, Leftovers};
 use super::probe::Probe;
+use super::processes::{self, Processes};
 use super::progress::Progress;
 use super::release::Releases;
 use super::session::Event;
-use super::settings::{Follower, Reloadable};
+use super::settings::Follower;
 use super::signals::{Received, Signals};
 
 /// `timeout` delivers one signal twice, to the process and to its group. A repetition within this
@@ -30,7 +30,7 @@ const DUPLICATE_WINDOW: Duration = Duration::from_millis(200);
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How soon a fix ends the wait between two starts.
 const BACK_OFF_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Serves the session, passes signals on to the command, and restarts it for new settings.
 pub(super) struct Supervisor<'a> {
@@ -39,7 +39,7 @@ pub(super) struct Supervisor<'a> {
     signals: &'a Signals,
     settings: &'a mut Follower,
     launcher: Launcher,
-    leftovers: Leftovers,
+    processes: Processes,
     child: Child,
     /// Set from the command's exit to its next start.
     status: Option<ExitStatus>,
@@ -87,8 +87,9 @@ impl<'a> Supervisor<'a> {
     ) -> io::Result<Self> {
         let releases = Releases::new(run.working_dir.as_deref())?;
         launcher.directory = releases.running();
+        settings.release = releases.describe();
         let mut supervisor = Self {
-            leftovers: Leftovers::new(),
+            processes: Processes::new(),
             child: Child::spawn(&launcher, &run.command, run.is_instance())?,
             run,
             progress,
@@ -113,25 +114,23 @@ impl<'a> Supervisor<'a> {
     pub(super) async fn wait(mut self) -> io::Result<ExitStatus> {
         loop {
             if let Some(status) = self.status {
-                self.report_settings();
-                if self.stop.is_some() {
-                    self.settings.withdraw_failure(&mut self.progress.session);
-                }
+                self.finish().await?;
                 return Ok(status);
             }
-            let is_running = self.stop.is_none();
             match self.next().await? {
-                Wake::Stop(received) if self.run.is_instance() => {
-                    if is_running {
+                Wake::Stop(received)
+                    if received.signal == Signal::SIGINT && !self.run.is_instance() =>
+                {
+                    // It may carry on, as an interactive program does after Ctrl-C.
+                    self.stop = None;
+                    self.forward(received);
+                }
+                Wake::Stop(_) => {
+                    if self.run.is_instance() {
                         self.progress.session.drain();
                         self.await_drain().await?;
                     }
-                    self.forward(received);
-                }
-                Wake::Stop(received) => {
-                    // It may carry on, as an interactive program does after Ctrl-C.
-                    self.stop.take_if(|it| it.received.signal == Signal::SIGINT);
-                    self.forward(received);
+                    self.stop_command().await?;
                 }
                 Wake::Exited(status) if !self.was_asked_to_exit(status) => {
                     let reason = format!("the command ended ({status})");
@@ -140,13 +139,28 @@ impl<'a> Supervisor<'a> {
                         self.restart().await?;
                     }
                 }
-                Wake::Restart => {
-                    self.confirm_release();
-                    self.restart().await?;
-                }
+                Wake::Restart => self.restart().await?,
                 Wake::Exited(_) | Wake::Drained => {}
             }
         }
+    }
+
+    /// Follows the last exit of the command's first process.
+    async fn finish(&mut self) -> io::Result<()> {
+        // What is left must get no calls. A drain also ends the node's warnings about the instance.
+        if self.run.is_instance() && self.is_running() {
+            self.report_settings();
+            self.progress.session.drain();
+        }
+        // A one-off command on the machine's network may have started a daemon on purpose.
+        if self.run.is_long_running() || self.run.isolate {
+            self.stop_command().await?;
+        }
+        self.report_settings();
+        if self.stop.is_some() {
+            self.settings.withdraw_failure(&mut self.progress.session);
+        }
+        Ok(())
     }
 
     fn was_asked_to_exit(&self, status: ExitStatus) -> bool {
@@ -167,13 +181,10 @@ impl<'a> Supervisor<'a> {
             self.progress.session.suspend();
             self.await_drain().await?;
         }
-        self.probe = Box::pin(std::future::pending());
         self.stop_command().await?;
-        (self.check, self.is_clearing) = (None, true);
-        self.stop_leftovers().await?;
         self.is_clearing = false;
         if let Some(path) = &self.run.unix {
-            leftovers::remove_socket(path);
+            processes::remove_socket(path);
         }
         let result = self.start_when_due().await;
         watchdog.abort();
@@ -186,10 +197,7 @@ impl<'a> Supervisor<'a> {
             && self.forwarded != Some(Signal::SIGQUIT)
         {
             if let Some(wait) = self.settings.machine.back_off(Instant::now()) {
-                timeout(wait.min(BACK_OFF_CHECK_INTERVAL), self.next())
-                    .await
-                    .ok()
-                    .transpose()?;
+                self.pause(wait.min(BACK_OFF_CHECK_INTERVAL)).await?;
             } else if let Err(reason) = self.start_again() {
                 if !self.settings.exited(false, reason.clone()) {
                     self.report_settings();
@@ -205,14 +213,11 @@ impl<'a> Supervisor<'a> {
         let release = self.settings.prepare_start()?;
         let failed = |error| format!("the command failed to start: {error}");
         self.releases.select(release).map_err(failed)?;
-        if self.launcher.directory != self.releases.running() {
-            let path = self
-                .releases
-                .running()
-                .or_else(|| std::env::current_dir().ok())
-                .unwrap_or_default();
-            self.progress
-                .note(format!("starting in {}", path.display()));
+        self.settings.release = self.releases.describe();
+        if let Some(path) = &self.settings.release
+            && self.launcher.directory != self.releases.running()
+        {
+            self.progress.note(format!("starting in {path}"));
         }
         self.launcher.directory = self.releases.running();
         self.launcher.settings = self.settings.variables();
@@ -224,14 +229,6 @@ impl<'a> Supervisor<'a> {
         self.start_probe();
         self.progress.session.resume();
         Ok(())
-    }
-
-    /// Before a change, so that its failure does not also undo an earlier deployment.
-    fn confirm_release(&mut self) {
-        let machine = &self.settings.machine;
-        if machine.is_healthy() || !machine.is_on_probation() {
-            self.releases.confirm();
-        }
     }
 
     fn script(&self, script: &'a OsStr) -> Probe<'a> {
@@ -301,59 +298,82 @@ impl<'a> Supervisor<'a> {
         })
     }
 
+    /// Ends all processes of the command: for good, for a restart, or after the first has exited.
     async fn stop_command(&mut self) -> io::Result<()> {
-        if self.status.is_none() {
-            let _ = self.child.signal(self.run.stop_signal);
-            let _ = self.child.signal(Signal::SIGCONT);
+        self.probe = Box::pin(std::future::pending());
+        (self.check, self.is_clearing) = (None, true);
+        self.processes.begin_stop();
+        match self.stop.map(|it| it.received) {
+            _ if self.status.is_some() => {}
+            Some(received) if received.signal == Signal::SIGINT => self.forward(received),
+            _ => self
+                .processes
+                .stop_first(self.child.pid, self.run.stop_signal),
         }
-        if let Ok(result) = timeout(self.run.stop_timeout, self.await_exit()).await {
-            return result;
+        let has_stopped = timeout(self.run.stop_timeout, self.await_end()).await;
+        if has_stopped.unwrap_or(Ok(false))? {
+            return Ok(());
         }
         self.progress
             .warn("the command has not stopped within --stop-timeout; killing it");
         self.settings.machine.killed();
-        let _ = self.child.signal(Signal::SIGKILL);
-        self.await_exit().await
-    }
-
-    async fn await_exit(&mut self) -> io::Result<()> {
-        while self.status.is_none() {
-            // For many programs a second signal means to stop at once, and it has had one.
-            let is_repeated = self.stop.is_some();
-            if let (Wake::Stop(received), true) = (self.next().await?, is_repeated) {
-                self.forward(received);
-            }
-        }
-        Ok(())
-    }
-
-    async fn stop_leftovers(&mut self) -> io::Result<()> {
-        let (started, mut signal) = (Instant::now(), Some(Signal::SIGTERM));
-        while self.leftovers.signal(signal) {
-            let overdue = started.elapsed().checked_sub(self.run.stop_timeout);
-            if overdue > Some(KILL_TIMEOUT) {
+        let started = Instant::now();
+        while self.is_running() {
+            if self.status.is_some() && started.elapsed() > KILL_TIMEOUT {
                 self.progress
                     .warn("some of the command's processes cannot be stopped");
                 break;
             }
-            if overdue.is_some() {
-                self.settings.machine.killed();
-            }
-            signal = overdue.map(|_| Signal::SIGKILL);
-            timeout(LEFTOVER_CHECK_INTERVAL, self.next())
-                .await
-                .ok()
-                .transpose()?;
+            self.processes.kill();
+            self.pause(ORPHAN_CHECK_INTERVAL).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether all processes have ended before the user has lost patience.
+    async fn await_end(&mut self) -> io::Result<bool> {
+        while self.is_running() {
+            let is_repeated = self
+                .stop
+                .is_some_and(|it| it.time.elapsed() >= DUPLICATE_WINDOW);
+            // Service managers may repeat SIGTERM, but a repeated Ctrl-C is meant.
+            if let Some(Wake::Stop(received)) = self.pause(ORPHAN_CHECK_INTERVAL).await?
+                && is_repeated
+                && received.signal == Signal::SIGINT
+            {
+                if self.status.is_some() {
+                    return Ok(false);
+                }
+                self.forward(received);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Whether any process of a stopping command is left.
+    fn is_running(&mut self) -> bool {
+        let has_exited = self.status.is_some();
+        self.processes
+            .stop_orphans(self.run.stop_signal, has_exited)
+            || !has_exited
+    }
+
+    async fn pause(&mut self, limit: Duration) -> io::Result<Option<Wake>> {
+        timeout(limit, self.next()).await.ok().transpose()
     }
 
     /// Does all that needs no decision about the command's life. It is cancel safe.
     async fn next(&mut self) -> io::Result<Wake> {
         loop {
             let takes_settings = self.stop.is_none() && self.status.is_none();
-            if takes_settings && self.settings.advance(&self.child) {
-                return Ok(Wake::Restart);
+            if takes_settings {
+                let must_restart = self.settings.advance(&self.child);
+                if self.settings.machine.is_release_proven() {
+                    self.releases.confirm();
+                }
+                if must_restart {
+                    return Ok(Wake::Restart);
+                }
             }
             self.report_settings();
             self.update_check();
@@ -381,9 +401,6 @@ impl<'a> Supervisor<'a> {
                 }
                 () = self.settings.due(), if takes_settings => {}
                 event = self.progress.session.next() => {
-                    if matches!(event, Event::Settings(_) | Event::RestartOrder(_)) {
-                        self.confirm_release();
-                    }
                     self.settings.observe(&event);
                     match event {
                         Event::Drained => return Ok(Wake::Drained),
@@ -416,8 +433,11 @@ impl<'a> Supervisor<'a> {
 
     fn forward(&mut self, received: Received) {
         self.forwarded = Some(received.signal);
-        if self.status.is_none() {
-            self.child.forward(received, self.run.stop_signal);
+        if self.status.is_none()
+            && let Some(group) = self.child.forward(received)
+            && received.signal == Signal::SIGINT
+        {
+            self.processes.interrupted(group);
         }
     }
 

@@ -69,6 +69,13 @@ impl SettingsRow {
         }
     }
 
+    /// A warning if it has exited with the wanted version since that finished.
+    pub fn exit_warning(&self) -> Option<String> {
+        let report = self.report.late_exit.as_ref();
+        let report = report.filter(|_| self.report.offered == self.report.wanted)?;
+        Some(format!("{} was restarted: {report}", self.name()))
+    }
+
     /// A warning if its last stop needed SIGKILL.
     pub fn kill_warning(&self) -> Option<String> {
         self.report.was_killed.then(|| {
@@ -119,8 +126,12 @@ pub struct InstanceSettings {
     /// How many requests of `skein restart` its holder has taken; `None` if it cannot take one, as
     /// with a container or a holder of 0.3.
     pub restarts: Option<u32>,
-    /// Why the last such restart did not work. A late crash sets it minutes afterwards.
+    /// Why the last such restart did not work.
     pub restart_failure: Option<String>,
+    /// Set for 10 minutes if it has exited after a finished change, which it has kept.
+    pub late_exit: Option<String>,
+    /// Its working directory, with links resolved; `None` for a container or a holder of 0.4.
+    pub release: Option<String>,
     /// Set from when it takes a request or a permit until it has been healthy for
     /// `min_healthy_time`, or has timed out.
     pub is_restarting: bool,

@@ -31,6 +31,10 @@ fn instance(it: &InstanceSettings) -> Option<Instance> {
     let state = match it.state {
         _ if it.offered != it.wanted && it.has_exited => return None,
         _ if it.offered != it.wanted => InstanceState::Behind,
+        // The roll-out has its own remedy.
+        _ if let Some(report) = &it.late_exit => {
+            InstanceState::Failed(report.split("; ").next().unwrap_or_default().to_owned())
+        }
         SettingsState::Current | SettingsState::Unhealthy => InstanceState::Current,
         SettingsState::Restarting => InstanceState::Trying,
         SettingsState::AwaitsStart if !it.undelivered.is_empty() => {

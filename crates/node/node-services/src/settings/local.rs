@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use control_api::service::restart_instance::Phase;
 use control_api::service::{CoordinateRequest, CoordinateResponse};
 use mesh_report::event::{Event, EventKind};
 use mesh_report::view::Severity;
@@ -131,13 +132,19 @@ impl LocalSettings {
         self.groups().iter().filter_map(problem).collect()
     }
 
-    /// One line for each instance for which `skein restart` has not worked.
-    pub fn failed_releases(&self) -> Vec<String> {
+    /// One line for each instance for which `skein restart` has not worked, or that has exited
+    /// since a change.
+    pub fn instance_failures(&self) -> Vec<String> {
         let mut lines = Vec::new();
         self.visit(|service, _, member| {
-  let reason = member.state.as_ref().and_then(|it| it.restart_failure.as_ref());
-  lines.extend(reason.map(|it| format!("an instance of {service} ({}) does not run its current release: {it}; fix the release, and run `skein restart`", member.id)));
- });
+            let Some(state) = &member.state else { return };
+            let subject = format!("an instance of {service} ({})", member.id);
+            lines.extend(state.restart_failure.iter().map(|it| {
+                let remedy = "fix the release, and run `skein restart`";
+                format!("{subject} does not run its current release: {it}; {remedy}")
+            }));
+            lines.extend(state.late_exit.iter().map(|it| format!("{subject}: {it}")));
+        });
         lines
     }
 
@@ -267,7 +274,9 @@ impl LocalSettings {
             if !instance.is_empty() {
                 tracing::info!(%service, %instance, %version, "an instance may restart");
             }
-            if group.response.is_stopped && !was_stopped {
+            // A late exit stops a version that may have no restart left.
+            let is_behind = |it: &Member| it.phase() != Phase::Current && !it.has_exited_late();
+            if group.response.is_stopped && !was_stopped && group.members.values().any(is_behind) {
                 let fault = &response.waiting;
                 tracing::warn!(%service, %version, %fault, "restarts for new settings have stopped");
                 self.record(

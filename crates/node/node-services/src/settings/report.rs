@@ -36,6 +36,8 @@ impl ReportPart for LocalSettings {
                 listen: Some(member.listen.clone()).filter(|it| !it.is_empty()),
                 restarts: own.restarts,
                 restart_failure: own.restart_failure,
+                late_exit: own.late_exit,
+                release: own.release,
                 is_restarting: member.is_restarting(),
                 was_killed: own.was_killed,
                 undelivered: own.undelivered,

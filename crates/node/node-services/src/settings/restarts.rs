@@ -78,7 +78,8 @@ impl Restarts for RestartService {
         if (response.waiting.is_empty() || !change.is_empty())
             && let Some(has_workers) = waiting.map(|it| it.listen.is_empty()).max()
         {
-            checked.survey = self.survey.take(&checked.service.name, has_workers).await;
+            let (name, node) = (&checked.service.name, checked.node.name.as_str());
+            checked.survey = self.survey.take(name, node, has_workers).await;
             (change, response) = checked.decide(&image);
         }
         if change.is_empty() {

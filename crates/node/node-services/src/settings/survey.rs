@@ -3,6 +3,8 @@
 //! Gossip lacks workers, and instances that have not been healthy since their start, so the nodes
 //! are asked.
 
+use std::collections::BTreeSet;
+
 use mesh_report::report::ReportRequest;
 use mesh_report::view::InstanceHealth;
 use node_mesh::reports::Reporters;
@@ -22,7 +24,13 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub(super) async fn take(&self, name: &ResourceName, includes_workers: bool) -> Vec<Surveyed> {
+    /// `asking` is the node that wants to stop an instance.
+    pub(super) async fn take(
+        &self,
+        name: &ResourceName,
+        asking: &str,
+        includes_workers: bool,
+    ) -> Vec<Surveyed> {
         let Some(service) = self
             .catalog
             .config()
@@ -33,9 +41,15 @@ impl Survey {
             return Vec::new();
         };
         let mut registered = service.instances;
+        // An instance that this server cannot call is no substitute for one that it can.
+        let unreachable = registered.iter().filter(|it| it.unreachable);
+        let mut unreachable = BTreeSet::from_iter(unreachable.map(|it| it.node.clone()));
+        if unreachable.contains(asking) {
+            unreachable.clear();
+        }
         let healthy = registered
             .iter()
-            .filter(|it| it.state == InstanceHealth::Healthy);
+            .filter(|it| it.state == InstanceHealth::Healthy && !unreachable.contains(&it.node));
         if healthy.count() >= PLENTY && !includes_workers {
             return Vec::new();
         }
@@ -67,6 +81,9 @@ impl Survey {
             id: it.address,
             has_port: true,
         }));
+        for instance in all.iter_mut().filter(|it| it.has_port) {
+            instance.is_healthy &= !unreachable.contains(&instance.node);
+        }
         all
     }
 }

@@ -1,23 +1,33 @@
 //! Turns compiled Settings into the bytes that an instance receives.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use node_trust::secrets::data_keys::DataKeys;
 use proxy_config::ValueError;
-use proxy_config::secret::trim_value;
+use proxy_config::secret::{SecretValueSource, trim_value};
 use proxy_config::settings::{self as config, SettingValue, TemplatePart};
 use service_local::protocol::{OnChange, SettingBytes, Settings};
+use sha2::{Digest, Sha256};
 
 /// Decrypts the values of `source`.
 pub(super) fn open(source: &config::Settings, keys: &DataKeys) -> Result<Settings, String> {
-    let entry = |(name, value): (&String, &SettingValue), is_variable: bool| -> Result<_, String> {
-        let bytes = content(value, is_variable, keys).map_err(|it| it.to_string())?;
-        Ok((name.clone(), SettingBytes(bytes)))
+    let mut secrets = BTreeSet::new();
+    let mut decrypt = |secret: &SecretValueSource| {
+        let value = keys.open_value(secret)?;
+        secrets.insert(SettingBytes(Sha256::digest(&value).to_vec()));
+        Ok(value)
     };
-    let env = source.env.iter().map(|it| entry(it, true));
-    let files = source.files.iter().map(|it| entry(it, false));
+    let mut open_all = |values: &BTreeMap<String, SettingValue>, is_variable: bool| {
+        let entries = values.iter().map(|(name, value)| {
+            let bytes = content(value, is_variable, &mut decrypt).map_err(|it| it.to_string())?;
+            Ok((name.clone(), SettingBytes(bytes)))
+        });
+        entries.collect::<Result<BTreeMap<_, _>, String>>()
+    };
     Ok(Settings {
         version: Some(source.version.to_string()),
-        env: env.collect::<Result<_, _>>()?,
-        files: files.collect::<Result<_, _>>()?,
+        env: open_all(&source.env, true)?,
+        files: open_all(&source.files, false)?,
         on_change: match &source.on_change {
             config::OnChange::Restart => OnChange::Restart,
             config::OnChange::Signal(signal) => OnChange::Signal(signal.as_str().to_owned()),
@@ -25,27 +35,27 @@ pub(super) fn open(source: &config::Settings, keys: &DataKeys) -> Result<Setting
         },
         start_timeout: source.start_timeout,
         min_healthy_time: source.min_healthy_time,
+        secrets: Some(secrets),
+        is_final: !source.falls_back,
     })
 }
 
 fn content(
     value: &SettingValue,
     is_variable: bool,
-    keys: &DataKeys,
+    mut decrypt: impl FnMut(&SecretValueSource) -> Result<Vec<u8>, ValueError>,
 ) -> Result<Vec<u8>, ValueError> {
     Ok(match value {
         SettingValue::Text(text) => text.as_bytes().to_vec(),
-        SettingValue::Secret(secret) if is_variable => {
-            trim_value(&keys.open_value(secret)?).to_vec()
-        }
-        SettingValue::Secret(secret) => keys.open_value(secret)?,
+        SettingValue::Secret(secret) if is_variable => trim_value(&decrypt(secret)?).to_vec(),
+        SettingValue::Secret(secret) => decrypt(secret)?,
         SettingValue::Template(parts) => {
             let mut bytes = Vec::new();
             for part in parts {
                 match part {
                     TemplatePart::Text(text) => bytes.extend_from_slice(text.as_bytes()),
                     TemplatePart::Secret(secret, encoding) => {
-                        bytes.extend(encoding.encode(&keys.open_value(secret)?));
+                        bytes.extend(encoding.encode(&decrypt(secret)?));
                     }
                 }
             }

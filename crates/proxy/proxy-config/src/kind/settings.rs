@@ -111,6 +111,13 @@ pub struct SettingsSpec {
     /// Default: `5s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_healthy_time: Option<Time>,
+    /// Whether an instance that has been healthy with these settings returns to the previous ones
+    /// if it keeps exiting. It never returns to a Secret value that they have replaced.
+    ///
+    /// Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.5"))]
+    pub fall_back: Option<bool>,
 }
 
 /// Variables and files that are added or replaced on some nodes.
@@ -202,6 +209,7 @@ impl ResourceKind for SettingsSpec {
             on_change: _,
             start_timeout,
             min_healthy_time,
+            fall_back: _,
         } = self;
         at.field("nodes").reject_if(
             metadata.nodes.is_some(),

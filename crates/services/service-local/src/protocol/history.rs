@@ -18,7 +18,7 @@ pub enum Evidence {
     Reloaded,
     /// A command started with it and became healthy.
     Started,
-    /// That command ran for so long that no exit is blamed on the version any more.
+    /// No exit is blamed on the version any more, and nothing falls back from it.
     Settled,
 }
 
@@ -42,6 +42,10 @@ pub struct History<T> {
     pub failure: Option<String>,
     /// The wanted version has failed somewhere in the mesh.
     pub is_stopped: bool,
+    /// A command on this machine has run another version while the wanted one was offered, so the
+    /// change cannot have finished without this machine.
+    #[serde(default)]
+    pub was_awaited: bool,
 }
 
 impl<T> History<T> {
@@ -50,7 +54,7 @@ impl<T> History<T> {
         if self.seen.last().is_some_and(|it| it.as_deref() == version) {
             return;
         }
-        self.is_stopped = false;
+        (self.is_stopped, self.was_awaited) = (false, false);
         if self.failure.take().is_some() {
             self.worked
                 .retain(|it| Some(&it.0.version) != self.seen.last());
@@ -142,6 +146,7 @@ impl<T> History<T> {
             worked: worked.collect(),
             failure: self.failure.clone(),
             is_stopped: self.is_stopped,
+            was_awaited: self.was_awaited,
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The holder outlives its node, so it is the authority on what its command runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -27,10 +27,16 @@ pub struct Settings {
     pub start_timeout: Duration,
     /// How long it must then stay healthy.
     pub min_healthy_time: Duration,
+    /// A digest of each Secret value in it. Release 0.4 neither sent nor saved them.
+    #[serde(default)]
+    pub secrets: Option<BTreeSet<SettingBytes>>,
+    /// A command that has been healthy with it never falls back.
+    #[serde(default)]
+    pub is_final: bool,
 }
 
 /// A value, which may be secret. It travels in base64.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SettingBytes(pub Vec<u8>);
 
 impl fmt::Debug for SettingBytes {
@@ -91,6 +97,10 @@ pub struct SettingsState {
     pub restarts: Option<u32>,
     /// Why the last of those did not work.
     pub restart_failure: Option<String>,
+    /// Reports an exit soon after a finished change, with the command that undoes the change.
+    pub late_exit: Option<String>,
+    /// The command's working directory, with its links resolved.
+    pub release: Option<String>,
     /// Some of the variables that it cannot get, because it is a container.
     pub undelivered: Vec<String>,
     /// How long the holder may take to drain and stop it.

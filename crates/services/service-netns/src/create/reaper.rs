@@ -20,7 +20,7 @@ use crate::namespace::Namespace;
 /// It does not contain `skein`, so that it survives `pkill -9 skein`.
 pub(super) const PROGRAM_NAME: &str = "netns-reaper";
 
-/// The time between SIGTERM and SIGKILL if the holder was killed, and the shortest otherwise.
+/// The time between SIGTERM and SIGKILL. A holder that was not killed has stopped its command itself.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// A process that waits for a disk can outlast SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,10 +47,8 @@ impl Reaper {
     }
 
     /// Ends the processes that are left, and waits for that.
-    pub async fn finish(mut self, grace: Duration) {
+    pub async fn finish(mut self) {
         // These fail only if the helper has exited.
-        let seconds = grace.as_secs().to_string();
-        let _ = self.0.write_all(seconds.as_bytes()).await;
         let _ = self.0.shutdown().await;
         let _ = self.0.read_u8().await;
     }
@@ -59,16 +57,15 @@ impl Reaper {
 /// The helper's main function. While it is in the namespace, no other can get the number `network`.
 pub(super) fn run(network: u64) -> io::Result<()> {
     helper::set_name(PROGRAM_NAME)?;
-    let seconds = io::read_to_string(io::stdin())?.parse().unwrap_or(0);
-    let grace = Duration::from_secs(seconds).max(GRACE_PERIOD);
+    io::read_to_string(io::stdin())?;
     let started = Instant::now();
     let mut signal = Some(Signal::SIGTERM);
     while signal_all(network, signal)? > 0 {
-        if signal == Some(Signal::SIGKILL) && started.elapsed() > grace + KILL_TIMEOUT {
+        if signal == Some(Signal::SIGKILL) && started.elapsed() > GRACE_PERIOD + KILL_TIMEOUT {
             break;
         }
         thread::sleep(SCAN_INTERVAL);
-        signal = (started.elapsed() >= grace).then_some(Signal::SIGKILL);
+        signal = (started.elapsed() >= GRACE_PERIOD).then_some(Signal::SIGKILL);
     }
     Ok(())
 }

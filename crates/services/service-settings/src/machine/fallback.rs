@@ -1,15 +1,16 @@
 //! Judges what a command has loaded, and chooses what it starts with after a failure.
 //!
-//! It goes back through the versions that have worked. If none of them works either, the wanted
-//! version is not to blame, and it is tried again.
+//! A change that fails its trial is undone at once. After the trial, an exit restarts the same
+//! version in the same release, and only Settings that cannot stay up give way to earlier ones. If
+//! those fail too, the wanted version is not to blame, and it is tried again.
 
 use std::time::{Duration, Instant};
 
 use service_local::protocol::{Evidence, Proof};
 
 use super::{
-    Action, BLAME_PERIOD, Health, Machine, Next, Probation, Release, Remedy, Stage, Trial,
-    first_health,
+    Action, BLAME_PERIOD, Failures, Health, Machine, Next, Probation, Release, Remedy, Stage,
+    Trial, first_health, is_final, settle,
 };
 use crate::offer::{Loaded, Offer};
 
@@ -28,25 +29,32 @@ impl Machine {
         if self.subject.is_container && !self.subject.is_instance && !probation.is_induced {
             return false;
         }
-        probation.is_orderly &=
-            is_success && !self.subject.is_container && matches!(self.stage, Stage::Steady);
-        if self.recycles(probation) {
-            (self.failure, self.history.failure, self.restart_failure) = (None, None, None);
-            self.proof = Some(Proof {
-                version: self.offer.version.clone(),
-                evidence: Evidence::Settled,
-            });
-            return false;
-        }
-        let next = self.after_exit(&mut probation, &reason, now);
-        let is_settled = self.history.evidence(self.offer.version()) == Some(Evidence::Settled);
+        let is_late = self.has_finished() && self.has_offer();
+        let has_earlier = self.history.before(self.offer.version()).is_some();
+        // A worker may keep ending by itself, as it does after so many jobs.
+        let is_orderly = is_success
+            && !(self.subject.is_instance || has_earlier)
+            && probation.failures.late + 1 >= ATTEMPTS_MAX;
+        let next = match is_late && (is_orderly || self.subject.is_container) {
+            true => None,
+            false => self.after_exit(&mut probation, &reason, now),
+        };
         if next.is_none() {
             self.history.failure.take_if(|_| self.is_checked);
-            let is_crash = self.subject.is_instance && !is_success;
-            if is_crash && !is_settled && self.has_offer() && self.offer.version.is_some() {
+            let is_first = matches!(self.stage, Stage::Trial(it) if it.remedy == Remedy::Report);
+            let is_settled =
+                !is_first && self.history.evidence(self.offer.version()) == Some(Evidence::Settled);
+            let is_crash = match self.subject.is_container {
+                true => has_earlier || probation.is_induced,
+                false => self.subject.is_instance && !is_success && !is_settled,
+            };
+            if is_crash && self.has_offer() && self.offer.version.is_some() {
                 self.fail(reason);
             }
+        } else if is_late {
+            self.late_exit = Some(describe_late_exit(&reason, probation));
         }
+        self.late_exit.take_if(|_| self.history.failure.is_some());
         self.proof
             .take_if(|it| it.version == self.loaded.source.version);
         self.probation = Some(probation);
@@ -75,7 +83,7 @@ impl Machine {
             let is_withdrawn = self.history.is_withdrawn(next.offer.version());
             let replacement = self.best().filter(|_| is_withdrawn);
             self.loaded = Loaded::of(replacement.unwrap_or(&next.offer));
-            self.release = next.release;
+            (self.release, self.is_release_proven) = (next.release, false);
         }
         let has_offer = self.has_offer();
         let mut remedy = Remedy::Report;
@@ -96,18 +104,6 @@ impl Machine {
             self.health = first_health(self.subject, now);
         }
         self.release
-    }
-
-    /// Whether the command ends by itself with every version, as a worker does after so many jobs.
-    fn recycles(&self, probation: Probation) -> bool {
-        let has_left_offer =
-            self.history.failure.is_some() && probation.has_tried_offer && !probation.keeps_version;
-        let has_left_release =
-            self.restart_failure.is_some() && probation.is_ordered && self.has_offer();
-        probation.is_orderly
-            && (has_left_offer || has_left_release)
-            && self.has_offer_worked()
-            && self.history.before(self.loaded.source.version()).is_none()
     }
 
     fn has_offer_worked(&self) -> bool {
@@ -138,44 +134,68 @@ impl Machine {
         let continues = probation.is_induced
             || !probation.has_tried_offer
             || self.history.is_withdrawn(source.version());
-        probation.attempts += 1;
-        // The retries go to the offer if it has worked, so that it wins once an outage ends.
-        let is_chance = self.has_offer() == self.has_offer_worked()
-            && probation.attempts < ATTEMPTS_MAX
-            && !self.subject.is_container
-            && !self.is_deployment(probation)
-            && match self.stage {
-                Stage::Trial(_) if has_earlier => true,
-                _ => !has_earlier && (continues || !self.has_offer()),
-            };
-        let (offer, release) = if is_chance {
+        probation.failures.late += u32::from(self.has_finished());
+        probation.failures.in_a_row += 1;
+        probation.failures.since.get_or_insert(now);
+        let (offer, release) = if self.may_return() && !self.is_deployment(probation) {
+            probation.failures = Failures::default();
+            // It has started well and then failed as the offer did, so the offer stays for good.
+            if self.has_finished() {
+                settle(&self.offer, &mut self.history);
+            }
+            (self.offer.clone(), self.next_release())
+        } else if (continues || has_earlier || !self.has_offer()) && self.is_chance(probation, now)
+        {
             (source, self.release)
         } else if let Some(next) = self.fall_back(probation, reason) {
             return Some(next);
         } else if continues {
+            if self.has_offer() && !probation.keeps_version {
+                self.fail(reason.to_owned());
+            }
             (self.best().cloned().unwrap_or(source), Release::Current)
         } else {
             return None;
         };
-        if !is_chance && self.has_offer() && !probation.keeps_version {
-            self.fail(reason.to_owned());
-        }
         let wait = BACK_OFF_MIN.saturating_mul(2_u32.saturating_pow(probation.retries));
         probation.retries = probation.retries.saturating_add(1);
         Some(Next {
             offer,
-            release,
+            release: probation.release_or(release),
             not_before: Some(now + wait.min(BACK_OFF_MAX)),
         })
     }
 
+    /// Whether the failures so far leave open that the loaded version can stay up.
+    fn is_chance(&self, probation: &Probation, now: Instant) -> bool {
+        let Failures {
+            late,
+            in_a_row,
+            since,
+        } = probation.failures;
+        // The wanted version outlasts the restart of a dependency.
+        let is_patient =
+            self.has_offer() && since.is_some_and(|it| now < it + self.offer.rules.start_timeout);
+        (!self.has_offer() || self.has_offer_worked())
+            && !self.subject.is_container
+            && !self.is_deployment(probation)
+            && late < ATTEMPTS_MAX
+            && (in_a_row < ATTEMPTS_MAX || is_patient)
+    }
+
+    /// Whether the command has fallen back from an offer that had worked.
+    fn may_return(&self) -> bool {
+        self.history.failure.is_some() && self.has_offer_worked() && self.may_use_offer()
+    }
+
+    /// Whether the command is trying a release for `skein restart`.
     fn is_deployment(&self, probation: &Probation) -> bool {
-        probation.is_ordered && self.release == Release::Current
+        probation.is_ordered && !probation.has_passed && self.release == Release::Current
     }
 
     /// Undoes the last change: the release, or else the version.
     fn fall_back(&mut self, probation: &mut Probation, reason: &str) -> Option<Next> {
-        probation.attempts = 0;
+        probation.failures = Failures::default();
         let is_deployment = self.is_deployment(probation);
         if is_deployment {
             self.restart_failure = Some(reason.to_owned());
@@ -220,9 +240,15 @@ impl Machine {
             }
             self.restart_failure
                 .take_if(|_| self.release == Release::Current);
+            if let Some(probation) = &mut self.probation {
+                probation.pass();
+            }
         }
-        if matches!(self.stage, Stage::Steady) {
-            self.probation.take_if(|it| it.until <= now);
+        if self.has_finished() {
+            self.is_release_proven = true;
+            if self.probation.take_if(|it| it.until <= now).is_some() {
+                self.late_exit = None;
+            }
             self.prove();
         }
         None
@@ -233,7 +259,11 @@ impl Machine {
         if !self.is_healthy() || self.is_stopping() || !self.loaded.is_complete() {
             return;
         }
+        let source = &self.loaded.source;
+        let is_settled = self.history.evidence(source.version()) == Some(Evidence::Settled)
+            || (self.has_finished() && is_final(source, &self.history));
         let evidence = match self.probation {
+            _ if is_settled => Evidence::Settled,
             _ if !self.loaded.is_from_start => Evidence::Reloaded,
             Some(_) => Evidence::Started,
             None => Evidence::Settled,
@@ -261,19 +291,12 @@ impl Machine {
         if self.has_offer() && !probation.keeps_version {
             self.fail(reason.clone());
         }
-        probation.is_orderly = false;
         let next = match remedy {
-            // The fall-back may have a password that has been revoked since.
-            Remedy::Report
-                if self.history.failure.is_some()
-                    && self.has_offer_worked()
-                    && self.may_use_offer()
-                    && !probation.has_returned =>
-            {
+            Remedy::Report if self.may_return() && !probation.has_returned => {
                 probation.has_returned = true;
                 Next {
                     offer: self.offer.clone(),
-                    release: self.next_release(),
+                    release: probation.release_or(self.next_release()),
                     not_before: Some(now + BACK_OFF_MIN),
                 }
             }
@@ -292,5 +315,18 @@ impl Machine {
         }
         self.stage = Stage::Stopping(next);
         Some(Action::Restart)
+    }
+}
+
+fn describe_late_exit(reason: &str, probation: Probation) -> String {
+    match probation.is_ordered {
+        true => format!(
+            "{reason} after `skein restart`; if the release is the cause, link the previous one \
+             and run `skein restart`"
+        ),
+        false => format!(
+            "{reason} after a change of its settings; if that is the cause, run `skein config \
+             rollback`"
+        ),
     }
 }

@@ -50,14 +50,23 @@ pub(super) struct Probation {
     /// The command was running with the same version before.
     pub(super) keeps_version: bool,
     pub(super) has_tried_offer: bool,
-    /// Each exit so far had the code 0, and came after the trial.
-    pub(super) is_orderly: bool,
+    /// A trial has passed since the change, so its release stays.
+    pub(super) has_passed: bool,
     /// It has gone back to the offer from a fall-back that stayed unhealthy.
     pub(super) has_returned: bool,
-    /// The failures in a row of the loaded version.
-    pub(super) attempts: u32,
-    /// The retries so far, which determine the back-off.
+    pub(super) failures: Failures,
+    /// The retries since a trial last passed, which determine the back-off.
     pub(super) retries: u32,
+}
+
+/// The failures of the loaded version.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Failures {
+    /// The exits that came after a trial had passed.
+    pub(super) late: u32,
+    /// The exits since a trial last passed, and the time of the first.
+    pub(super) in_a_row: u32,
+    pub(super) since: Option<Instant>,
 }
 
 impl Probation {
@@ -68,10 +77,23 @@ impl Probation {
             is_ordered: false,
             keeps_version: false,
             has_tried_offer: true,
-            is_orderly: true,
+            has_passed: false,
             has_returned: false,
-            attempts: 0,
+            failures: Failures::default(),
             retries: 0,
+        }
+    }
+
+    pub(super) fn pass(&mut self) {
+        (self.has_passed, self.retries) = (true, 0);
+        (self.failures.in_a_row, self.failures.since) = (0, None);
+    }
+
+    /// After a trial has passed, a retry keeps its release even if the link has moved.
+    pub(super) fn release_or(&self, release: Release) -> Release {
+        match self.has_passed {
+            true => Release::Previous,
+            false => release,
         }
     }
 }

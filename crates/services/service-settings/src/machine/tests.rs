@@ -36,11 +36,13 @@ fn offer(number: u8) -> Offer {
         }),
         refusal: (number >= REFUSED).then(String::new),
         undelivered: Vec::new(),
+        secrets: None,
         rules: Rules {
             restarts: number < 6,
             signal: (number / 6 == 1).then_some(Signal::SIGHUP),
             start_timeout: Duration::from_secs(60),
             min_healthy_time: Duration::from_secs(5),
+            is_final: false,
         },
     }
 }
@@ -247,10 +249,17 @@ fn changed_to_one(is_instance: bool) -> Model {
     model
 }
 
+const LATE_CRASH: [Input; 4] = [Crash, Stopped, HEALTHY, Wait(5)];
+
 #[test]
-fn a_version_that_has_worked_returns_if_its_fall_back_does_not() {
+fn a_finished_version_is_left_at_its_third_exit_and_returns_if_its_fall_back_fails() {
     for failure in [Crash, Wait(60)] {
         let mut model = changed_to_one(true);
+        for _ in 0..2 {
+            assert_eq!(model.run(&LATE_CRASH), SettingsPhase::Current);
+            let report = model.machine.state().late_exit.unwrap();
+            assert!(report.contains("`skein config rollback`"), "{report}");
+        }
         model.run(&[Crash, Stopped]);
         assert!(model.env == offer(0).env);
         assert_eq!(
@@ -263,10 +272,12 @@ fn a_version_that_has_worked_returns_if_its_fall_back_does_not() {
 #[test]
 fn a_worker_that_ends_with_every_version_settles_the_wanted_one() {
     let mut model = changed_to_one(false);
-    assert!(model.machine.exited(true, String::new(), model.now));
-    model.stop();
-    model.run(&[Stopped, Wait(5)]);
-    assert!(!model.machine.exited(true, String::new(), model.now));
+    for expected in [1, 1, 0, 1, 1, 1] {
+        assert!(model.machine.exited(true, String::new(), model.now));
+        model.stop();
+        model.run(&[Stopped, Wait(5)]);
+        assert!(model.env == offer(expected).env);
+    }
     let state = model.machine.state();
     assert!(!state.is_blamed);
     assert_eq!(
@@ -276,6 +287,45 @@ fn a_worker_that_ends_with_every_version_settles_the_wanted_one() {
             evidence: Evidence::Settled
         })
     );
+    assert!(!model.machine.exited(true, String::new(), model.now));
+}
+
+#[test]
+fn a_container_keeps_the_files_of_a_finished_change_when_it_exits() {
+    let mut model = Model::new(true, true);
+    model.run(&[HEALTHY, Input::Offer(7), Wait(5)]);
+    assert!(!model.machine.exited(true, String::new(), model.now));
+    let state = model.machine.state();
+    assert!(matches!(state.phase, SettingsPhase::Failed { .. }) && !state.is_blamed);
+}
+
+#[test]
+fn a_version_that_release_0_4_has_saved_may_have_a_retired_secret() {
+    let known = Offer {
+        secrets: Some(Rc::default()),
+        ..offer(1)
+    };
+    assert!(known.retires(&offer(0)) && !known.retires(&Offer::default()));
+    assert!(!offer(1).retires(&offer(0)));
+}
+
+#[test]
+fn a_new_command_falls_back_to_a_replaced_secret_only_if_the_change_cannot_have_finished() {
+    let with_secret = |number| Offer {
+        secrets: Some(Rc::new([SettingBytes(vec![number])].into())),
+        ..offer(number)
+    };
+    let (subject, now) = (Subject::default(), Instant::now());
+    for (was_awaited, is_stopped) in [(true, false), (false, false), (false, true)] {
+        let mut earlier = Machine::new(subject, with_secret(0), History::default(), None, now);
+        earlier.prove();
+        let mut history = earlier.history;
+        history.want(Some("1"));
+        (history.was_awaited, history.is_stopped) = (was_awaited, is_stopped);
+        let mut machine = Machine::new(subject, with_secret(1), history, None, now);
+        assert_eq!(machine.state().running.as_deref(), Some("1"));
+        assert_eq!(machine.exited(false, String::new(), now), was_awaited);
+    }
 }
 
 #[test]

@@ -16,6 +16,7 @@ pub(crate) struct Application {
     pub(crate) reloads: bool,
     pub(crate) ignores_stop_signal: bool,
     pub(crate) exits_with_zero: bool,
+    pub(crate) falls_back: bool,
     start_time: u64,
     listens_before_ready: bool,
 }
@@ -35,12 +36,16 @@ pub(crate) enum Effect {
 pub(crate) struct Version {
     pub(crate) number: usize,
     pub(crate) effect: Effect,
+    /// The value of its Secret.
+    pub(crate) password: u8,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Process {
     pub(crate) version: Version,
     pub(crate) exits_at: Option<u64>,
+    /// Its exit has a cause outside its version.
+    pub(crate) is_disturbed: bool,
     listens_at: u64,
 }
 
@@ -51,6 +56,7 @@ impl Application {
             reloads: rng.random_bool(0.25),
             ignores_stop_signal: rng.random_bool(0.2),
             exits_with_zero: rng.random_bool(0.3),
+            falls_back: rng.random_bool(0.85),
             start_time: pick(rng, &[1, 7, 14]),
             listens_before_ready: rng.random_bool(0.4),
         }
@@ -61,6 +67,8 @@ impl Application {
         Settings {
             files: [("number".to_owned(), SettingBytes(name.clone().into()))].into(),
             version: Some(name),
+            secrets: Some([SettingBytes(vec![version.password])].into()),
+            is_final: !self.falls_back,
             on_change: match self.reloads {
                 true => OnChange::Signal("HUP".into()),
                 false => OnChange::Restart,
@@ -75,6 +83,7 @@ impl Application {
         let ready_at = now + self.start_time;
         Process {
             version,
+            is_disturbed: false,
             listens_at: if self.listens_before_ready {
                 now + 1
             } else {
@@ -90,8 +99,12 @@ impl Application {
 }
 
 impl Process {
+    pub(crate) fn disturb(&mut self, now: u64) {
+        (self.exits_at, self.is_disturbed) = (Some(now + 1), true);
+    }
+
     pub(crate) fn reload(&mut self, version: Version, now: u64) {
-        self.version = version;
+        (self.version, self.is_disturbed) = (version, false);
         self.exits_at = match version.effect {
             Effect::ExitsAfter(time) => Some(now + 1 + time),
             _ => None,

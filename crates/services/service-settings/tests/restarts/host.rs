@@ -19,6 +19,10 @@ pub(crate) struct World {
     pub(crate) versions: Vec<Version>,
     /// The versions that were not rolled back. The last is wanted.
     pub(crate) applied: Vec<Version>,
+    /// Those of them that every instance has reported as current.
+    pub(crate) finished: Vec<Version>,
+    /// Until then every process exits, because a dependency is restarting.
+    pub(crate) outage_ends_at: u64,
     pub(crate) revision: u64,
     pub(crate) origin: Instant,
     pub(crate) time: u64,
@@ -48,6 +52,15 @@ impl World {
         }
     }
 
+    /// Whether a failing `version` may stay, because the one before it is no remedy or is retired.
+    fn may_keep(&self, version: Version) -> bool {
+        let mut earlier = self.applied.iter().filter(|it| it.number < version.number);
+        let is_remedy = |it: &Version| it.effect == Effect::None && self.finished.contains(it);
+        !self.application.falls_back
+            || earlier.clone().any(|it| it.password != version.password)
+            || !earlier.next_back().is_some_and(is_remedy)
+    }
+
     fn loaded(&self, machine: &Machine) -> Version {
         let text = String::from_utf8_lossy(&machine.loaded().files["number"].0);
         self.versions[text.parse::<usize>().expect("a number")]
@@ -62,7 +75,15 @@ pub(crate) struct Host {
     pub(crate) boots_at: u64,
     pub(crate) is_sick: bool,
     pub(crate) fails_next_start: bool,
-    pub(crate) has_broken_release: bool,
+    /// The release that its link names, and those that do not start.
+    pub(crate) link: u32,
+    pub(crate) broken_releases: BTreeSet<u32>,
+    /// The newest release that was reported as restarted.
+    deployed: u32,
+    /// The outside causes of failures since the last change.
+    pub(crate) disturbances: u32,
+    /// How often the wanted version has crashed by itself.
+    pub(crate) crashes: u32,
     starts_at: u64,
     pub(crate) pid: u32,
     /// The config revision whose version has crashed here, and was left for one that then worked.
@@ -76,6 +97,8 @@ pub(crate) struct Holder {
     /// It has neither restarted nor signalled its command.
     is_new: bool,
     crashed: Option<u64>,
+    release: u32,
+    previous_release: u32,
 }
 
 fn offer(settings: &Settings) -> Offer {
@@ -83,11 +106,13 @@ fn offer(settings: &Settings) -> Offer {
     Offer {
         version: settings.version.clone(),
         files: settings.files.clone().into(),
+        secrets: settings.secrets.clone().map(Into::into),
         rules: Rules {
             restarts,
             signal: (!restarts).then_some(Signal::SIGHUP),
             start_timeout: settings.start_timeout,
             min_healthy_time: settings.min_healthy_time,
+            is_final: settings.is_final,
         },
         ..Offer::default()
     }
@@ -109,17 +134,42 @@ impl Host {
             .is_some_and(|it| !world.application.has_port || passes(it))
     }
 
+    /// Whether `--wait` would take its instance as done.
+    pub(crate) fn is_current(&self, world: &World) -> bool {
+        let state = self.holder.as_ref().map(|it| it.machine.state());
+        let wanted = Some(world.wanted().number.to_string());
+        self.is_healthy(world)
+            && state.is_some_and(|it| it.phase == SettingsPhase::Current && it.offered == wanted)
+    }
+
+    /// Whether no earlier fault can affect its next start.
+    pub(crate) fn is_undisturbed(&self, world: &World) -> bool {
+        let process = self.holder.as_ref().and_then(|it| it.process);
+        !(self.is_sick || self.fails_next_start || self.broken_releases.contains(&self.link))
+            && world.outage_ends_at <= world.time
+            && process.is_some_and(|it| !it.is_disturbed)
+    }
+
+    /// Makes its process exit for an outside cause.
+    pub(crate) fn disturb(&mut self, world: &World) {
+        self.disturbances += 1;
+        if let Some(process) = self.holder.as_mut().and_then(|it| it.process.as_mut()) {
+            process.disturb(world.time);
+        }
+    }
+
     pub(crate) fn reboot(&mut self, world: &World) {
         let saved = serde_json::to_string(&self.group.history).expect("JSON");
         (self.group, self.holder) = (Group::default(), None);
         self.group.history = serde_json::from_str(&saved).expect("a history");
-        self.boots_at = world.time + 10;
+        (self.boots_at, self.crashes) = (world.time + 10, 0);
     }
 
     /// Ends the holder. The service manager starts another.
     pub(crate) fn end_holder(&mut self, world: &World) {
         if self.holder.take().is_some() {
             self.member().end(world.now());
+            self.crashes = 0;
             self.starts_at = world.time + 3;
         }
     }
@@ -152,6 +202,9 @@ impl Host {
         holder.machine.set_health(Some(is_healthy), world.now());
         // Health counts from the first probe that shows it.
         let is_stopped = holder.act(world) && self.member().condition.is_healthy;
+        if holder.machine.is_release_proven() {
+            holder.previous_release = holder.release;
+        }
         let continues = self.follow_process(&mut holder, world);
         self.report(holder, world);
         if !continues {
@@ -189,6 +242,8 @@ impl Host {
             stops_at: None,
             is_new: true,
             crashed: None,
+            release: self.link,
+            previous_release: self.link,
         }
     }
 
@@ -198,12 +253,34 @@ impl Host {
             world.applied.contains(&version),
             "no command starts with a withdrawn version",
         );
+        self.check_return(version, world);
         let mut process = world.application.start(version, world.time);
-        if std::mem::take(&mut self.fails_next_start) {
-            process.exits_at = Some(world.time + 1);
+        if std::mem::take(&mut self.fails_next_start) || world.time < world.outage_ends_at {
+            process.disturb(world.time);
         }
         world.log(format_args!("{} starts {process:?}", self.name));
         process
+    }
+
+    /// Judges a start with `version` by the later versions that have finished.
+    fn check_return(&self, version: Version, world: &mut World) {
+        for undone in world.finished.clone() {
+            if undone.number <= version.number {
+                continue;
+            }
+            world.require(
+                undone.password == version.password,
+                "nothing returns to a retired Secret value",
+            );
+            world.require(
+                world.application.falls_back,
+                "without fall-backs, a finished change stays",
+            );
+            world.require(
+                undone != world.wanted() || undone.effect != Effect::None || self.disturbances > 2,
+                "two outside causes undo no finished change",
+            );
+        }
     }
 
     /// Returns whether the holder continues.
@@ -214,8 +291,15 @@ impl Host {
             if is_killed {
                 holder.machine.killed();
             }
-            let release = holder.machine.start(world.now());
-            self.fails_next_start |= self.has_broken_release && release == Release::Current;
+            holder.release = match holder.machine.start(world.now()) {
+                Release::Current => self.link,
+                Release::Previous => holder.previous_release,
+            };
+            world.require(
+                holder.release >= self.deployed,
+                "nothing returns to old code",
+            );
+            self.fails_next_start |= self.broken_releases.contains(&holder.release);
             world.require(
                 !is_killed || holder.machine.state().was_killed,
                 "a forced kill is reported",
@@ -227,18 +311,26 @@ impl Host {
         {
             let is_zero = world.application.exits_with_zero;
             let restarts = holder.machine.exited(is_zero, "exit".into(), world.now());
-            let is_blamed = matches!(
-                process.version.effect,
-                Effect::ExitsAfter(_) | Effect::BreaksStart
-            );
+            let is_blamed = !process.is_disturbed;
+            let may_keep = world.may_keep(process.version) || self.disturbances > 0;
             let rule = match (holder.is_new, is_zero && !world.application.has_port) {
                 (true, _) => "an exit after a deployment or a reboot falls back",
                 (false, true) => "a worker's exit with 0 falls back",
                 (false, false) => "an exit after a change falls back",
             };
-            world.require(restarts || !is_blamed, rule);
+            world.require(restarts || !is_blamed || may_keep, rule);
             if is_blamed && process.version == world.wanted() {
                 holder.crashed = Some(world.revision);
+                self.crashes += 1;
+                // One that fails at once is retried for `start_timeout`, with growing pauses.
+                let limit = match process.version.effect {
+                    Effect::ExitsAfter(1..) => 3,
+                    _ => 8,
+                };
+                world.require(
+                    self.crashes <= limit || may_keep,
+                    "a version that cannot stay up is left",
+                );
             } else {
                 // The fall-back has failed too, which clears the wanted version.
                 (self.left, holder.crashed) = (None, None);
@@ -252,6 +344,7 @@ impl Host {
     fn report(&mut self, holder: Holder, world: &mut World) {
         let (state, is_stopping) = (holder.machine.state(), holder.stops_at.is_some());
         let (running, crashed) = (holder.process.map(|it| it.version), holder.crashed);
+        let release = holder.release;
         self.holder = Some(holder);
         let is_healthy = self.is_healthy(world);
         if self.is_sick || running == Some(world.wanted()) {
@@ -260,6 +353,9 @@ impl Host {
             self.left = self.left.max(crashed);
         }
         let is_current = state.phase == SettingsPhase::Current && is_healthy;
+        if is_current && state.restarts > Some(0) {
+            self.deployed = self.deployed.max(release);
+        }
         world.require(
             !is_current || running == Some(world.wanted()),
             "a current instance has all of the version",

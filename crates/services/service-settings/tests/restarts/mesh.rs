@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use service_local::protocol::SettingsPhase;
 use service_settings::member::RestartRequest;
 use service_settings::permit::{Call, Permit, Surveyed};
 
@@ -15,6 +14,8 @@ use crate::host::{Host, World};
 #[derive(Debug, Clone, Copy)]
 enum Event {
     Change(Effect),
+    /// A change of the Secret's value.
+    Rotate(Effect),
     Rollback,
     Reboot,
     /// The service manager restarts `skein run`.
@@ -26,7 +27,14 @@ enum Event {
     ToggleQuorum,
     ToggleSickness,
     FailNextStart,
+    CrashingRequest,
+    RestartDependency,
 }
+
+/// How long a dependency takes to restart.
+const OUTAGE_SECONDS: u64 = 10;
+/// How many outside causes a fault counts as that stays until it is removed.
+const LASTING: u32 = 3;
 
 const EVENTS: &[Event] = &[
     Event::Change(Effect::None),
@@ -35,6 +43,8 @@ const EVENTS: &[Event] = &[
     Event::Change(Effect::ExitsAfter(75)),
     Event::Change(Effect::NeverListens),
     Event::Change(Effect::BreaksStart),
+    Event::Rotate(Effect::None),
+    Event::Rotate(Effect::BreaksStart),
     Event::Rollback,
     Event::Rollback,
     Event::Reboot,
@@ -44,6 +54,9 @@ const EVENTS: &[Event] = &[
     Event::ToggleQuorum,
     Event::ToggleSickness,
     Event::FailNextStart,
+    Event::CrashingRequest,
+    Event::CrashingRequest,
+    Event::RestartDependency,
 ];
 
 struct Mesh {
@@ -61,6 +74,8 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> BTreeSet<&'static str> {
             application: Application::draw(rng),
             versions: Vec::new(),
             applied: Vec::new(),
+            finished: Vec::new(),
+            outage_ends_at: 0,
             revision: 0,
             origin: Instant::now(),
             time: 0,
@@ -84,25 +99,9 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> BTreeSet<&'static str> {
 
 impl Mesh {
     fn apply(&mut self, event: Event, index: usize) {
-        // A node recognizes a rollback only to a version that it has seen.
-        let may_change =
-            self.has_quorum && self.hosts.iter().all(|it| it.boots_at <= self.world.time);
         let (world, host) = (&mut self.world, &mut self.hosts[index]);
         match event {
-            Event::Change(effect) if may_change => {
-                let version = Version {
-                    number: world.versions.len(),
-                    effect,
-                };
-                world.versions.push(version);
-                world.applied.push(version);
-                world.revision += 1;
-            }
-            Event::Rollback if may_change && world.applied.len() > 1 => {
-                world.applied.pop();
-                world.revision += 1;
-            }
-            Event::Change(_) | Event::Rollback => return,
+            Event::Change(_) | Event::Rotate(_) | Event::Rollback => return self.change(event),
             Event::Reboot => host.reboot(world),
             Event::Deploy => host.end_holder(world),
             Event::Restart { is_broken } => {
@@ -113,7 +112,13 @@ impl Mesh {
                 else {
                     return;
                 };
-                host.has_broken_release = is_broken;
+                host.link += 1;
+                if is_broken {
+                    host.broken_releases.insert(host.link);
+                    host.disturbances += LASTING;
+                }
+                // `skein restart` may try a failed version again.
+                host.crashes = 0;
                 let request = RestartRequest {
                     restarts,
                     ..RestartRequest::default()
@@ -125,14 +130,55 @@ impl Mesh {
                 );
             }
             Event::ToggleQuorum => self.has_quorum ^= true,
-            Event::ToggleSickness => host.is_sick ^= true,
-            Event::FailNextStart => host.fails_next_start = true,
+            Event::ToggleSickness => {
+                host.is_sick ^= true;
+                host.disturbances += LASTING;
+            }
+            Event::FailNextStart => {
+                host.fails_next_start = true;
+                host.disturbances += 1;
+            }
+            Event::CrashingRequest => host.disturb(world),
+            Event::RestartDependency => {
+                world.outage_ends_at = world.time + OUTAGE_SECONDS;
+                self.hosts.iter_mut().for_each(|it| it.disturb(world));
+            }
         }
-        world.log(format_args!(
-            "{event:?} on {}; {:?} is wanted",
-            host.name,
-            world.wanted()
-        ));
+        world.log(format_args!("{event:?} on n{index}"));
+    }
+
+    fn change(&mut self, event: Event) {
+        let world = &mut self.world;
+        // A node recognizes a rollback only to a version that it has seen.
+        if !self.has_quorum || self.hosts.iter().any(|it| it.boots_at > world.time) {
+            return;
+        }
+        match event {
+            Event::Change(effect) | Event::Rotate(effect) => {
+                let (number, last) = (world.versions.len(), world.applied.last());
+                let kept = last.filter(|_| matches!(event, Event::Change(_)));
+                let version = Version {
+                    number,
+                    effect,
+                    password: kept.map_or(number as u8, |it| it.password),
+                };
+                world.versions.push(version);
+                world.applied.push(version);
+            }
+            _ if world.applied.len() > 1 => {
+                let undone = world.applied.pop();
+                world.finished.retain(|it| Some(*it) != undone);
+            }
+            _ => return,
+        }
+        world.revision += 1;
+        world.log(format_args!("{event:?}; {:?} is wanted", world.wanted()));
+        for host in &mut self.hosts {
+            host.crashes = 0;
+            if matches!(event, Event::Change(_) | Event::Rotate(_)) && host.is_undisturbed(world) {
+                host.disturbances = 0;
+            }
+        }
     }
 
     /// Removes every fault, and applies a good version.
@@ -140,16 +186,13 @@ impl Mesh {
         self.has_quorum = true;
         for host in &mut self.hosts {
             (host.is_sick, host.fails_next_start) = (false, false);
-            host.has_broken_release = false;
+            host.broken_releases.clear();
         }
         self.wait(15);
         self.apply(Event::Change(Effect::None), 0);
         let is_reached = (0..900).any(|_| {
             self.wait(1);
-            self.hosts.iter().all(|host| {
-                let phase = host.holder.as_ref().map(|it| it.machine.state().phase);
-                host.is_healthy(&self.world) && phase == Some(SettingsPhase::Current)
-            })
+            self.hosts.iter().all(|it| it.is_current(&self.world))
         });
         self.world
             .require(is_reached, "a fix reaches every instance");
@@ -162,6 +205,12 @@ impl Mesh {
                 if self.hosts[index].boots_at <= self.world.time {
                     self.step(index);
                 }
+            }
+            let wanted = self.world.wanted();
+            let is_done = self.hosts.iter().all(|it| it.is_current(&self.world));
+            if is_done && !self.world.finished.contains(&wanted) {
+                self.world.log(format_args!("{wanted:?} has finished"));
+                self.world.finished.push(wanted);
             }
         }
     }

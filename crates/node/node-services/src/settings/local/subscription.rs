@@ -66,6 +66,11 @@ impl Subscription {
         if state.restart_failure.is_some() && before.iter().any(|it| it.restart_failure.is_none()) {
             record("failed after `skein restart`");
         }
+        if let Some(report) = &state.late_exit
+            && before.iter().any(|it| it.late_exit.is_none())
+        {
+            record(&format!("was restarted: {}", report.escape_debug()));
+        }
         self.settings.0.learned.notify_one();
         if group.report(self.key, state, Instant::now()) {
             let member = &group.members[&self.key];

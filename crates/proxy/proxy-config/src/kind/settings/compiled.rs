@@ -39,6 +39,8 @@ pub struct Settings {
     pub start_timeout: Duration,
     /// How long it must then stay healthy.
     pub min_healthy_time: Duration,
+    /// Whether it may return to earlier settings after that time.
+    pub falls_back: bool,
 }
 
 /// The value of a variable, or the content of a file.
@@ -140,8 +142,13 @@ impl MeshSettings {
                 on_change: spec.on_change,
                 start_timeout: spec.start_timeout.map_or(START_TIMEOUT, |it| it.0),
                 min_healthy_time: spec.min_healthy_time.map_or(MIN_HEALTHY_TIME, |it| it.0),
+                falls_back: spec.fall_back.unwrap_or(true),
             },
         })
+    }
+
+    pub(crate) fn version(&self) -> &str {
+        &self.base.version
     }
 
     pub(crate) fn for_node(&self, node: &TargetNode) -> Settings {

@@ -1,0 +1,106 @@
+//! How `skein run` stops a command that has several processes.
+
+use std::path::Path;
+
+use super::*;
+
+/// Prints each stop signal, and exits only after a line of input, so that it would see a second one.
+const SERVER: &str = r#"
+    trap 'echo term' TERM; trap 'echo usr2' USR2
+    exec 3<&0; { echo started; read line <&3; } &
+    until wait; do :; done; echo saved"#;
+
+fn drained(node: &FakeNode, flags: &[&str], script: &str) -> (Run, Session) {
+    let (run, mut session) = node.start(flags, script);
+    run.signal(Signal::TERM);
+    if flags.contains(&"--port=1") {
+        assert_eq!(session.receive(), RunMessage::Drain);
+        session.send(&NodeMessage::Drained);
+    }
+    (run, session)
+}
+
+fn script_file(node: &FakeNode, name: &str, text: &str) -> String {
+    let path = node.dir.path().join(name);
+    std::fs::write(&path, text).unwrap();
+    format!("sh '{}'", path.display())
+}
+
+#[test]
+fn a_server_behind_two_scripts_gets_one_signal_and_is_awaited() {
+    let node = FakeNode::new();
+    let script = format!("({}; true); true", script_file(&node, "server", SERVER));
+    for (flags, expected) in [
+        (&["--stop-timeout=1h"][..], "term"),
+        (&["--port=1"], "term"),
+        (&["--stop-signal=USR2"], "usr2"),
+    ] {
+        let (mut run, _session) = drained(&node, flags, &script);
+        assert_eq!(run.line().unwrap(), expected);
+        run.signal(Signal::TERM);
+        assert_eq!(run.process.try_wait().unwrap(), None);
+        writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+        assert_eq!((run.line().unwrap(), run.line()), ("saved".into(), None));
+        run.wait();
+    }
+}
+
+#[test]
+fn a_parent_stops_its_own_children() {
+    let node = FakeNode::new();
+    let worker = script_file(&node, "worker", SERVER);
+    let parent = format!(
+        "trap 'echo parent' TERM; exec 3<&0; {worker} <&3 & until wait; do :; done; echo done"
+    );
+    let script = format!("{}; true", script_file(&node, "parent", &parent));
+    let (mut run, _session) = drained(&node, &[], &script);
+    assert_eq!(run.line().unwrap(), "parent");
+    writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+    let lines = Vec::from_iter(std::iter::from_fn(|| run.line()));
+    assert_eq!(lines, ["saved", "done"]);
+}
+
+#[test]
+fn an_orphan_is_signalled_while_the_first_process_waits_for_its_output() {
+    let node = FakeNode::new();
+    let (server, pipe) = (
+        script_file(&node, "server", SERVER),
+        node.dir.path().join("pipe"),
+    );
+    let script = format!(
+        "mkfifo '{0}'; exec 3<&0; ({server} <&3; true) >'{0}' & shell=$!; trap 'kill $shell' TERM
+        cat '{0}' & until wait $!; do :; done",
+        pipe.display()
+    );
+    let (mut run, _session) = drained(&node, &["--stop-timeout=1h"], &script);
+    assert_eq!(run.line().unwrap(), "term");
+    writeln!(run.process.stdin.as_ref().unwrap()).unwrap();
+    assert_eq!((run.line().unwrap(), run.line()), ("saved".into(), None));
+}
+
+#[test]
+fn what_outlasts_the_timeout_is_killed_and_reported() {
+    let node = FakeNode::new();
+    let script = "(trap '' TERM; exec sh -c 'echo $$; read line'); true";
+    let process = skein(&[
+        "run",
+        "api",
+        "--stop-timeout=100ms",
+        "--",
+        "sh",
+        "-c",
+        script,
+    ])
+    .env("SKEIN_SERVICE_SOCKET", node.dir.path().join("socket"))
+    .stdin(Stdio::piped())
+    .stdout(Stdio::piped())
+    .stderr(Stdio::piped())
+    .spawn();
+    let (mut run, _session) = (Run::new(process.unwrap()), node.accept());
+    let stubborn = format!("/proc/{}", run.line().unwrap());
+    run.signal(Signal::TERM);
+    run.wait();
+    assert!(!Path::new(&stubborn).exists());
+    let log = std::io::read_to_string(run.process.stderr.take().unwrap()).unwrap();
+    assert!(log.contains("--stop-timeout; killing it"), "{log}");
+}
