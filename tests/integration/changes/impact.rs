@@ -111,7 +111,8 @@ fn a_team_cannot_probe_the_traffic_of_other_namespaces() {
     let mesh = Mesh::start(1);
     let bank = host("bank", "*.bank.test", &["/secret"]);
     let shop = host("shop", "shop.test", &["/cart"]);
-    mesh.apply(&[LISTENER, &bank, &shop].join("\n---\n"));
+    let grant = "{kind: Defaults, namespaces: [{name: shop, hosts: ['*.bank.test']}]}";
+    mesh.apply(&[LISTENER, grant, &bank, &shop].join("\n---\n"));
     assert_eq!(status(&mesh.nodes[0], "www.bank.test", "/secret"), 200);
     assert_eq!(status(&mesh.nodes[0], "shop.test", "/cart"), 200);
     for command in [

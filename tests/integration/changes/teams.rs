@@ -1,8 +1,10 @@
 //! Teams that may write one namespace each: their history, rollbacks and roll-outs.
 
+use std::net::{Ipv4Addr, TcpListener};
+
 use serde_json::Value;
 
-use crate::harness::{CommandOutput, Mesh, Node, SecureMesh, get, until, until_some};
+use crate::harness::{CommandOutput, Mesh, Node, SecureMesh, Upstream, get, until, until_some};
 
 const LISTENER: &str = "{kind: Listener, name: web, bind: ':8080', protocol: http}";
 
@@ -193,4 +195,98 @@ fn a_team_sees_only_its_namespace_and_cannot_skip_required_stages() {
     // Taking back one change is never staged, even after failed attempts to fix it.
     shop.run("config rollback 5 --wait").ok();
     assert_eq!(shop.serving("s1"), 1);
+}
+
+#[test]
+fn a_team_uses_nothing_outside_its_namespace_without_consent() {
+    let mut mesh = SecureMesh::start(1);
+    let agent = mesh.add_agent(&[]);
+    let (blog, _pay) = (Team::add(&mesh, "blog"), Team::add(&mesh, "pay"));
+    let private = Upstream::start("private", (Ipv4Addr::LOCALHOST, 0));
+    let address = private.address;
+    let cluster = format!("kind: Cluster, namespace: pay, name: psp, endpoints: ['{address}']");
+    let route = |to: &str| {
+        format!(
+            "{{kind: VirtualHost, namespace: blog, name: web, domains: [blog.test], routes: [{{to: '{to}'}}]}}"
+        )
+    };
+    let status = || {
+        get(mesh.nodes[agent].address(8080), "blog.test", "/")
+            .unwrap()
+            .status
+    };
+    let is_listed = || {
+        mesh.skein(&["doctor"])
+            .stdout
+            .contains("pay/psp is not shared")
+    };
+
+    // An upgraded mesh refuses nothing, and an administrator needs no consent.
+    mesh.apply(&format!(
+        "[{LISTENER}, {{{cluster}}}, {{kind: Defaults, edition: v0.4}}]"
+    ));
+    blog.apply(&route("pay/psp"), "--wait").ok();
+    assert!(is_listed());
+    mesh.apply("{kind: Defaults}");
+    blog.deploy("own", "").ok();
+    assert_reports(blog.run("config rollback"), 3, "not shared");
+    assert_reports(blog.apply(&route("pay/psp"), "--dry-run"), 3, "not shared");
+    let plain = r#"{"schema":1,"kind":"Cluster","namespace":"blog","name":"a","endpoints":["127.0.0.1:1"]}"#;
+    let put = blog.run(&format!("put /skein/config/blog/Cluster/a {plain}"));
+    assert_reports(put, 3, "`node_upstreams`");
+    mesh.apply(&route("pay/psp"));
+    assert_eq!(status(), 200);
+    blog.deploy("staged", "--confirm-within 1h").ok();
+    blog.run("rollout abort").ok();
+    mesh.apply(&format!("{{{cluster}, edge_namespaces: [blog]}}"));
+    assert!(!is_listed());
+
+    // Admission cannot tell where a registration or a name leads.
+    let registered = "{kind: Cluster, namespace: blog, name: found, service: found}";
+    assert_reports(blog.apply(registered, ""), 3, "`{ name: blog }`");
+    mesh.apply("{kind: Defaults, namespaces: [{name: blog}]}");
+    mesh.skein(&["put", "/skein/endpoints/blog/found/1", &address.to_string()])
+        .ok();
+    blog.apply(&format!("[{registered}, {}]", route("found")), "--wait")
+        .ok();
+    let failures = r#"cluster_upstream_cx_connect_fail_total{cluster="blog/found""#;
+    until("the node has refused to connect", || {
+        assert_eq!(status(), 503);
+        mesh.nodes[agent].metric(failures) > 0.0
+    });
+    mesh.apply(&format!(
+        "{{kind: Defaults, namespaces: [{{name: blog, node_upstreams: ['{address}']}}]}}"
+    ));
+    until("the grant applies", || status() == 200);
+}
+
+#[test]
+fn no_listener_takes_a_nodes_port_and_a_busy_port_fails_only_its_writer() {
+    let mesh = SecureMesh::start(1);
+    let blog = Team::add(&mesh, "blog");
+    let listener = |bind: &str| LISTENER.replace(":8080", bind);
+    let client = &mesh.nodes[0].address(2379).to_string();
+    assert_reports(
+        mesh.try_apply(&listener(client), &[]),
+        3,
+        "client port of n1",
+    );
+    assert_reports(
+        mesh.try_apply(&listener(":7948"), &[]),
+        3,
+        "service port of n1",
+    );
+
+    let busy = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let blocked = listener(&busy.local_addr().unwrap().to_string());
+    assert_reports(mesh.try_apply(&blocked, &["--wait"]), 1, "is in use");
+    blog.deploy("unrelated", "--wait").ok();
+
+    // Before edition v0.5, only the node refuses it.
+    mesh.try_apply("{kind: Defaults, edition: v0.4}", &[]).ok();
+    assert_reports(
+        mesh.try_apply(&listener(client), &["--wait"]),
+        1,
+        "own ports",
+    );
 }

@@ -119,6 +119,11 @@ impl Change {
         self.action != Action::Unchanged
     }
 
+    /// The namespace on which it can have an effect; `None` for all.
+    pub(crate) fn scope(&self) -> Option<&str> {
+        (!["Defaults", "Plugin"].contains(&&*self.kind)).then_some(&self.namespace)
+    }
+
     fn label(&self) -> String {
         manifest::label(&self.kind, &self.namespace, &self.name)
     }

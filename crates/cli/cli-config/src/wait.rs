@@ -2,6 +2,7 @@
 //!
 //! A timeout does not roll the config back.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use cli_base::output::Output;
 use cli_observe::status::state_label;
 use control_api::v1;
 use mesh_report::FILES_ROOT_PREFIX;
+use proxy_config::DEFAULT_NAMESPACE;
 use serde::Serialize;
 
 use crate::changes::Change;
@@ -96,7 +98,7 @@ pub(crate) async fn wait(
         let was_blocked_since = blocked_since.take();
         let missing = match queue::status_for(session, config_revision)
             .await
-            .map(|status| progress(&status, config_revision))
+            .map(|status| progress(&without_unrelated(status, changes), config_revision))
         {
             Ok(Progress::Applied(nodes)) => {
                 let instances = InstanceWait {
@@ -202,6 +204,32 @@ fn unusable_roots(status: &v1::StatusResponse, config_revision: u64) -> Vec<Diag
     lines
 }
 
+/// Drops the refusals in namespaces that `changes` do not touch. Those are other writers' problems.
+fn without_unrelated(mut status: v1::StatusResponse, changes: &[Change]) -> v1::StatusResponse {
+    let scopes: Option<BTreeSet<_>> = changes.iter().map(Change::scope).collect();
+    let Some(namespaces) = scopes.filter(|it| !it.is_empty()) else {
+        return status;
+    };
+    let is_related = |name: &str| {
+        let namespace = name.split_once('/').map_or(DEFAULT_NAMESPACE, |it| it.0);
+        namespaces.contains(namespace)
+    };
+    for node in &mut status.nodes {
+        let had_errors = !errors(node).is_empty();
+        // The whole config has no kind.
+        node.refused.retain(|it| {
+            it.resource
+                .split_once('/')
+                .is_none_or(|it| is_related(it.1))
+        });
+        node.listeners.retain(|it| is_related(&it.name));
+        if had_errors && errors(node).is_empty() && node.state() == v1::ConfigState::Refused {
+            node.set_state(v1::ConfigState::Synced);
+        }
+    }
+    status
+}
+
 fn progress(status: &v1::StatusResponse, config_revision: u64) -> Progress {
     // A node's progress is known only from its gossip.
     let is_seen = |node: &&v1::NodeStatus| {
@@ -265,27 +293,24 @@ fn why_behind(node: &v1::NodeStatus) -> String {
     }
 }
 
+fn errors(node: &v1::NodeStatus) -> Vec<String> {
+    let refused = node.refused.iter();
+    let refused = refused.map(|it| format!("{}: {}", it.resource, it.fault));
+    let listeners = node.listeners.iter().filter(|it| !it.fault.is_empty());
+    let listeners = listeners.map(|it| format!("Listener {}: {}", it.name, it.fault));
+    refused.chain(listeners).collect()
+}
+
 fn refusals(node: &v1::NodeStatus) -> Vec<DiagnosticLine> {
+    let mut texts = errors(node);
+    if texts.is_empty() {
+        texts.push("kept the previous version of a resource".to_owned());
+    }
     let line = |text: String| DiagnosticLine {
         text: format!("{}: {text}", node.name),
         ..Default::default()
     };
-    let refused = node
-        .refused
-        .iter()
-        .map(|refusal| format!("{}: {}", refusal.resource, refusal.fault));
-    let listeners = node
-        .listeners
-        .iter()
-        .filter(|listener| !listener.fault.is_empty());
-    let listeners =
-        listeners.map(|listener| format!("Listener {}: {}", listener.name, listener.fault));
-    let diagnostics: Vec<_> = refused.chain(listeners).map(line).collect();
-    if diagnostics.is_empty() {
-        vec![line("kept the previous version of a resource".to_owned())]
-    } else {
-        diagnostics
-    }
+    texts.into_iter().map(line).collect()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod can_stop;
 mod instances;
 mod links;
 mod logins;
+mod namespaces;
 mod ports;
 mod settings;
 mod sites;
@@ -58,6 +59,8 @@ pub struct Facts {
     pub certificates: Vec<CertificateRow>,
     /// Served domains that have no certificate, as `problem; remedy`.
     pub uncovered_domains: Vec<String>,
+    /// What teams use outside their namespaces without consent, as `problem; remedy`.
+    pub boundary_errors: Vec<String>,
     /// The xDS ports and their clients.
     pub xds: Xds,
     /// Every Service.
@@ -148,6 +151,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         config,
         versions,
         defaults,
+        namespaces::check,
         clocks,
         fsync,
         storage::disks,

@@ -23,7 +23,8 @@ pub(crate) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
     match edition {
         Edition::V0_2 => None,
         Edition::V0_3 => serde_json::to_vec(&edition).ok(),
-        Edition::V0_4 => Some(EDITION_0_4.to_vec()),
+        // To a proxy they are the same, and an agent of 0.4 knows only this form.
+        Edition::V0_4 | Edition::V0_5 => Some(EDITION_0_4.to_vec()),
     }
 }
 

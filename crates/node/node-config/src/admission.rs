@@ -20,6 +20,7 @@ use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use node_base::state::records;
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::{self, Purpose};
+use proxy_config::compiled::Edition;
 use proxy_config::{Change, ConfigSet, ResourceId, Validated, check_registration, newer_than};
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Command, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp};
@@ -31,7 +32,7 @@ use crate::admission::recording::Recording;
 use crate::cache::ConfigCache;
 use crate::history::{Author, ChangeRequest, Delivery, Retention};
 use crate::staging::{gate, record};
-use crate::{edition, key_policy, plugins};
+use crate::{boundary, edition, key_policy, plugins};
 
 /// The most errors listed in one rejection; the rest are only counted.
 const REPORTED_ERRORS_MAX: usize = 20;
@@ -83,7 +84,7 @@ impl ConfigAdmission {
             retention: Retention::new(u64::MAX),
         };
         let command = seal::seal_secrets(&self.keys, image, command, Purpose::DryRun)?;
-        let branches = self.validate(image, &command, request.delivery)?;
+        let branches = self.validate(image, &command, request)?;
         let mut must_wait = None;
         let is_version = match recording.history(&command, &branches) {
             Err(refusal) if refusal.message.starts_with(control_api::MUST_WAIT) => {
@@ -104,7 +105,9 @@ impl ConfigAdmission {
 
 impl Admission for ConfigAdmission {
     fn admit(&self, image: &Image, command: Command) -> Result<Command, AdmissionError> {
-        Ok(self.prepare(image, command, Delivery::default())?.command)
+        Ok(self
+            .prepare(image, command, &ChangeRequest::default())?
+            .command)
     }
 
     fn admit_change(
@@ -122,7 +125,7 @@ impl Admission for ConfigAdmission {
             retention: Retention::new(quota_bytes),
         };
         recording.check_request()?;
-        let Prepared { command, branches } = self.prepare(image, command, request.delivery)?;
+        let Prepared { command, branches } = self.prepare(image, command, &request)?;
         let history = recording.history(&command, &branches)?;
         Ok(Admitted { command, history })
     }
@@ -175,12 +178,12 @@ impl ConfigAdmission {
         &self,
         image: &Image,
         command: Command,
-        delivery: Delivery,
+        request: &ChangeRequest,
     ) -> Result<Prepared, AdmissionError> {
         let admit = |command| -> Result<Prepared, AdmissionError> {
             let command = seal::seal_secrets(&self.keys, image, command, Purpose::Store)?;
             let command = canonical::start_faults(image, command, SystemTime::now());
-            let branches = self.validate(image, &command, delivery)?;
+            let branches = self.validate(image, &command, request)?;
             Ok(Prepared { command, branches })
         };
         // Values nearly always arrive in canonical form, so rewrite them only after a rejection.
@@ -196,7 +199,7 @@ impl ConfigAdmission {
         &self,
         image: &Image,
         command: &Command,
-        delivery: Delivery,
+        request: &ChangeRequest,
     ) -> Result<Vec<Branch>, AdmissionError> {
         check_versions(image, command)?;
         check_downgrade(image, command)?;
@@ -207,7 +210,7 @@ impl ConfigAdmission {
             Command::Txn(txn) => vec![txn.success.clone(), txn.failure.clone()],
             _ => Vec::new(),
         };
-        let validate = |ops| self.validate_branch(image, ops, delivery);
+        let validate = |ops| self.validate_branch(image, ops, request);
         branches.into_iter().map(validate).collect()
     }
 
@@ -216,8 +219,9 @@ impl ConfigAdmission {
         &self,
         image: &Image,
         ops: Vec<Op>,
-        delivery: Delivery,
+        request: &ChangeRequest,
     ) -> Result<Branch, AdmissionError> {
+        let delivery = request.delivery;
         let mut newest = self.cache.at_least(image);
         // In a conflict, the changed resource must get the error. So compare with the committed
         // config, not with the last one admitted here (of which a new leader has none).
@@ -238,12 +242,17 @@ impl ConfigAdmission {
         reject_any(&plugins::admission::check_chunk_writes(image, &ops, config))?;
         if let Some(after) = &after {
             reject_any(&plugins::admission::check_config(image, &before, after))?;
+            let edition = edition::of(image, config);
+            let peers = self.peers.as_ref().map(|it| it.borrow().clone());
+            if edition >= Edition::V0_5 {
+                let change = [&before, after];
+                reject_any(&boundary::check(image, request, change, peers.as_deref()))?;
+            }
             // A rollback restores a config that the listeners have served before.
             if !delivery.is_rollback() {
                 reject_any(&after.hosts_exposed_since(&before))?;
-                let edition = edition::of(image, config);
                 reject_any(&after.foreign_edge_routes_since(&before, edition))?;
-                if let Some(peers) = self.peers.as_ref().map(|it| it.borrow().clone()) {
+                if let Some(peers) = peers {
                     reject_any(&older_agents::check(&peers, image, &ops))?;
                 }
             }

@@ -3,8 +3,8 @@
 //! It is recorded with the first config version, and is not itself config, so that no `apply` or
 //! rollback takes it away. A mesh that was configured under 0.1 or 0.2 has no record.
 //!
-//! A node of 0.3 reads an edition that it does not know as v0.2. So v0.4 has a record of its own,
-//! and agents and saved configs get a form that 0.3 reads as v0.3, which is the same to a proxy.
+//! A node of 0.3 reads an edition that it does not know as v0.2. So each later one has a record of
+//! its own, and agents and saved configs get a form that 0.3 reads as v0.3.
 
 use model::Version;
 use node_base::state::records::{self, Change};
@@ -14,35 +14,46 @@ use proxy_config::compiled::Edition;
 use store_mvcc::Image;
 
 /// Only records below `rollout/` can be committed with a version, and survive a client's delete.
-const KEY: &str = "rollout/first-edition";
-const KEY_0_4: &str = "rollout/first-edition-0.4";
-const VERSION_0_4: Version = Version { major: 0, minor: 4 };
+/// Each has the cluster version that it needs.
+const RECORDS: [(Version, &str, Edition); 3] = [
+    (
+        Version { major: 0, minor: 3 },
+        "rollout/first-edition",
+        Edition::V0_3,
+    ),
+    (
+        Version { major: 0, minor: 4 },
+        "rollout/first-edition-0.4",
+        Edition::V0_4,
+    ),
+    (
+        Version { major: 0, minor: 5 },
+        "rollout/first-edition-0.5",
+        Edition::V0_5,
+    ),
+];
 
 /// The edition that applies with `config`.
 pub fn of(image: &Image, config: &ConfigSet) -> Edition {
     config.edition().unwrap_or_else(|| first(image))
 }
 
-/// The edition that applies unless the Defaults name one. A downgrade suspends v0.4.
+/// The edition that applies unless the Defaults name one. A downgrade suspends the later ones.
 pub fn first(image: &Image) -> Edition {
-    let record = records::get(image, KEY_0_4).filter(|_| image.cluster_version() >= VERSION_0_4);
-    record
-        .and_then(|it| it.decode())
-        .or_else(|| records::get(image, KEY)?.decode())
-        .unwrap_or_default()
+    let known = RECORDS
+        .iter()
+        .filter(|it| it.0 <= image.cluster_version().max(RECORDS[0].0));
+    let recorded = known.filter_map(|it| records::get(image, it.1)?.decode());
+    recorded.max().unwrap_or_default()
 }
 
-/// Adds the record to those of the version that follows `image`, if that is the first.
+/// Adds the records to those of the version that follows `image`, if that is the first.
 pub(crate) fn record_if_first(change: Change, image: &Image) -> Change {
-    let has_editions = image.cluster_version() >= Version { major: 0, minor: 3 };
-    if !has_editions || image.config_revision().0 != 0 {
-        return change;
-    }
-    let change = change.put(KEY, &Edition::V0_3, None);
-    match image.cluster_version() >= VERSION_0_4 {
-        true => change.put(KEY_0_4, &Edition::V0_4, None),
-        false => change,
-    }
+    let is_first = image.config_revision().0 == 0;
+    let due = RECORDS
+        .iter()
+        .filter(|it| is_first && it.0 <= image.cluster_version());
+    due.fold(change, |change, it| change.put(it.1, &it.2, None))
 }
 
 /// Sets the defaults that belong to the whole process. A config's filters may call out as soon as
@@ -61,7 +72,8 @@ mod tests {
     #[test]
     fn a_mesh_that_had_a_config_before_its_upgrade_keeps_the_old_edition() {
         for (has_config, minor, expected) in [
-            (false, 4, Edition::LATEST),
+            (false, 5, Edition::LATEST),
+            (false, 4, Edition::V0_4),
             (true, 4, Edition::V0_2),
             (false, 3, Edition::V0_3),
             (false, 2, Edition::V0_2),
@@ -87,7 +99,7 @@ mod tests {
             let image = apply(record_if_first(Change::new(), &image).into_command());
             assert_eq!(first(&image), expected);
             assert_eq!(
-                records::get(&image, KEY)
+                records::get(&image, RECORDS[0].1)
                     .and_then(|it| it.decode::<Edition>())
                     .unwrap_or_default(),
                 expected.min(Edition::V0_3)

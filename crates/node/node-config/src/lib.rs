@@ -8,6 +8,7 @@
 #![allow(missing_docs, reason = "items are public only for the crates above")]
 
 pub mod admission;
+pub mod boundary;
 pub mod cache;
 pub mod edition;
 pub mod history;

@@ -29,7 +29,7 @@ use proxy_dns::DnsDiscovery;
 use proxy_filters::NodeContext;
 use proxy_filters::session_store::Realms;
 use proxy_filters::shares::ShareExchange;
-use proxy_server::{ProxyOptions, ProxyServer, ServiceOptions};
+use proxy_server::{ProxyOptions, ProxyServer, ReservedPorts, ServiceOptions};
 use tls::service::ServiceCertificates;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -60,10 +60,8 @@ pub(crate) struct DataPlane {
 impl DataPlane {
     /// Starts the proxy with the last-known-good config and endpoints.
     pub(crate) async fn start(options: &NodeOptions) -> Result<Self, RunError> {
-        let gossip_keys = match &options.gossip_key_file {
-            Some(file) => KeyRing::load(file)?,
-            None => KeyRing::development(),
-        };
+        let key_file = options.gossip_key_file.as_deref();
+        let gossip_keys = key_file.map_or_else(|| Ok(KeyRing::development()), KeyRing::load)?;
         let data_keys = DataKeys::load(&options.data_dir, gossip_keys.clone());
         let filters = filter_context(options, &gossip_keys, &data_keys);
         let modules = Arc::new(ModuleCache::new(&options.data_dir));
@@ -78,6 +76,7 @@ impl DataPlane {
             node: filters.clone(),
             service_certificates: service_tls.clone(),
             services: service_options(options, &sessions),
+            reserved: reserved_ports(options),
             ..ProxyOptions::default()
         })?);
         reopen_logs_on_signal(&proxy)?;
@@ -171,6 +170,16 @@ fn restore_registrations(options: &NodeOptions) -> Registrations {
         tracing::error!(fault = %error, "failed to load the cached registered endpoints");
         Registrations::empty()
     })
+}
+
+fn reserved_ports(options: &NodeOptions) -> ReservedPorts {
+    let mut reserved = ReservedPorts::default();
+    for (name, port) in options.ports() {
+        for address in port.listen.iter().filter_map(|it| it.socket_addr()) {
+            reserved.add(address, name == "gossip");
+        }
+    }
+    reserved
 }
 
 /// Without the built-in CA, the proxy opens no socket for services.

@@ -33,7 +33,8 @@ impl Guard {
     pub(crate) fn admit(&self, addresses: &[SocketAddr]) -> Result<(), Error> {
         if let Some(address) = addresses.iter().find(|it| !(self.permits)(**it)) {
             return Err(Error::Failed(format!(
-                "{address} is an instance of a Service in another namespace"
+                "{address} is an instance of a Service in another namespace, or is on the node \
+                 itself and not granted in `node_upstreams`"
             )));
         }
         self.admitted().extend(addresses);

@@ -50,6 +50,7 @@ pub use crate::policy::files::{Candidate, Files, Via};
 pub use crate::policy::forwarded::{
     ForwardingPolicy, ORIGIN_HEADERS, UntrustedHeaders, is_forwarded_header, resembles,
 };
+pub use crate::policy::grant::{is_machine_local, socket_addresses};
 pub use crate::policy::hash::{CookieAttribute, HashOn, HashPolicy, NewCookie};
 pub use crate::policy::headers::template::{HeaderTemplate, Variable};
 pub use crate::policy::headers::{HeaderChange, HeaderChanges};

@@ -43,6 +43,7 @@ pub use matching::RequestView;
 pub use matching::conditions::{Conditions, Mismatch, PathCondition};
 pub use matching::headers::{Headers, TextHeaders, first_scheme};
 pub use matching::value::{HeaderCondition, QueryCondition, ValueCondition};
+pub use pipeline::compile::boundary::Boundary;
 pub use pipeline::compile::warnings::{DnsNames, Environment, KnownNode};
 pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validate_config};
 pub use pipeline::diff::{ListenerDiff, diff};

@@ -21,3 +21,4 @@ pub(crate) mod selection;
 pub(crate) mod services;
 pub(crate) mod set;
 pub(crate) mod since;
+mod upstreams;

@@ -19,6 +19,7 @@ pub(crate) mod edition;
 pub(crate) mod error_pages;
 pub(crate) mod files;
 pub(crate) mod forwarded;
+pub(crate) mod grant;
 pub(crate) mod hash;
 pub(crate) mod headers;
 pub(crate) mod health_check;

@@ -38,6 +38,7 @@ pub use crate::policy::connections::{ConnectionKeepaliveSpec, ConnectionsSpec, T
 pub use crate::policy::direct_response::RespondSpec;
 pub use crate::policy::error_pages::{ErrorFileSpec, ErrorPageSpec};
 pub use crate::policy::files::{CandidateSpec, FilesSpec};
+pub use crate::policy::grant::GrantSpec;
 pub use crate::policy::hash::{CookieName, CookieSpec, HashSpec, SameSite};
 pub use crate::policy::headers::{HeaderEditsSpec, HeadersSpec};
 pub use crate::policy::health_check::HealthCheckSpec;

@@ -59,6 +59,7 @@ pub use files::status::{FileRoots, RootError};
 pub use filters::FilterError;
 pub use net::bind::BindError;
 pub use net::clock::timestamp;
+pub use net::reserved::ReservedPorts;
 pub use outbound::callers::{Callers, Identified, WORKLOAD_KEYS_ADDRESS, WorkloadCalls};
 pub use outbound::egress::{Egress, EgressError};
 pub use outbound::network::CallerNetwork;

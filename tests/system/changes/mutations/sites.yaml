@@ -235,7 +235,7 @@ upstream-tls:
         certificate: { certificate_chain: $chain_file, private_key: $key_file }
         minimum_version: TLSv1_3
         alpn: [http/1.1]
-    Cluster/pinned: { endpoints: [$app], tls: { pinned_sha256: [$pin] } }
+    Cluster/pinned: { endpoints: [$app], tls: { pinned_sha256: [$pin] }, edge_namespaces: [blog] }
     VirtualHost/site: { <<: *site, routes: [{ match: { path: /pinned }, to: pinned }, { to: app }] }
   requests: [{}, { path: /pinned }]
 
@@ -512,6 +512,7 @@ defaults:
       escaped_slashes: keep
       lenient_urls: true
       traffic_sample: true
+      namespaces: [{ name: blog, ports: [8443], node_upstreams: [$sink], hosts: [blog.test] }]
     VirtualHost/site: { <<: *office, listeners: [web] }
   again: [Defaults.edition]
   requests:
@@ -778,6 +779,7 @@ settings:
       on_change: { signal: HUP }
       start_timeout: 2m
       min_healthy_time: 10s
+      fall_back: false
   requests: [{}]
 
 policy:

@@ -9,7 +9,7 @@ use service_local::SocketAddress;
 
 use crate::options::addresses::PortAddresses;
 
-const SERVICE_PORT: u16 = 7948;
+pub const SERVICE_PORT: u16 = 7948;
 const DNS_PORT: u16 = 53;
 
 /// The `--service-…` flags.

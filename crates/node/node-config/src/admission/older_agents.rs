@@ -3,8 +3,8 @@
 //! The cluster version counts only servers. An older agent would keep the previous version of such
 //! a resource, and so send a new port's calls to the default port, or miss a deny rule. New
 //! Settings are held back too, because its instances would start without them, and so is a new
-//! edition, with which it would miss every later change of the Defaults. An address in `to` waits
-//! as well, because the agent would keep forwarding to the previous target.
+//! edition, or a team's entry, with which it would miss every later change of the Defaults. An
+//! address in `to` waits as well, because the agent would keep forwarding to the previous target.
 
 use mesh_gossip::{Liveness, Peers};
 use model::Version;
@@ -49,7 +49,7 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
             errors.extend(newer_than(version, &key, &put.value));
         } else if kind == Some(Kind::Defaults) && is_known() {
             let newer = newer_than(version, &key, &put.value).into_iter();
-            errors.extend(newer.filter(|it| it.path == "edition"));
+            errors.extend(newer.filter(|it| ["edition", "namespaces"].contains(&&*it.path)));
         } else if matches!(kind, Some(Kind::VirtualHost | Kind::Listener)) && is_known() {
             errors.extend(newer_addresses(version, &key, &put.value));
         }

@@ -1,6 +1,7 @@
 //! The `doctor` view: measures every node, and hands the facts to the checks.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use mesh_report::sites;
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
 use model::NodeName;
 use node_base::blocking;
+use node_config::boundary;
 use node_mesh::reports::{Fetched, Reporters};
 use node_services::catalog::Catalog;
 use proxy_config::compiled::Edition;
@@ -183,6 +185,7 @@ pub(super) fn build(
         nodes,
         certificates: certificates::rows(&context, certificates),
         uncovered_domains: uncovered_domains(&context),
+        boundary_errors: boundary_errors(&context),
         xds,
         services,
         settings: settings::facts(&context.active.compiled.config, certificates),
@@ -221,6 +224,18 @@ fn uncovered_domains(context: &Context) -> Vec<String> {
     let config = context.config.at_least(image).checked.clone();
     let warnings = config.uncovered_domains(certificate_names);
     warnings.iter().map(ToString::to_string).collect()
+}
+
+fn boundary_errors(context: &Context) -> Vec<String> {
+    let Some(image) = &context.image else {
+        return Vec::new();
+    };
+    let config = context.config.at_least(image).checked.clone();
+    let addresses = context.status.nodes.iter().flat_map(|it| &it.addresses);
+    let addresses = addresses.map(|it| it.gossip.parse());
+    let ips = addresses.flatten().map(|it: SocketAddr| it.ip());
+    let errors = boundary::survey(image, &config, ips.collect());
+    errors.iter().map(ToString::to_string).collect()
 }
 
 /// The facts that the status has.

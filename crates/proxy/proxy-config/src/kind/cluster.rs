@@ -33,7 +33,7 @@ use crate::policy::tls::upstream::{ClusterTls, ClusterTlsSpec};
 use crate::policy::upstream_http::{HttpOptions, UpstreamHttp};
 use crate::validation::Validator;
 use crate::value::is_default;
-use crate::value::name::{Reference, ResourceName};
+use crate::value::name::{Name, Reference, ResourceName};
 use crate::value::units::{Size, Time};
 use dns_family::DnsFamily;
 use endpoint::{Endpoint, EndpointLookup, EndpointSpec};
@@ -209,6 +209,13 @@ pub struct ClusterSpec {
     /// Default: none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: HeadersSpec,
+    /// The other namespaces whose writers may route to the Cluster, and so use its credentials. An
+    /// administrator's config needs no entry.
+    ///
+    /// Default: none with edition v0.5, otherwise all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.5"))]
+    pub edge_namespaces: Vec<Name>,
 }
 
 impl ResourceKind for ClusterSpec {
@@ -262,6 +269,7 @@ impl ResourceKind for ClusterSpec {
             prefer_zone,
             overprovisioning_factor,
             ref headers,
+            edge_namespaces: _,
         } = *self;
         let name = context.resource.name();
         let inherited = &CompiledDefaults::from_outputs(context.outputs).inherited;

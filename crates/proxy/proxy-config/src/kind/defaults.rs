@@ -16,6 +16,7 @@ use crate::policy::buffering::{Buffering, BufferingSpec};
 use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
 use crate::policy::forwarded::validate_trusted_proxies;
+use crate::policy::grant::GrantSpec;
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::tls::managed::AcmeSpec;
@@ -165,6 +166,13 @@ pub struct DefaultsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub traffic_sample: Option<bool>,
+    /// The namespaces of teams, and what each may use outside its own. With edition v0.5, a writer
+    /// who is limited to a namespace needs an entry here to connect to any address.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-since" = "0.5"))]
+    pub namespaces: Vec<GrantSpec>,
 }
 
 impl ResourceKind for DefaultsSpec {
@@ -195,7 +203,9 @@ impl ResourceKind for DefaultsSpec {
             acme,
             authorization,
             traffic_sample: _,
+            namespaces,
         } = self;
+        GrantSpec::validate_all(namespaces, at.field("namespaces"));
         at.field("name").reject_if(
             metadata.name != Name::default() || metadata.namespace != Name::default(),
             "there is only one Defaults; remove its name and namespace",
@@ -308,6 +318,7 @@ impl CompiledDefaults {
             // Compiled with the Authorizations, in `pipeline::authorization`.
             authorization: _,
             traffic_sample,
+            ref namespaces,
         } = *spec;
         let built_in = Defaults::default();
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
@@ -331,6 +342,7 @@ impl CompiledDefaults {
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
             tracing: tracing.map(Arc::new),
             traffic_sample: traffic_sample.unwrap_or(built_in.traffic_sample),
+            grants: namespaces.clone(),
         };
         let retry = retry
             .as_ref()
@@ -384,6 +396,15 @@ pub struct Defaults {
     pub tracing: Option<Arc<Tracing>>,
     /// Whether the proxy keeps a sample of its traffic.
     pub traffic_sample: bool,
+    /// The namespaces of teams.
+    pub grants: Vec<GrantSpec>,
+}
+
+impl Defaults {
+    /// The entry of a team's namespace.
+    pub(crate) fn grant(&self, namespace: &str) -> Option<&GrantSpec> {
+        self.grants.iter().find(|it| it.name.as_str() == namespace)
+    }
 }
 
 impl Default for Defaults {
@@ -404,6 +425,7 @@ impl Default for Defaults {
             drain_timeout: Duration::from_secs(30),
             tracing: None,
             traffic_sample: true,
+            grants: Vec::new(),
         }
     }
 }

@@ -4,7 +4,9 @@
 //! whatever did not change keeps its `Arc`. Nothing is rejected here; that happens in `link`.
 
 pub(crate) mod authorization;
+pub(crate) mod boundary;
 pub(crate) mod managed;
+mod routers;
 mod secret_headers;
 mod services;
 pub(crate) mod warnings;
@@ -25,19 +27,20 @@ use crate::kind::listener::{Listener, ListenerSpec};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::kind::settings::SettingsSpec;
 use crate::kind::settings::compiled::Settings;
-use crate::kind::virtual_host::router::{Router, VirtualHost};
-use crate::kind::virtual_host::service_hosts::is_service_host;
-use crate::kind::virtual_host::{VirtualHostSpec, attaches};
+use crate::kind::virtual_host::VirtualHostSpec;
+use crate::kind::virtual_host::router::VirtualHost;
 use crate::kind::{Kind, ResourceKind};
 use crate::pipeline::clusters::Clusters;
 use crate::pipeline::filters::Filters;
 use crate::pipeline::link::Linked;
 use crate::pipeline::services::Services;
 use crate::pipeline::set::ConfigSet;
+use crate::pipeline::upstreams::{Upstream, upstreams};
 use crate::policy::edition::Edition;
 use crate::policy::headers::secret::SecretHeader;
+use crate::value::address::Address;
 use crate::value::host::normalize_host;
-use crate::value::name::ResourceName;
+use crate::value::name::{DEFAULT_NAMESPACE, ResourceName};
 use crate::value::selector::TargetNode;
 use crate::value::service_host::is_service_domain;
 
@@ -68,6 +71,8 @@ pub struct CompiledConfig {
     pub filters: Filters,
     /// The header values that come from Secrets, by the resource that sets them.
     pub secret_headers: OrdMap<ResourceId, Vec<Arc<SecretHeader>>>,
+    /// The loopback addresses and sockets that each resource outside `default` names.
+    pub node_upstreams: OrdMap<ResourceId, Vec<Address>>,
     /// Mesh-wide settings.
     pub defaults: Arc<Defaults>,
     /// The node's zone.
@@ -298,6 +303,7 @@ fn project(
     projection.policy(&mut config);
     projection.filters(&mut config);
     projection.secret_headers(&mut config);
+    projection.node_upstreams(&mut config);
     Compiled {
         config: Arc::new(config),
         rejected: linked.errors(),
@@ -401,78 +407,17 @@ impl<'a> Projection<'a> {
         }
     }
 
-    fn listeners(&self, config: &mut CompiledConfig) {
-        // The listeners to rebuild, each with its router if it has one already.
-        let mut stale: BTreeMap<ResourceName, Option<Arc<Router>>> = BTreeMap::new();
-        for (name, listener) in &config.listeners {
-            if let Some(router) = listener
-                .router()
-                .and_then(|router| self.updated_router(name, router))
-            {
-                stale.insert(name.clone(), Some(router));
-            }
-        }
-        for id in self.touched(Kind::Listener) {
-            let router = config
-                .listeners
-                .get(&id.name)
-                .and_then(|listener| listener.router());
-            stale
-                .entry(id.name.clone())
-                .or_insert_with(|| router.cloned());
-        }
-        for (name, router) in stale {
-            let Some(template) = self.output::<ListenerSpec>(&name) else {
-                config.listeners.remove(&name);
+    fn node_upstreams(&self, config: &mut CompiledConfig) {
+        for id in self.touched {
+            if &*id.name.namespace == DEFAULT_NAMESPACE {
                 continue;
+            }
+            let all = self.selected(self.linked, id).map(|it| upstreams(it));
+            let local = all.iter().flatten().filter_map(Upstream::local_address);
+            match Vec::from_iter(local.cloned()) {
+                local if local.is_empty() => config.node_upstreams.remove(id),
+                local => config.node_upstreams.insert(id.clone(), local),
             };
-            let router = || router.unwrap_or_else(|| self.new_router(&name));
-            let listener = template.for_node(self.target, router);
-            config.listeners.insert(name, Arc::new(listener));
         }
-    }
-
-    /// The virtual host `id`, if it attaches to `listener` on this node.
-    fn attached(
-        &self,
-        state: &'a Linked,
-        id: &ResourceId,
-        listener: &ResourceName,
-    ) -> Option<Arc<VirtualHost>> {
-        self.selected(state, id)
-            .filter(|resource| attaches(resource, listener))
-            .filter(|resource| !(is_service_host(resource) && state.applied.has_services()))?;
-        state.outputs.get::<VirtualHostSpec>(&id.name)
-    }
-
-    fn new_router(&self, listener: &ResourceName) -> Arc<Router> {
-        let hosts = self
-            .linked
-            .outputs
-            .0
-            .keys()
-            .filter(|id| id.kind == Kind::VirtualHost);
-        Arc::new(Router::new(
-            hosts.filter_map(|id| self.attached(self.linked, id, listener)),
-        ))
-    }
-
-    /// `router` with its changed virtual hosts replaced; `None` if none changed.
-    fn updated_router(&self, listener: &ResourceName, router: &Router) -> Option<Arc<Router>> {
-        let attached_in = |state| -> Vec<_> {
-            let hosts = self.touched(Kind::VirtualHost);
-            hosts
-                .filter_map(|id| self.attached(state, id, listener))
-                .collect()
-        };
-        let (removed, added) = (attached_in(self.before), attached_in(self.linked));
-        if removed.is_empty() && added.is_empty() {
-            return None;
-        }
-        let mut router = router.clone();
-        // Remove first, because a domain may move between virtual hosts.
-        removed.iter().for_each(|host| router.remove(host));
-        added.iter().for_each(|host| router.insert(host));
-        Some(Arc::new(router))
     }
 }

@@ -24,14 +24,18 @@ pub enum Edition {
     #[serde(rename = "v0.4")]
     #[schemars(extend("x-since" = "0.4"))]
     V0_4,
+    /// The defaults of Skein 0.5, which `docs/operate/upgrade.md` lists.
+    #[serde(rename = "v0.5")]
+    #[schemars(extend("x-since" = "0.5"))]
+    V0_5,
 }
 
 impl Edition {
     /// The edition of new meshes.
-    pub const LATEST: Self = Self::V0_4;
+    pub const LATEST: Self = Self::V0_5;
     /// How an operator switches to [`Self::LATEST`].
     pub const UPGRADE_ADVICE: &str = "read what later editions change in the changelog, then set \
-        `edition: v0.4` in the Defaults resource with `skein config edit`";
+        `edition: v0.5` in the Defaults resource with `skein config edit`";
 }
 
 impl fmt::Display for Edition {
@@ -40,6 +44,7 @@ impl fmt::Display for Edition {
             Self::V0_2 => "v0.2",
             Self::V0_3 => "v0.3",
             Self::V0_4 => "v0.4",
+            Self::V0_5 => "v0.5",
         })
     }
 }

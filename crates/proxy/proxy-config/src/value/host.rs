@@ -168,6 +168,20 @@ impl Authority {
     pub fn matches(&self, host: &str, port: Option<u16>) -> bool {
         (self.port.is_none() || self.port == port) && self.domain.matches(host)
     }
+
+    /// Whether it matches every host that `other` does.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        (self.port.is_none() || self.port == other.port) && self.domain.covers(&other.domain)
+    }
+
+    /// Whether some host matches both.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        use Domain::{Prefix, Suffix};
+        let (a, b) = (&self.domain, &other.domain);
+        let is_crossed = matches!((a, b), (Prefix(_), Suffix(_)) | (Suffix(_), Prefix(_)));
+        self.port.zip(other.port).is_none_or(|(a, b)| a == b)
+            && (is_crossed || a.covers(b) || b.covers(a))
+    }
 }
 
 impl From<Domain> for Authority {
@@ -235,6 +249,15 @@ impl Domain {
             Self::Any => true,
         }
     }
+
+    fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (_, Self::Exact(host)) => self.matches(host),
+            (Self::Suffix(own), Self::Suffix(other)) => other.ends_with(&**own),
+            (Self::Prefix(own), Self::Prefix(other)) => other.starts_with(&**own),
+            _ => *self == Self::Any,
+        }
+    }
 }
 
 impl fmt::Display for Domain {
@@ -296,6 +319,31 @@ text_form!(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn patterns_cover_and_overlap_as_the_hosts_that_they_match() {
+        let names = ["a", "b", "a.a", "a.b", "b.a"].into_iter();
+        let patterns = names.flat_map(|it| [it.to_owned(), format!("*.{it}"), format!("{it}.*")]);
+        let patterns = patterns.chain(["*".to_owned()]);
+        let patterns = patterns.flat_map(|it| [format!("{it}:1"), format!("{it}:2"), it]);
+        let patterns = Vec::from_iter(patterns.map(|it| Authority::parse(&it).unwrap()));
+        let mut hosts = vec!["a".to_owned(), "b".to_owned(), "c".to_owned()];
+        for index in 0..39 {
+            hosts.extend(["a", "b", "c"].map(|it| format!("{it}.{}", hosts[index])));
+        }
+        let matched = Vec::from_iter(patterns.iter().map(|pattern| {
+            let all = hosts
+                .iter()
+                .flat_map(|it| [1, 2, 3].map(|port| (it, Some(port))));
+            std::collections::BTreeSet::from_iter(all.filter(|it| pattern.matches(it.0, it.1)))
+        }));
+        for (a, of_a) in patterns.iter().zip(&matched) {
+            for (b, of_b) in patterns.iter().zip(&matched) {
+                assert_eq!(a.covers(b), of_a.is_superset(of_b), "{a} covers {b}");
+                assert_eq!(a.overlaps(b), !of_a.is_disjoint(of_b), "{a} overlaps {b}");
+            }
+        }
+    }
 
     #[test]
     fn hosts_are_matched_in_lower_case_without_port_and_root_dot() {

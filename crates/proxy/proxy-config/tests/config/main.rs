@@ -7,6 +7,7 @@ mod access;
 mod addresses;
 mod authorization;
 mod balancing;
+mod boundary;
 mod client_limits;
 mod compiling;
 mod connections;

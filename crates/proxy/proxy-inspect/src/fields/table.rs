@@ -42,6 +42,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         TracingSpec: protocol trusted_ca headers service_name attributes header_attributes
         Expectation: get method host headers client_ip to status redirect
         Settings: schemas unchecked
+        Cluster: edge_namespaces
+        GrantSpec: ports hosts
         KeyPolicy: kind prefix history format max_size
         KeyHistorySpec: versions max_age
         RolloutPolicy: kind stage_by_default stages bake min_requests traffic_timeout
@@ -97,7 +99,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
     (
         Class::Checked(Check::Instances),
         "Settings: kind service env env_from files overrides on_change start_timeout
-            min_healthy_time
+            min_healthy_time fall_back
         OverrideSpec: nodes env files
         OnChangeSignal: signal",
     ),
@@ -105,7 +107,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Class::Traffic(Traffic::Requests),
         "Metadata: nodes
         Defaults: edition route_timeout buffering connect_timeout trusted_proxies trusted_hops
-            escaped_slashes lenient_urls head_timeout request_timeout tracing
+            escaped_slashes lenient_urls head_timeout request_timeout tracing namespaces
+        GrantSpec: name node_upstreams
         TracingSpec: otlp zipkin sample_percent client_sampling propagation
         SamplingSpec: sample_percent client_sampling
         BufferingSpec: request require_length response

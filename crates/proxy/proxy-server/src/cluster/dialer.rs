@@ -5,10 +5,12 @@
 //! | an instance in a network namespace | from its [`SocketSource`], and only for its own Service |
 //! | an instance on IPv4 loopback | from 127.0.0.6, with edition v0.3 |
 //! | an instance of another namespace | refused, with edition v0.3 |
+//! | on this machine, for a team without a grant | refused |
 //! | any other | an ordinary one |
 
 pub(crate) mod claims;
 pub(crate) mod socket;
+mod teams;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,12 +18,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{RwLock, RwLockReadGuard};
-use proxy_config::compiled::{Edition, Instance, ResourceName, is_workload_ip};
+use proxy_config::compiled::{CompiledConfig, Edition, Instance, ResourceName, is_workload_ip};
 use proxy_filters::DialPolicy;
 use tokio::net::TcpStream;
 
 use self::claims::{AddressClaim, ClaimId, Claims, destination, is_foreign};
 use self::socket::{SocketSource, behind_nat, connect_masked};
+use self::teams::{Teams, teams_of};
 use crate::net::io::connect_unix;
 
 /// Knows how the instances of this node are reached. Clones share their state.
@@ -40,6 +43,7 @@ struct Shared {
 struct State {
     edition: Edition,
     claims: Claims,
+    teams: Teams,
 }
 
 /// Withdraws an [`AddressClaim`] when it is dropped.
@@ -67,7 +71,10 @@ pub(crate) enum Access {
     Masked,
     /// With a socket from inside the instance's network namespace.
     Isolated,
+    /// It is an instance of another namespace.
     Denied,
+    /// It is on this machine, and not granted to the team.
+    NotGranted,
 }
 
 impl LocalDialer {
@@ -86,9 +93,11 @@ impl LocalDialer {
         }
     }
 
-    pub(crate) fn set_edition(&self, edition: Edition) {
-        if self.read().edition != edition {
-            self.edit(|state| state.edition = edition);
+    pub(crate) fn apply(&self, config: &CompiledConfig) {
+        let (edition, teams) = (config.edition(), teams_of(config));
+        let is_known = |state: &State| state.edition == edition && state.teams == teams;
+        if !is_known(&self.read()) {
+            self.edit(|state| (state.edition, state.teams) = (edition, teams));
         }
     }
 
@@ -164,6 +173,11 @@ impl Dialer {
                 io::ErrorKind::PermissionDenied,
                 "this is an instance of a Service in another namespace; route to that Service",
             )),
+            (Access::NotGranted, _) => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "this address is on the node itself; ask an administrator to grant it in \
+                 `node_upstreams`",
+            )),
             (_, Some(path)) => connect_unix(path).await,
             (Access::Direct | Access::Masked, None) if self.has_lost_port(address) => {
                 Err(nix::errno::Errno::ECONNREFUSED.into())
@@ -183,6 +197,9 @@ impl Dialer {
         if is_workload_ip(address.ip()) {
             return Access::Isolated;
         }
+        if !self.is_granted(address, socket) {
+            return Access::NotGranted;
+        }
         let claims = {
             let state = self.local.read();
             if state.edition < Edition::V0_3 {
@@ -197,6 +214,13 @@ impl Dialer {
             IpAddr::V4(ip) if ip.is_loopback() && self.service.is_some() => Access::Masked,
             _ => Access::Direct,
         }
+    }
+
+    /// Whether the namespace is not a team's, or the team may use this endpoint. A Service's own
+    /// instances need no grant: their holders have offered them, or admission has checked them.
+    pub(super) fn is_granted(&self, address: SocketAddr, socket: Option<&str>) -> bool {
+        let team = self.local.read().teams.get(&self.namespace).cloned();
+        self.service.is_some() || team.is_none_or(|it| it.allows(address, socket))
     }
 
     /// Changes when the result of [`Self::access`] may have.

@@ -22,6 +22,8 @@ pub(crate) use socket_store::{Endpoint as BindAddress, Transport};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::time::{Instant, sleep};
 
+use super::reserved::ReservedPorts;
+
 /// The kernel's accept queue length, per socket.
 const BACKLOG: i32 = 1024;
 /// The requested receive buffer size of a UDP socket.
@@ -80,12 +82,17 @@ pub(crate) struct SharedPorts {
     ports: BTreeSet<u16>,
     /// A loopback address on which nothing listens.
     unused: Option<Ipv4Addr>,
+    /// What no declared listener may bind at all.
+    pub(crate) reserved: ReservedPorts,
 }
 
 impl SharedPorts {
     pub(crate) fn new(ports: BTreeSet<u16>, unused: Ipv4Addr) -> Self {
-        let unused = Some(unused);
-        Self { ports, unused }
+        Self {
+            ports,
+            unused: Some(unused),
+            reserved: ReservedPorts::default(),
+        }
     }
 
     /// Binds a declared listener, which may be on `0.0.0.0` and one of these ports.
@@ -94,6 +101,9 @@ impl SharedPorts {
         requested: BindAddress,
         workers: usize,
     ) -> Result<(BindAddress, Vec<ListenSocket>), BindError> {
+        if self.reserved.contains(requested) {
+            return Err(BindError::Reserved(requested.address));
+        }
         let port = requested.address.port();
         // Only another socket on `0.0.0.0` can block the unused address, and its port must not be
         // shared.
@@ -127,6 +137,9 @@ pub enum BindError {
          (`ss -lunp`) or remove `http3`"
     )]
     Http3InUse(SocketAddr),
+    /// The address overlaps one of the node's own.
+    #[error("{0} is one of this node's own ports; bind another address")]
+    Reserved(SocketAddr),
     /// No interface has the address.
     #[error("{0} is not an address of this machine; bind one that is, or `:port` for all")]
     NotAvailable(SocketAddr),

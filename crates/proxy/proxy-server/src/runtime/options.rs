@@ -11,6 +11,7 @@ use proxy_wasm::{ModuleSource, NoModules};
 use tls::service::ServiceCertificates;
 
 use crate::executor::Executor;
+use crate::net::reserved::ReservedPorts;
 use crate::outbound::options::ServiceOptions;
 
 /// A node's limit of concurrent downstream connections, as Envoy recommends for edge proxies.
@@ -34,6 +35,8 @@ pub struct ProxyOptions {
     pub reload_interval: Duration,
     /// Where to listen for calls between services; `None` disables them.
     pub services: Option<ServiceOptions>,
+    /// The node's other ports.
+    pub reserved: ReservedPorts,
     /// Decrypts the private keys of Secrets.
     pub private_keys: Arc<dyn PrivateKeys>,
     /// What the node provides to filters. The proxy sets its number of workers.
@@ -55,6 +58,7 @@ impl Default for ProxyOptions {
             files_roots: Vec::new(),
             reload_interval: tls::RELOAD_INTERVAL,
             services: None,
+            reserved: ReservedPorts::default(),
             private_keys: Arc::new(PlaintextKeys),
             node: NodeContext::default(),
             modules: Arc::new(NoModules),

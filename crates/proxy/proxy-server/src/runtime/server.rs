@@ -34,6 +34,7 @@ use crate::files::node::NodeFiles;
 use crate::files::status::FileRoots;
 use crate::filters::{FilterChanges, FilterError, NodeFilters};
 use crate::net::bind::{BindAddress, Owner, retain_stored, wait_for_release};
+use crate::net::reserved::ReservedPorts;
 use crate::runtime::command::{Apply, COMMANDS_MAX, Command};
 use crate::runtime::http3::{self, ResetKey};
 use crate::runtime::listener_plan::{BoundListener, ListenerOutcome, ListenerPlan, NewSockets};
@@ -79,6 +80,7 @@ pub struct ProxyServer {
 struct Bound {
     declared: Vec<BoundListener>,
     services: Option<ServiceSockets>,
+    reserved: ReservedPorts,
 }
 
 impl ProxyServer {
@@ -89,16 +91,16 @@ impl ProxyServer {
     pub fn start(options: ProxyOptions) -> Result<Self, StartError> {
         let count = worker_count(options.workers);
         let reset_key = ResetKey::new(options.data_dir.as_deref());
-        let bound = Bound::new(options.services, count, options.data_dir.as_deref());
+        let mut bound = Bound::new(options.services, count, options.data_dir.as_deref());
+        bound.reserved = options.reserved;
         let (executor, data_dir) = (options.executor, options.data_dir.clone());
-        let client_connections = Arc::default();
         let files = NodeFiles::new(options.files_roots, data_dir, options.connections);
         let stats = NodeStats::start(count, options.access_log, options.data_dir, executor)?;
         let local_dialer = LocalDialer::new(options.node.name.clone());
         let span_exporter = Exporter::new(options.node.name.clone());
         let (updates_sender, updates_receiver) = watch::channel(UpdateLog::default());
         let cluster_updates = ClusterUpdates::new(updates_receiver);
-        let managed_certificates = ManagedCertificates::default();
+        let (managed_certificates, connections) = (ManagedCertificates::default(), Arc::default());
         let liveness = WorkerLiveness::new(count);
         let (mut workers, mut runtime_metrics) = (Vec::new(), Vec::new());
         for index in 0..count {
@@ -112,7 +114,7 @@ impl ProxyServer {
                     managed_certificates: managed_certificates.clone(),
                     service_certificates: options.service_certificates.clone(),
                     files: files.clone(),
-                    client_connections: Arc::clone(&client_connections),
+                    client_connections: Arc::clone(&connections),
                 },
                 commands: inbox,
                 cluster_updates: cluster_updates.clone(),
@@ -167,10 +169,10 @@ impl ProxyServer {
     pub async fn apply(&self, config: Arc<CompiledConfig>) -> Vec<ListenerOutcome> {
         let mut bound = self.bound.lock().await;
         let tls = self.load_listener_tls(&config).await;
-        let (shared, workers) = (bound.shared_ports(), self.workers.len());
+        let (shared, workers) = (bound.shared_ports(&config), self.workers.len());
         let mut plan = ListenerPlan::new(&bound.declared, &config, tls, shared, workers);
         let mut opened = std::mem::take(&mut plan.opened);
-        self.local_dialer.set_edition(config.edition());
+        self.local_dialer.apply(&config);
         self.files.apply(&config);
         self.metrics.stats.routes.apply(&config);
         let header_errors = self.open_secret_headers(&config).await;
@@ -183,7 +185,7 @@ impl ProxyServer {
             let changes = bound.update_services(&config, &plan.active).await;
             opened.extend(changes.opened);
             close.extend(changes.close);
-            plan.shared_ports = bound.shared_ports();
+            plan.shared_ports = bound.shared_ports(&config);
             bound.declared.clone_from(&plan.active);
             let snapshot = Arc::new(self.snapshot(&config, &bound));
             self.certificates.set_listeners(plan.active_acceptors());

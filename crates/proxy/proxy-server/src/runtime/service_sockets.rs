@@ -25,6 +25,7 @@ use crate::context::{ListenerRole, OutboundKind, OutboundListener};
 use crate::net::bind::{
     BindAddress, BindError, Binding, ListenSocket, Owner, SharedPorts, Sockets, Transport, bind_as,
 };
+use crate::net::reserved::ReservedPorts;
 use crate::outbound::addresses::ServiceAddresses;
 use crate::outbound::callee::Callee;
 use crate::outbound::callers::Identified;
@@ -158,6 +159,14 @@ impl ServiceSockets {
         let outbound = self.bound.values().filter(|it| it.role.is_outbound());
         let ports = outbound.map(|it| it.bound.address.port());
         SharedPorts::new(ports.collect(), self.options.range.unused())
+    }
+
+    /// Keeps declared listeners from the service port and the callers' addresses.
+    pub(super) fn reserve(&self, ports: &mut ReservedPorts) {
+        ports.range = Some(self.options.range);
+        if let Some(address) = self.options.bind {
+            ports.add(address, false);
+        }
     }
 
     /// Binds what `config` needs and is not yet bound. `declared` are the other listeners that have

@@ -46,7 +46,9 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
         prefer_zone: _,
         overprovisioning_factor: _,
         ref headers,
+        ref edge_namespaces,
     } = *spec;
+    at.field("edge_namespaces").unique(edge_namespaces);
     EndpointSpec::validate_all(endpoints, at.field("endpoints"));
     if let Some(probe) = probe {
         probe.validate(at.field("probe"));

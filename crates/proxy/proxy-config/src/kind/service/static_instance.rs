@@ -186,7 +186,7 @@ impl StaticInstanceSpec {
         is_remote || may_overlap(ours.as_ref().or(nodes[0]), theirs.as_ref().or(nodes[1]))
     }
 
-    pub(super) fn compile(&self, declared: &[DeclaredPort]) -> StaticInstance {
+    pub(crate) fn compile(&self, declared: &[DeclaredPort]) -> StaticInstance {
         let Self {
             address,
             ports,

@@ -26,7 +26,7 @@ fn claim(namespace: &str, address: SocketAddr) -> AddressClaim {
 
 fn latest() -> LocalDialer {
     let local = LocalDialer::default();
-    local.set_edition(Edition::V0_3);
+    local.edit(|it| it.edition = Edition::V0_3);
     local
 }
 
@@ -114,7 +114,7 @@ fn another_namespace_is_denied_by_any_spelling() {
         ..claim("shop", address)
     });
     assert!(is_denied("blog/x", "127.0.0.2:5432"));
-    local.set_edition(Edition::V0_2);
+    local.edit(|it| it.edition = Edition::V0_2);
     assert!(!is_denied("blog/x", "127.0.0.1:5432"));
 }
 
@@ -150,4 +150,42 @@ async fn a_port_that_another_user_has_bound_is_not_dialled() {
         });
         assert_eq!(dialer.connect(address, None).await.is_ok(), is_dialled);
     }
+}
+
+#[test]
+fn a_team_reaches_on_this_machine_only_what_is_granted_or_spelled_out() {
+    let text = "[{kind: Defaults, namespaces: [{name: blog, node_upstreams: ['localhost:1']}]},
+        {kind: Cluster, namespace: blog, name: a, endpoints: ['127.0.0.2:2', 'unix:/run/a']},
+        {kind: Cluster, namespace: shop, name: a, endpoints: ['127.0.0.1:3']}]";
+    let set = proxy_config::parse_documents("test", text).unwrap();
+    let node = proxy_config::compiled::TargetNode {
+        node: "n1".parse().unwrap(),
+        labels: [].into(),
+        proxy_ip: [127, 0, 0, 1].into(),
+    };
+    let compiled = proxy_config::compile(
+        &set.into_iter().collect(),
+        &node,
+        None,
+        model::ConfigRevision(1),
+    );
+    let local = LocalDialer::default();
+    local.apply(&compiled.config);
+    for address in ["127.0.0.1:1", "[::1]:1", "127.0.0.2:2", "192.0.2.1:3"] {
+        assert!(local.permits("blog", address.parse().unwrap()), "{address}");
+    }
+    let others = [
+        "127.0.0.1:3",
+        "0.0.0.0:3",
+        "[::ffff:127.0.0.1]:3",
+        "169.254.0.1:80",
+    ];
+    for address in others.map(|it| it.parse().unwrap()) {
+        assert!(!local.permits("blog", address), "{address}");
+        assert!(local.permits("shop", address), "{address}");
+        assert!(local.for_cluster("blog/local:db").is_granted(address, None));
+    }
+    let (dialer, address) = (local.for_cluster("blog/a"), "[100::1]:1".parse().unwrap());
+    let sockets = ["/run/a", "/run/b"].map(|it| dialer.is_granted(address, Some(it)));
+    assert_eq!(sockets, [true, false]);
 }

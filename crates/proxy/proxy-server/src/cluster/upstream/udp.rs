@@ -30,7 +30,12 @@ pub(crate) fn open_udp(
         return Err(ResponseFlag::UpstreamOverflow);
     };
     counters.connections.increment();
-    let socket = connect(upstream.endpoints[endpoint].address).map_err(|error| {
+    let address = upstream.endpoints[endpoint].address;
+    let socket = match upstream.shared.dialer.is_granted(address, None) {
+        true => connect(address),
+        false => Err(io::ErrorKind::PermissionDenied.into()),
+    };
+    let socket = socket.map_err(|error| {
         counters.connect_failures.increment();
         tracing::debug!(%error, "failed to open an upstream UDP socket");
         ResponseFlag::UpstreamConnectFailure

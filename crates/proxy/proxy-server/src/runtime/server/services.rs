@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use super::{Bound, ProxyServer};
 use crate::cluster::UsedServices;
 use crate::net::bind::{BindAddress, Owner, SharedPorts, retain_stored};
+use crate::net::reserved::ReservedPorts;
 use crate::outbound::callee::Callee;
 use crate::outbound::callers::{Identified, WorkloadCalls};
 use crate::outbound::network::CallerNetwork;
@@ -190,6 +191,7 @@ impl Bound {
     ) -> Self {
         Self {
             declared: Vec::new(),
+            reserved: ReservedPorts::default(),
             services: services.map(|options| ServiceSockets::new(options, workers, data_dir)),
         }
     }
@@ -199,9 +201,18 @@ impl Bound {
         self.declared.iter().chain(services)
     }
 
-    pub(super) fn shared_ports(&self) -> SharedPorts {
+    pub(super) fn shared_ports(&self, config: &CompiledConfig) -> SharedPorts {
         let ports = self.services.as_ref().map(ServiceSockets::shared_ports);
-        ports.unwrap_or_default()
+        let mut ports = ports.unwrap_or_default();
+        ports.reserved = self.reserved.clone();
+        if let Some(services) = self
+            .services
+            .as_ref()
+            .filter(|_| !config.services.is_empty())
+        {
+            services.reserve(&mut ports.reserved);
+        }
+        ports
     }
 
     /// Binds what the services of `config` need, next to the declared listeners that are being

@@ -188,7 +188,7 @@ impl JwksSpec {
     }
 
     /// The URL of the key set, or of the issuer to discover it from.
-    fn remote_url(&self, issuer: Option<&str>) -> Option<HttpUrl> {
+    pub(crate) fn remote_url(&self, issuer: Option<&str>) -> Option<HttpUrl> {
         match self.discover {
             true => issuer?.parse().ok().filter(is_issuer),
             false => self.url.clone(),

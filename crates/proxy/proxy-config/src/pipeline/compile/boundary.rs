@@ -1,0 +1,311 @@
+//! The boundary of a namespace: a writer who is limited to it uses nothing outside it without
+//! consent. The owner of a Cluster or a Service consents in `edge_namespaces`, and an administrator
+//! in `namespaces` of the Defaults.
+//!
+//! Only admission checks this, because it alone knows the writer. `tests/config/boundary.rs`
+//! classifies every field that could name something outside.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use proxy_syntax::Diagnostic;
+
+use super::Validated;
+use super::routers::is_kept_apart;
+use crate::kind::cluster::ClusterSpec;
+use crate::kind::listener::ListenerSpec;
+use crate::kind::resource::Resource;
+use crate::kind::service::ServiceSpec;
+use crate::kind::virtual_host::may_serve;
+use crate::kind::virtual_host::service_hosts::{domains, is_service_host};
+use crate::kind::{Kind, Spec};
+use crate::pipeline::upstreams::upstreams;
+use crate::policy::grant::{GrantSpec, socket_addresses};
+use crate::policy::tls::CertificateSpec;
+use crate::value::address::Address;
+use crate::value::host::{Authority, Domain};
+use crate::value::name::{DEFAULT_NAMESPACE, Name};
+
+const USE_SECRET: &str = "only an administrator may use a key from the nodes' files; put the \
+    certificate into a Secret with `skein secret create`";
+
+/// Judges resources of one config as those of limited writers.
+pub struct Boundary<'a> {
+    config: &'a Validated,
+    node_ips: BTreeSet<IpAddr>,
+    /// The domains of the edge's virtual hosts: the exact ones by name, and the patterns.
+    names: BTreeMap<&'a str, Vec<Served<'a>>>,
+    patterns: Vec<Served<'a>>,
+}
+
+type Served<'a> = (&'a Authority, &'a Resource);
+
+/// The errors of one resource.
+struct Verdict<'a> {
+    resource: &'a Resource,
+    grant: Option<&'a GrantSpec>,
+    errors: Vec<Diagnostic>,
+}
+
+impl<'a> Boundary<'a> {
+    /// `node_ips` are the addresses that the nodes are known to have.
+    pub fn new(config: &'a Validated, node_ips: BTreeSet<IpAddr>) -> Self {
+        let (mut names, mut patterns) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let resources = config.resources();
+        let hosts = resources.of_kind(Kind::VirtualHost);
+        for host in hosts.filter(|it| !(resources.has_services() && is_service_host(it))) {
+            for domain in domains(host) {
+                match &domain.domain {
+                    Domain::Exact(name) => names.entry(&**name).or_default(),
+                    _ => &mut patterns,
+                }
+                .push((domain, &**host));
+            }
+        }
+        Self {
+            config,
+            node_ips,
+            names,
+            patterns,
+        }
+    }
+
+    /// What `resource` uses without consent. It keeps the domains of its `previous` version, so that
+    /// what others have added since does not lock it.
+    pub fn errors(&self, resource: &Resource, previous: Option<&Resource>) -> Vec<Diagnostic> {
+        if &**resource.namespace() == DEFAULT_NAMESPACE {
+            return Vec::new();
+        }
+        let mut verdict = Verdict {
+            resource,
+            grant: self.grant(resource.namespace()),
+            errors: Vec::new(),
+        };
+        self.check_references(&mut verdict);
+        self.check_upstreams(&mut verdict);
+        match &resource.spec {
+            Spec::VirtualHost(_) => self.check_domains(previous, &mut verdict),
+            Spec::Listener(spec) => verdict.check_listener(spec),
+            Spec::Cluster(spec) => verdict.check_cluster(spec),
+            Spec::Service(spec) => verdict.check_static_instances(spec),
+            _ => {}
+        }
+        verdict.errors
+    }
+
+    fn grant(&self, namespace: &str) -> Option<&'a GrantSpec> {
+        self.config.linked.defaults.grant(namespace)
+    }
+
+    fn check_references(&self, verdict: &mut Verdict<'_>) {
+        let namespace = verdict.resource.namespace();
+        let references = verdict.resource.spec.references(namespace).into_iter();
+        for reference in references.filter(|it| it.target.name.namespace != *namespace) {
+            let (id, owner) = (&reference.target, &*reference.target.name.namespace);
+            let target = self.config.resources().resource(id);
+            let remedy = match id.kind {
+                _ if target.is_some_and(|it| is_shared(it, namespace)) => continue,
+                Kind::Listener if self.grant(owner).is_none() => continue,
+                Kind::Plugin | Kind::Segment if owner == DEFAULT_NAMESPACE => continue,
+                Kind::Cluster | Kind::Service => {
+                    format!("ask its owner to add `{namespace}` to its `edge_namespaces`")
+                }
+                kind => format!("use a {kind} of this namespace or of `default`"),
+            };
+            let text = format!("{id} is not shared with the namespace `{namespace}`; {remedy}");
+            verdict.reject(&reference.path, &text);
+        }
+    }
+
+    fn check_upstreams(&self, verdict: &mut Verdict<'_>) {
+        let is_node = |it: &&Address| {
+            let mut addresses = socket_addresses(it).into_iter();
+            addresses.any(|it| self.node_ips.contains(&it.ip()))
+        };
+        let mut unlisted = None;
+        for upstream in upstreams(verdict.resource) {
+            let of_node = upstream.address.as_ref().filter(is_node);
+            if let Some(address) = upstream.local_address().or(of_node) {
+                verdict.check_node_upstream(&upstream.path, address);
+            } else if verdict.grant.is_none() {
+                unlisted.get_or_insert(upstream.path);
+            }
+        }
+        // The nodes check only the connections of listed namespaces.
+        if let Some(path) = unlisted {
+            let namespace = verdict.resource.namespace();
+            let text = format!(
+                "the namespace `{namespace}` may not connect to addresses yet; ask an \
+                 administrator to add `{{ name: {namespace} }}` to `namespaces` in the Defaults"
+            );
+            verdict.reject(&path, &text);
+        }
+    }
+
+    fn check_domains(&self, previous: Option<&Resource>, verdict: &mut Verdict<'_>) {
+        let host = verdict.resource;
+        if self.config.resources().has_services() && is_service_host(host) {
+            return;
+        }
+        for (index, own) in domains(host).iter().enumerate() {
+            if previous.is_some_and(|it| domains(it).contains(own))
+                || verdict.grant.is_some_and(|it| it.allows_host(own))
+            {
+                continue;
+            }
+            let names = match &own.domain {
+                Domain::Exact(name) => self.names.range(&**name..=&**name),
+                _ => self.names.range::<str, _>(..),
+            };
+            let mut served = names.flat_map(|it| it.1).chain(&self.patterns);
+            let overlap = served.find(|(domain, other)| {
+                // A granted part of its pattern loses nothing to it.
+                let is_exception = || {
+                    let grant = self.grant(other.namespace());
+                    !domain.covers(own)
+                        && own.covers(domain)
+                        && grant.is_some_and(|it| it.allows_host(domain))
+                };
+                other.namespace() != host.namespace() && own.overlaps(domain) && !is_exception()
+            });
+            if let Some((domain, other)) = overlap {
+                let problem = format!("`{own}` overlaps `{domain}` of {}", other.id());
+                verdict.require_grant(&format!("domains[{index}]"), &problem, "hosts");
+            }
+        }
+    }
+}
+
+impl Verdict<'_> {
+    fn check_listener(&mut self, spec: &ListenerSpec) {
+        let port = spec.bind.port;
+        if !self.grant.is_some_and(|it| it.ports.contains(&port)) {
+            self.require_grant("bind", &format!("port {port} is not granted"), "ports");
+        }
+        let Some(tls) = spec.tls.as_ref().map(|it| it.fields()) else {
+            return;
+        };
+        if tls.certificates.iter().any(is_file) {
+            self.reject("tls.certificates", USE_SECRET);
+        }
+        if tls.acme.is_some() {
+            let text = "only an administrator may set this, because it names servers, files and \
+                        commands of the nodes; use `tls: auto`, which takes `acme` of the Defaults";
+            self.reject("tls.acme", text);
+        }
+    }
+
+    fn check_cluster(&mut self, spec: &ClusterSpec) {
+        let namespace = self.resource.namespace();
+        if (spec.service.as_ref()).is_some_and(|it| it.resolve(namespace).namespace != *namespace) {
+            let text = "these are the endpoints of another namespace; ask its owner to share a \
+                        Cluster with `edge_namespaces`";
+            self.reject("service", text);
+        }
+        if (spec.tls.iter().flat_map(|it| &it.certificate)).any(is_file) {
+            self.reject("tls.certificate", USE_SECRET);
+        }
+    }
+
+    /// The node that runs one connects to it, and vouches for what it finds there.
+    fn check_static_instances(&mut self, spec: &ServiceSpec) {
+        let ports = spec.declared_ports();
+        for (index, instance) in spec.instances.iter().enumerate() {
+            let instance = instance.compile(&ports);
+            let others = instance.ports.into_iter().map(|it| it.1);
+            for address in BTreeSet::from_iter(others.chain([instance.address])) {
+                self.check_node_upstream(&format!("instances[{index}]"), &address);
+            }
+        }
+    }
+
+    fn check_node_upstream(&mut self, path: &str, address: &Address) {
+        if !self.grant.is_some_and(|it| it.allows_upstream(address)) {
+            let problem = format!("`{address}` is an upstream on the nodes themselves");
+            self.require_grant(path, &problem, "node_upstreams");
+        }
+    }
+
+    fn require_grant(&mut self, path: &str, problem: &str, field: &str) {
+        let namespace = self.resource.namespace();
+        let text = format!(
+            "{problem}; ask an administrator to add it to `{field}` of `{namespace}` under \
+             `namespaces` in the Defaults"
+        );
+        self.reject(path, &text);
+    }
+
+    fn reject(&mut self, path: &str, text: &str) {
+        self.errors.push(self.resource.diagnostic(path, text));
+    }
+}
+
+impl Validated {
+    /// A warning for each Listener that stops serving other namespaces, because its own is now listed.
+    pub fn detachment_warnings_since(&self, older: &Self) -> Vec<Diagnostic> {
+        let is_listed =
+            |config: &Self, it: &Resource| config.linked.defaults.grant(it.namespace()).is_some();
+        let listeners = self.resources().of_kind(Kind::Listener);
+        let warning = |listener: &Arc<Resource>| {
+            let mut hosts = self.resources().of_kind(Kind::VirtualHost);
+            let host = hosts.find(|it| {
+                may_serve(listener, it)
+                    && !is_service_host(it)
+                    && is_kept_apart(&self.linked, it, &listener.name())
+            })?;
+            let text = format!(
+                "as a team's Listener, it stops serving the hosts of other namespaces, such as {}; \
+                 name it in the `listeners` of those that need it",
+                host.id()
+            );
+            Some(listener.diagnostic("", &text))
+        };
+        let listed = listeners.filter(|it| is_listed(self, it) && !is_listed(older, it));
+        listed.filter_map(warning).collect()
+    }
+
+    /// An error for each Cluster or Service that stops being shared with a namespace that uses it.
+    pub fn unshared_since(&self, older: &Self) -> Vec<Diagnostic> {
+        let mut errors = Vec::new();
+        for id in self.resources().changed_since(older.resources()) {
+            let [Some(old), Some(new)] = [older, self].map(|it| it.resources().resource(&id))
+            else {
+                continue;
+            };
+            if shared_with(old).is_empty() {
+                continue;
+            }
+            let mut users = self.linked.referrers(&id);
+            let cut_off = users.find(|it| {
+                let namespace = &it.name.namespace;
+                ![DEFAULT_NAMESPACE, &id.name.namespace].contains(&&**namespace)
+                    && is_shared(old, namespace)
+                    && !is_shared(new, namespace)
+            });
+            errors.extend(cut_off.map(|user| {
+                let text = format!("{user} still uses it; have that changed first");
+                new.diagnostic("edge_namespaces", &text)
+            }));
+        }
+        errors
+    }
+}
+
+fn shared_with(resource: &Resource) -> &[Name] {
+    match &resource.spec {
+        Spec::Cluster(spec) => &spec.edge_namespaces,
+        Spec::Service(spec) => spec.edge_namespaces.as_deref().unwrap_or_default(),
+        _ => &[],
+    }
+}
+
+fn is_shared(resource: &Resource, namespace: &str) -> bool {
+    shared_with(resource)
+        .iter()
+        .any(|it| it.as_str() == namespace)
+}
+
+fn is_file(certificate: &CertificateSpec) -> bool {
+    matches!(certificate, CertificateSpec::Files(_))
+}

@@ -1,0 +1,91 @@
+//! What an administrator lets the writers of one namespace use outside it.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::validation::Validator;
+use crate::value::address::Address;
+use crate::value::dns_name::DnsName;
+use crate::value::host::Authority;
+use crate::value::name::Name;
+
+/// A namespace whose writers are limited to it, and what they may use outside it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GrantSpec {
+    /// The namespace.
+    pub name: Name,
+    /// The ports that its Listeners may bind.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<u16>,
+    /// The addresses on the nodes themselves that it may connect to, and those of its static
+    /// instances: `ip:port`, `localhost:port` or `unix:/path`.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_upstreams: Vec<Address>,
+    /// The domains that it may serve although they overlap those of another namespace. A pattern
+    /// includes the domains that it matches.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Authority>,
+}
+
+impl GrantSpec {
+    pub(crate) fn validate_all(all: &[Self], at: Validator<'_>) {
+        at.unique(all.iter().map(|it| &it.name));
+        for (index, grant) in all.iter().enumerate() {
+            let at = at.item(index);
+            at.field("name").reject_if(
+                grant.name == Name::default(),
+                "the writers of `default` control the whole mesh; give the team another namespace",
+            );
+            let mut names = grant.node_upstreams.iter().filter_map(Address::name);
+            at.field("node_upstreams").reject_if(
+                names.any(|it| !is_localhost(it)),
+                "a name can resolve to anything; list its addresses",
+            );
+        }
+    }
+
+    /// Whether it lists the socket, or an IP address and port that `address` stands for.
+    pub(crate) fn allows_upstream(&self, address: &Address) -> bool {
+        let own = socket_addresses(address);
+        let is_same = |it: &Address| socket_addresses(it).iter().any(|it| own.contains(it));
+        (self.node_upstreams.iter()).any(|it| it == address || is_same(it))
+    }
+
+    pub(crate) fn allows_host(&self, domain: &Authority) -> bool {
+        self.hosts.iter().any(|it| it.covers(domain))
+    }
+}
+
+/// Whether a connection to `ip` reaches the machine itself, or a service that trusts it for its
+/// place, such as a cloud's metadata server.
+pub fn is_machine_local(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.octets()[0] == 0,
+        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified(),
+    }
+}
+
+/// The IP addresses and ports that `address` is known to stand for, without a look-up.
+pub fn socket_addresses(address: &Address) -> Vec<SocketAddr> {
+    match address {
+        Address::Ip(it) => vec![(it.ip().to_canonical(), it.port()).into()],
+        Address::Name(name @ DnsName::Host { port, .. }) if is_localhost(name) => vec![
+            (Ipv4Addr::LOCALHOST, *port).into(),
+            (Ipv6Addr::LOCALHOST, *port).into(),
+        ],
+        Address::Name(_) | Address::Unix(_) => Vec::new(),
+    }
+}
+
+fn is_localhost(name: &DnsName) -> bool {
+    matches!(name, DnsName::Host { .. }) && name.hostname() == "localhost"
+}
