@@ -187,3 +187,23 @@ fn a_rotation_is_not_reverted_because_the_old_password_has_stopped_working() {
     traffic.wait_for(20);
     assert_eq!(traffic.stop().failures, [""; 0]);
 }
+
+#[test]
+fn a_password_that_changes_for_a_tcp_service_and_another_gets_a_warning() {
+    let mesh = SecureMesh::for_services(1);
+    let secret = |password| format!("{{kind: Secret, name: s, values: {{A: {password}}}}}");
+    mesh.apply(&secret("a"));
+    for (protocol, password, warns) in [
+        ("tcp", "b", true),
+        ("tcp", "b", false),
+        ("http", "c", false),
+    ] {
+        mesh.apply(&format!(
+            "[{{kind: Service, name: web}}, {{kind: Settings, name: web, env_from: [{{secret: s}}]}},
+            {{kind: Service, name: queue, protocol: {protocol}, ports: [6379]}},
+            {{kind: Settings, name: queue, env_from: [{{secret: s}}]}}]"
+        ));
+        let stdout = mesh.try_apply(&secret(password), &[]).ok().stdout;
+        assert_eq!(stdout.contains("accept both passwords"), warns, "{stdout}");
+    }
+}

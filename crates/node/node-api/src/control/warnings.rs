@@ -39,9 +39,11 @@ impl Review<'_> {
             nodes: Some(&nodes),
             dns_names: Some(certificate_names),
         };
-        let all = self
+        let mut all = self
             .after
             .warnings_since(self.before, &touched, environment);
+        all.extend(self.after.rotation_warnings_since(self.before));
+        all.extend(self.after.detachment_warnings_since(self.before));
         let (mut shown, hidden): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| self.may_read(&it.resource));
         truncate(

@@ -5,6 +5,7 @@
 mod certificates;
 mod mismatches;
 mod redirects;
+mod rotation;
 mod selectors;
 mod telemetry;
 #[cfg(test)]
