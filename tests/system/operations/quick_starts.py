@@ -25,7 +25,7 @@ from harness.traffic import Traffic
 
 # Each page, and the number of outputs that it must show.
 PAGES = {
-    "README.md": 1,
+    "README.md": 2,
     "docs/start/three-nodes.md": 4,
     "docs/start/settings.md": 4,
     "docs/start/https-proxy.md": 5,
