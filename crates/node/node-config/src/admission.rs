@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use mesh_gossip::Peers;
+use mesh_gossip::{Identity, Peers};
 use model::{CONFIG_PREFIX, ENDPOINT_PREFIX, Version};
 use node_base::state::records;
 use node_trust::secrets::data_keys::DataKeys;
@@ -42,7 +42,8 @@ const REPORTED_ERRORS_MAX: usize = 20;
 pub struct ConfigAdmission {
     cache: ConfigCache,
     keys: DataKeys,
-    peers: Option<watch::Receiver<Arc<Peers>>>,
+    /// This node and the others.
+    nodes: Option<(Identity, watch::Receiver<Arc<Peers>>)>,
 }
 
 /// What a valid change would do.
@@ -59,14 +60,14 @@ impl ConfigAdmission {
         Self {
             cache,
             keys,
-            peers: None,
+            nodes: None,
         }
     }
 
-    /// Also takes the versions of agents into account.
-    pub fn with_peers(self, peers: watch::Receiver<Arc<Peers>>) -> Self {
+    /// Also takes the addresses of the nodes and the versions of agents into account.
+    pub fn with_nodes(self, own: Identity, peers: watch::Receiver<Arc<Peers>>) -> Self {
         Self {
-            peers: Some(peers),
+            nodes: Some((own, peers)),
             ..self
         }
     }
@@ -243,10 +244,12 @@ impl ConfigAdmission {
         if let Some(after) = &after {
             reject_any(&plugins::admission::check_config(image, &before, after))?;
             let edition = edition::of(image, config);
-            let peers = self.peers.as_ref().map(|it| it.borrow().clone());
-            if edition >= Edition::V0_5 {
-                let change = [&before, after];
-                reject_any(&boundary::check(image, request, change, peers.as_deref()))?;
+            let peers = self.nodes.as_ref().map(|it| it.1.borrow().clone());
+            if edition::of_next(image, config) >= Edition::V0_5 {
+                let others = peers.iter().flat_map(|it| it.iter());
+                let others = others.filter_map(|it| (!it.foreign).then_some(&it.metadata.identity));
+                let nodes = Vec::from_iter(self.nodes.iter().map(|it| &it.0).chain(others));
+                reject_any(&boundary::check(image, request, [&before, after], &nodes))?;
             }
             // A rollback restores a config that the listeners have served before.
             if !delivery.is_rollback() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use mesh_gossip::{Identity, Peers};
+use mesh_gossip::Identity;
 use node_base::options::services::SERVICE_PORT;
 use proxy_config::resource::{ListenerProtocol, ListenerSpec, Spec};
 use proxy_config::{Bind, Boundary, DEFAULT_NAMESPACE, Resource, Validated};
@@ -18,7 +18,7 @@ pub(crate) fn check(
     image: &Image,
     request: &ChangeRequest,
     [before, after]: [&Validated; 2],
-    peers: Option<&Peers>,
+    nodes: &[&Identity],
 ) -> Vec<Diagnostic> {
     let ids = after.resources().changed_since(before.resources());
     let versions = ids.filter_map(|id| {
@@ -30,7 +30,7 @@ pub(crate) fn check(
     // A rollback restores a config that the nodes have run before.
     if !request.delivery.is_rollback() {
         errors.extend(after.unshared_since(before));
-        errors.extend(changed.iter().filter_map(|it| own_port_error(it.0, peers)));
+        errors.extend(changed.iter().filter_map(|it| own_port_error(it.0, nodes)));
     }
     // An earlier version may predate the edition or a revoked grant, but the running one does not.
     let is_abort = request.delivery == Delivery::Rollback
@@ -40,7 +40,9 @@ pub(crate) fn check(
         || request.delivery == Delivery::Revert
         || Access::of_author(image, &request.author).is_administrator();
     if !is_exempt {
-        let ips = nodes(peers)
+        let ips = nodes
+            .iter()
+            .copied()
             .flat_map(ports)
             .map(|it| it.1.ip().to_canonical());
         let boundary = Boundary::new(after, ips.collect());
@@ -73,7 +75,7 @@ pub fn survey(image: &Image, config: &Validated, node_ips: BTreeSet<IpAddr>) -> 
 }
 
 /// A node also refuses such a Listener itself, which covers the ports that it does not gossip.
-fn own_port_error(resource: &Resource, peers: Option<&Peers>) -> Option<Diagnostic> {
+fn own_port_error(resource: &Resource, nodes: &[&Identity]) -> Option<Diagnostic> {
     let Spec::Listener(spec) = &resource.spec else {
         return None;
     };
@@ -82,7 +84,7 @@ fn own_port_error(resource: &Resource, peers: Option<&Peers>) -> Option<Diagnost
         labels.extend(it.zone.clone().map(|zone| ("zone".to_owned(), zone)));
         (resource.nodes()).is_none_or(|nodes| nodes.matches(&it.name, &labels))
     };
-    let mut selected = nodes(peers).filter(is_selected);
+    let mut selected = nodes.iter().copied().filter(is_selected);
     let (name, node) = selected.find_map(|node| {
         let ip = node.gossip_addr.map(|it| it.ip());
         let service = ip.map(|it| ("service", SocketAddr::new(it, SERVICE_PORT)));
@@ -106,11 +108,6 @@ fn takes(listener: &ListenerSpec, name: &str, address: SocketAddr) -> bool {
     };
     let (ip, port) = (Some(address.ip()), address.port());
     has_transport && listener.bind.conflicts(&Bind { ip, port })
-}
-
-fn nodes(peers: Option<&Peers>) -> impl Iterator<Item = &Identity> {
-    let all = peers.into_iter().flat_map(|it| it.iter());
-    all.filter(|it| !it.foreign).map(|it| &it.metadata.identity)
 }
 
 fn ports(node: &Identity) -> impl Iterator<Item = (&'static str, SocketAddr)> + use<> {

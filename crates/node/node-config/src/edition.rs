@@ -47,13 +47,21 @@ pub fn first(image: &Image) -> Edition {
     recorded.max().unwrap_or_default()
 }
 
+/// The edition of `config` once it has been committed after `image`.
+pub(crate) fn of_next(image: &Image, config: &ConfigSet) -> Edition {
+    let first = || due(image).map(|it| it.1).fold(first(image), Edition::max);
+    config.edition().unwrap_or_else(first)
+}
+
 /// Adds the records to those of the version that follows `image`, if that is the first.
 pub(crate) fn record_if_first(change: Change, image: &Image) -> Change {
-    let is_first = image.config_revision().0 == 0;
-    let due = RECORDS
-        .iter()
-        .filter(|it| is_first && it.0 <= image.cluster_version());
-    due.fold(change, |change, it| change.put(it.1, &it.2, None))
+    due(image).fold(change, |change, it| change.put(it.0, &it.1, None))
+}
+
+fn due(image: &Image) -> impl Iterator<Item = (&'static str, Edition)> + use<> {
+    let (is_first, version) = (image.config_revision().0 == 0, image.cluster_version());
+    let due = RECORDS.iter().filter(move |it| is_first && it.0 <= version);
+    due.map(|it| (it.1, it.2))
 }
 
 /// Sets the defaults that belong to the whole process. A config's filters may call out as soon as

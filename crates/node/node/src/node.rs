@@ -196,7 +196,8 @@ impl Node {
 
     pub(crate) fn admission(&self) -> Arc<ConfigAdmission> {
         let (cache, keys) = (self.config_cache.clone(), self.data_plane.data_keys.clone());
-        Arc::new(ConfigAdmission::new(cache, keys).with_peers(self.gossip.peers()))
+        let own = metadata::identity(&self.info, self.gossip.address());
+        Arc::new(ConfigAdmission::new(cache, keys).with_nodes(own, self.gossip.peers()))
     }
 
     pub(crate) fn adoption(&self, server: &StoreServer) -> Adoption {
