@@ -55,6 +55,23 @@ class Process(subprocess.Popen[str]):
         return self._paths[stream].read_bytes()[self._offsets[stream] :].decode(errors="replace")
 
 
+def descendants(pid: int) -> list[int]:
+    children = []
+    for file in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            children += map(int, file.read_text().split())
+    return [it for child in children for it in (child, *descendants(child))]
+
+
+def is_running(pid: int) -> bool:
+    """A zombie is not, nor is one of the helpers of `skein run`, which end just after it."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
+    return "(zombie)" not in status and not status.startswith(("Name:\tskein-", "Name:\tnetns-"))
+
+
 class Host:
     """Runs commands in an empty home directory, with only the given environment."""
 

@@ -61,3 +61,10 @@ def check_team(deployment: Deployment) -> None:
     check_equal("the authors in the team's history", {it["author"] for it in versions}, {"blog"})
     team.skein("config", "rollback")
     eventually("the team has undone it", lambda: is_served("welcome"))
+    for own, foreign, problem in (
+        ("respond: { status: 200, body: %s }", "to: { service: default/billing }", "not shared"),
+        ("respond: { status: 200, body: %s }", "to: 'localhost:6379'", "on the nodes themselves"),
+        ("blog.internal", "'*.internal'", "overlaps"),
+    ):
+        done = team.attempt("skein", *apply, stdin=BLOG.replace(own, foreign).replace("%s", "x"))
+        confirm(done.returncode == 3 and problem in done.stderr, f"the team may not use {foreign}")

@@ -44,6 +44,9 @@ def restart_instances(deployment: Deployment) -> None:
     deployment.operate("restart", "api")
     check_equal("the starts of api", starts(deployment), expected)
     passed("`skein restart` has restarted each instance once, with the same settings")
+    [api] = deployment.laptop.json("services", "api")["services"]
+    releases = {it["release"] for it in api["holders"]}
+    check_equal("the releases of api", releases, {str(it.host.home.resolve()) for it in deployment.nodes.values()})
 
 
 def check_secret(deployment: Deployment) -> None:

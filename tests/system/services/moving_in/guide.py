@@ -38,9 +38,10 @@ class Computer(Machine):
     def __init__(self, bridge: Bridge, number: int, name: str = "") -> None:
         super().__init__(bridge, number, name)
         self.srv = self.home / "srv"
-        self.srv.mkdir()
+        (self.srv / "crashes").mkdir(parents=True)
+        (self.srv / "crashes").chmod(0o777)
         self.units: dict[str, Process] = {}
-        self._commands: dict[str, str] = {}
+        self.commands: dict[str, str] = {}
         self._network = self.enter
         self.mount()
 
@@ -54,7 +55,7 @@ class Computer(Machine):
 
     def start_unit(self, name: str, command: str = "") -> None:
         """Nothing restarts a unit that exits. Without `command`, it repeats the last one."""
-        command = self._commands.setdefault(name, command)
+        command = self.commands.setdefault(name, command)
         self.units[name] = self.start(name, "sh", "-c", f"exec {command}")
 
     def add_release(self, name: str) -> Path:

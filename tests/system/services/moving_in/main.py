@@ -5,14 +5,15 @@
 # needs: root ip nft unshare nsenter openssl runuser initdb=conda:postgresql redis-server nginx=deb:nginx
 # needs: python:django=pip:Django==5.2.* python:dj_database_url=pip:dj-database-url==3.* gunicorn=pip:gunicorn==23.*
 # needs: python:celery=pip:celery==5.* python:redis=pip:redis==8.* python:psycopg2=pip:psycopg2-binary==2.*
-# takes: 7m
+# takes: 9m
 # timeout: 20m
 """Follows docs/services/moving-in.md. No job may be lost, and a call may fail only for PostgreSQL's restart."""
 
 import base64
 import time
 
-from harness.checks import check, check_equal, confirm, eventually, until
+from harness.checks import check, check_equal, confirm, eventually, passed, until
+from harness.hosts import descendants, is_running
 from harness.sandbox import sandbox
 from harness.traffic import Traffic
 from stack import PASSWORD, Stack
@@ -51,20 +52,44 @@ def deploy_broken_release(stack: Stack) -> None:
     confirm(len(harmed) == 1, f"only one instance was restarted: {harmed}")
 
 
+def crash_once(stack: Stack, **expected: str) -> None:
+    """After a finished change, an exit restarts the same version. Celery exits with 0."""
+    # A crash takes the calls in flight with it, and only an idempotent one may be sent again.
+    stack.method, machine = "PUT", stack.apps[0]
+    stack.wait_until_running(stack.apps, **expected)
+    for name in ("web", "worker"):
+        unit = machine.units[name]
+        restarts = unit.log().count("restarting the command")
+        (machine.srv / "crashes" / name).touch()
+        until(f"{name} restarts", lambda it=unit, before=restarts: it.log().count("restarting the command") > before)
+    stack.wait_until_running([machine], **expected)
+    until("both have passed their trials", lambda: "RESTARTING" not in stack.instances("web", "worker"))
+    stack.method = "POST"
+    report = stack.laptop.attempt("skein", "doctor").stdout
+    confirm(report.count("if th") >= 2, f"doctor reports both exits, with the command that undoes the change: {report}")
+
+
 def deploy(stack: Stack) -> None:
     for machine in stack.apps:
         machine.add_release("2")
     stack.guide.follow("releases/2")
     stack.guide.follow("migrate")
     stack.guide.follow("skein restart")
-    stack.wait_until_running(stack.apps, release="2")
+    crash_once(stack, release="2")
+    confirm(stack.instances("web").count("/srv/shop/releases/2") == 2, "`services` shows the release")
 
 
 def rotate_password(stack: Stack) -> None:
     stack.guide.follow("user=shop_b")
     stack.guide.follow("PASSWORD NULL")
     stack.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'shop_a'")
-    stack.wait_until_running(stack.apps, role="shop_b")
+    crash_once(stack, role="shop_b")
+
+
+def change_value(stack: Stack) -> None:
+    stack.edit(".env", "CACHE_MB=64", "CACHE_MB=128")
+    stack.guide.follow(".env --rollout")
+    crash_once(stack, cache="128")
 
 
 def restart_database(stack: Stack) -> None:
@@ -101,14 +126,14 @@ def reload_nginx(stack: Stack) -> None:
 
 
 def crash_late(stack: Stack) -> None:
-    stack.edit(".env", "CACHE_MB=64", "CACHE_MB=1G")
-    stack.guide.follow(".env --rollout")
-    # A crash takes the calls in flight with it, and only an idempotent one may be sent again.
+    """Settings that cannot stay up fall back, since they replace no Secret value."""
+    stack.edit("shop.yaml", "\nenv:\n", "\nstart_timeout: 30s\nenv:\n  EXTRA_MB: 1G\n")
+    stack.laptop.skein("apply", "-f", "shop.yaml", "--rollout", seconds=300)
     stack.method = "PUT"
-    stack.wait_until_running(stack.apps, cache="1G")
+    stack.wait_until_running(stack.apps, extra="1G")
     for machine in stack.apps:
         (machine.srv / "cache-full").touch()
-        stack.wait_until_running([machine], cache="64", release="2", role="shop_b")
+        stack.wait_until_running([machine], extra="0", release="2", role="shop_b")
     stack.method = "POST"
     report = stack.laptop.attempt("skein", "doctor").stdout
     check("web" in report and "worker" in report, f"doctor does not name both services: {report}")
@@ -130,12 +155,40 @@ def reboot_without_server(stack: Stack) -> None:
     eventually("its worker gets jobs", lambda: "Subject: Shipping" in machine.units["sinks"].output())
     stack.server.start().wait_until_ready()
     stack.mesh.wait_until_synced()
-    stack.wait_until_running(stack.apps, cache="64", release="2", role="shop_b")
+    stack.wait_until_running(stack.apps, extra="0", release="2", role="shop_b")
 
 
 def roll_back(stack: Stack) -> None:
     stack.guide.follow("config rollback")
     eventually("doctor passes", lambda: stack.laptop.skein("doctor"))
+
+
+def stop_everything(stack: Stack) -> None:
+    """Each parent stops its own children, also behind a script that passes no signal on."""
+    last_words = {
+        "web": ("Handling signal: term", "Shutting down: Master"),
+        "worker": ("Warm shutdown",),
+        "db": ("fast shutdown", "database system is shut down"),
+    }
+    stack.apps[1].units["worker"].stop()
+    for name, machine in (("web", stack.apps[0]), ("worker", stack.apps[0]), ("db", stack.m3)):
+        direct = machine.commands[name]
+        for command in (direct.replace(" -- ", " -- sh -c '\"$@\"; true' script "), direct):
+            unit, orders = machine.units[name], []
+            if name == "worker":
+                orders.append(until("an order succeeds", lambda: stack.order(5))["order"])
+                machine.units["sinks"].wait_for(orders[0])
+            seen, processes = (len(unit.output()), len(unit.log())), descendants(unit.pid)
+            unit.stop()
+            said = unit.output()[seen[0] :] + unit.log()[seen[1] :]
+            counts = [said.count(it) for it in (*last_words[name], "killing it")]
+            check_equal(f"how often {name} said its last words, in {said}", counts, [1] * len(last_words[name]) + [0])
+            check_equal(f"what {name} has left", [it for it in processes if is_running(it)], [])
+            check(all(order in {it["order"] for it in stack.jobs()} for order in orders), "a job was lost")
+            machine.commands[name] = command
+            machine.start_unit(name)
+            machine.units[name].wait_for("passed" if name == "worker" else "registered")
+        passed(f"{name} stops cleanly")
 
 
 def restart_during_long_jobs(stack: Stack) -> None:
@@ -168,13 +221,14 @@ def main() -> None:
     with sandbox(isolated=True) as box:
         stack = Stack(box)
         move_in(stack)
-        steps = [deploy_broken_release, deploy, restart_during_long_jobs, rotate_password, restart_database]
-        for step in [*steps, reload_nginx, crash_late, reboot_without_server, roll_back]:
+        steps = [deploy_broken_release, deploy, restart_during_long_jobs, rotate_password, change_value]
+        for step in [*steps, restart_database, reload_nginx, crash_late, reboot_without_server, roll_back]:
             print(f"-- {step.__name__}", flush=True)
             calls, started = Traffic("calls", stack.order, pause_seconds=0.2), time.monotonic()
             step(stack)
             judge(stack, calls, is_database_excused=step is restart_database)
             print(f"took {time.monotonic() - started:.0f} s")
+        stop_everything(stack)
         check_equal("the guide's blocks that did not run", stack.guide.unused, set())
 
 

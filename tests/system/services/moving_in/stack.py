@@ -55,6 +55,9 @@ class Stack:
         """Goes through the guide's `skein forward`."""
         return self.laptop.run("psql", "-h", "127.0.0.1", "-U", "postgres", "-Atc", statement, database).splitlines()
 
+    def instances(self, *services: str) -> str:
+        return "".join(self.laptop.skein("services", it) for it in services)
+
     def edit(self, file: str, old: str, new: str) -> None:
         text = (self.laptop.home / file).read_text()
         check(old in text, f"{file} does not contain {old}")

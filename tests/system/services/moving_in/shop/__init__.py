@@ -10,4 +10,5 @@ os.environ["DJANGO_SETTINGS_MODULE"] = "shop.settings"
 def describe() -> dict[str, str]:
     """What this process runs with."""
     release = Path(__file__).parents[1].name
-    return {"machine": socket.gethostname(), "release": release, "cache": os.environ["CACHE_MB"]}
+    sizes = {"cache": os.environ["CACHE_MB"], "extra": os.environ.get("EXTRA_MB", "0")}
+    return {"machine": socket.gethostname(), "release": release, **sizes}

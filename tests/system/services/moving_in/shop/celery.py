@@ -17,7 +17,7 @@ app = Celery("shop")
 @signals.worker_ready.connect
 def watch_cache(**_: object) -> None:
     # Celery then exits with 0.
-    cache.watch(lambda: os.kill(os.getpid(), signal.SIGTERM))
+    cache.watch("worker", lambda: os.kill(os.getpid(), signal.SIGTERM))
 
 
 @app.task(autoretry_for=[Error], max_retries=None, default_retry_delay=1)

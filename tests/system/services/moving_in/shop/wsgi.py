@@ -28,4 +28,4 @@ urlpatterns = [path("healthz", view), path("orders/<order>", view)]
 application = get_wsgi_application()
 # Celery imports this module too. The exit code also ends gunicorn's master.
 if "SERVER_SOFTWARE" in os.environ:
-    cache.watch(lambda: os._exit(Arbiter.APP_LOAD_ERROR))
+    cache.watch("web", lambda: os._exit(Arbiter.APP_LOAD_ERROR))
