@@ -54,7 +54,8 @@ class Stack:
         self.start()
 
     def start(self) -> None:
-        self.redis = self.box.start("queue", "skein", "run", "queue", "--isolate", "--port=6379", "--", "sh", "-c", REDIS)
+        run = ("skein", "run", "queue", "--isolate", "--port=6379")
+        self.redis = self.box.start("queue", *run, "--", "sh", "-c", REDIS)
         self.redis.wait_for("registered")
         self.webs = [self.run(name, "--isolate", "--port=8000") for name in ("one", "two")]
         for web in self.webs:
