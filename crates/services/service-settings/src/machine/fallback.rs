@@ -84,6 +84,10 @@ impl Machine {
             let replacement = self.best().filter(|_| is_withdrawn);
             self.loaded = Loaded::of(replacement.unwrap_or(&next.offer));
             (self.release, self.is_release_proven) = (next.release, false);
+            // Its exits do not count against the version that replaces it.
+            if let Some(probation) = self.probation.as_mut().filter(|_| is_withdrawn) {
+                probation.failures = Failures::default();
+            }
         }
         let has_offer = self.has_offer();
         let mut remedy = Remedy::Report;
