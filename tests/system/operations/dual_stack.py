@@ -94,8 +94,10 @@ def check_moves(server: Node, agent: Node) -> None:
     for host, families in (("[::]", [False, True]), ("", [True, True]), ("0.0.0.0", [True, False]), ("", [True, True])):
         server.apply(web(f"{host}:{WEB}"), "--wait")
         check_equal(f"the families of {host}:{WEB}", [serves(agent.ip), serves(AGENT_V6)], families)
-    server.apply(web(":9901"))
-    agent.process.wait_for("9901 is in use")
+    other = agent.host.start("other", "python3", "-u", "-m", "http.server", "--bind=127.0.0.1", "9900")
+    other.wait_for("Serving")
+    server.apply(web(":9900"))
+    agent.process.wait_for("9900 is in use")
     confirm(serves(agent.ip) and serves(AGENT_V6), "a listener that cannot move keeps both families")
     server.apply(web(f":{WEB}"), "--wait")
     revision = server.json("status")["config_revision"]
