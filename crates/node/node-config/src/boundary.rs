@@ -55,7 +55,7 @@ pub(crate) fn check(
     errors
 }
 
-/// What would be refused if the limited writers of `config` applied it anew.
+/// What would be refused if the limited writers of `config` applied it again.
 pub fn survey(image: &Image, config: &Validated, node_ips: BTreeSet<IpAddr>) -> Vec<Diagnostic> {
     let users = image.auth().users().filter(|_| image.auth().is_enabled());
     let users = users.map(|(name, _)| Access::new(image, &Caller::certified(name)));
