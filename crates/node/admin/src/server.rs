@@ -5,22 +5,27 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dashboard::routes::Route;
-use http::{Request, Response, StatusCode};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response, StatusCode, Version};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use prometheus_client::metrics::counter::Counter;
 use telemetry::Exposition;
 use tls::{Acceptor, ServerStream};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, timeout};
 
 use crate::access::{AdminGuard, Denial, Grant};
 use crate::pages::{AdminSource, Query, respond};
@@ -34,10 +39,13 @@ const CONCURRENT_RENDERS_MAX: usize = 2;
 const STREAMS_MAX: u32 = 4;
 /// The largest request head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// The time for a request head to arrive, and for an idle connection to send its next one.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum lifetime of a connection, so that slow readers do not pile up. Scrapers reconnect.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(120);
+/// The time for an HTTP/1 request head to arrive, also on an idle connection. It is no usual scrape
+/// interval, at which closing the connection would race with every scrape.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(12);
+/// An older connection is drained, so that slow readers do not pile up.
+const CONNECTION_AGE_MAX: Duration = Duration::from_secs(120);
+/// The time for the requests in flight on a draining connection.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay after a failed accept (for example, out of file descriptors), to avoid spinning.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -106,7 +114,7 @@ impl AdminServer {
         let by_address = Grant::by_address(client.ip(), self.trusts_remote_clients);
         let identity = stream.client_identity();
         let is_open_to_loopback = self.tls.is_none() && !self.trusts_remote_clients;
-        let service = service_fn(move |request: Request<_>| {
+        let handler = move |request: Request<Incoming>| {
             let header = |name: &str| request.headers().get(name)?.to_str().ok();
             let access = guard.as_ref().and_then(|guard| guard.access(&identity));
             let query = Query {
@@ -138,26 +146,60 @@ impl AdminServer {
                     None => handle_request(query, source, permits).await,
                 }
             }
-        });
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(HEAD_BYTES_MAX);
-        builder.http2().max_concurrent_streams(STREAMS_MAX);
+        };
         // HTTP/2 is offered over TLS only, because protocol detection has no timeout of its own.
-        if self.tls.is_none() {
-            builder = builder.http1_only();
-        }
-        let connection = builder.serve_connection(TokioIo::new(stream), service);
         // An error or timeout affects only this connection.
-        if let Ok(Err(error)) = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await
-            && error.downcast_ref().is_some_and(hyper::Error::is_parse)
+        if let Some(error) = serve_http(stream, self.tls.is_some(), handler).await
+            && error.is_parse()
         {
             self.protocol_mismatches.inc();
         }
     }
+}
+
+/// Serves a connection until it closes or has been drained. Returns its HTTP error, if any.
+async fn serve_http<F>(
+    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+    offers_http2: bool,
+    handler: impl Fn(Request<Incoming>) -> F,
+) -> Option<Box<hyper::Error>>
+where
+    F: Future<Output = Result<Response<Full<Bytes>>, HandlerError>> + Send + 'static,
+{
+    let opened = Instant::now();
+    let service = service_fn(move |request: Request<Incoming>| {
+        let is_last = request.version() < Version::HTTP_2 && opened.elapsed() >= CONNECTION_AGE_MAX;
+        let response = handler(request);
+        async move {
+            let mut response = response.await?;
+            if is_last {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(CONNECTION, close);
+            }
+            Ok::<_, HandlerError>(response)
+        }
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX);
+    builder.http2().max_concurrent_streams(STREAMS_MAX);
+    if !offers_http2 {
+        builder = builder.http1_only();
+    }
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    // A shutdown sends GOAWAY, but closes an idle HTTP/1 connection while a request may be on its
+    // way. So it waits until such a connection has had its last request, or has timed out.
+    let result = match timeout(CONNECTION_AGE_MAX + HEAD_TIMEOUT, &mut connection).await {
+        Ok(result) => result,
+        Err(_) => {
+            connection.as_mut().graceful_shutdown();
+            timeout(DRAIN_TIMEOUT, connection).await.ok()?
+        }
+    };
+    result.err()?.downcast().ok()
 }
 
 /// Renders on the blocking pool: a large config takes a while, and this thread also runs gossip.
@@ -188,10 +230,12 @@ struct HandlerError;
 mod tests {
     use super::*;
     use crate::Readiness;
+    use hyper::client::conn::{http1, http2};
     use serde_json::{Value, json};
     use std::sync::Barrier;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
     use tokio::net::TcpStream;
+    use tokio::time::sleep;
 
     fn server() -> AdminServer {
         AdminServer {
@@ -251,11 +295,54 @@ mod tests {
         };
         let request = handle_request(query, source.clone(), permits.clone());
         // Poll the request once, then drop it.
-        assert!(tokio::time::timeout(Duration::ZERO, request).await.is_err());
+        assert!(timeout(Duration::ZERO, request).await.is_err());
         source.0.wait();
         let available = permits.available_permits();
         source.0.wait();
         assert_eq!(available, 0);
+    }
+
+    /// A connection to a server that takes `delay` for each response.
+    fn connect(delay: Duration) -> TokioIo<DuplexStream> {
+        let (client, server) = tokio::io::duplex(4096);
+        tokio::spawn(serve_http(server, true, move |_| async move {
+            sleep(delay).await;
+            Ok(Response::default())
+        }));
+        TokioIo::new(client)
+    }
+
+    fn scrape() -> Request<Full<Bytes>> {
+        let request = Request::get("https://admin/metrics");
+        request.body(Full::default()).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_http2_connection_is_drained_within_a_bound() {
+        // With 7 s, a request is in flight when the drain starts.
+        for (delay, is_served) in [(7, true), (3600, false)] {
+            let (opened, io) = (Instant::now(), connect(Duration::from_secs(delay)));
+            let (mut client, connection) =
+                http2::handshake(TokioExecutor::new(), io).await.unwrap();
+            tokio::spawn(connection);
+            while !client.is_closed() {
+                assert_eq!(client.send_request(scrape()).await.is_ok(), is_served);
+                assert!(opened.elapsed() <= CONNECTION_AGE_MAX + HEAD_TIMEOUT + DRAIN_TIMEOUT);
+                sleep(Duration::from_millis(1)).await;
+            }
+            assert!(opened.elapsed() >= CONNECTION_AGE_MAX);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_old_http1_connection_announces_its_last_response() {
+        let (mut client, connection) = http1::handshake(connect(Duration::ZERO)).await.unwrap();
+        tokio::spawn(connection);
+        for seconds in (0..=120).step_by(10) {
+            let response = client.send_request(scrape()).await.unwrap();
+            assert_eq!(response.headers().contains_key(CONNECTION), seconds == 120);
+            sleep(Duration::from_millis(10_001)).await;
+        }
     }
 
     #[tokio::test]
