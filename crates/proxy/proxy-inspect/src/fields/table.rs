@@ -60,7 +60,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         VirtualHost: kind listeners domains routes
         RouteSpec: match to subset redirect respond files max_request_body
         RewriteSpec: path path_prefix path_regex path_template
-        RedirectSpec: scheme host port strip_port path path_prefix path_regex path_template code
+        RedirectSpec: code
         RespondSpec: status
         AuthorizeSpec: allow deny
         Cluster: kind
@@ -249,6 +249,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Class::Traffic(Traffic::Content),
         "FilterSpec: compress
         ResponseRewriteSpec: hosts paths urls
+        RedirectSpec: scheme host port strip_port path path_prefix path_regex path_template
         RespondSpec: body headers
         CompressSpec: encodings min_size content_types levels
         CompressLevelsSpec: gzip br zstd

@@ -12,7 +12,8 @@ const CHANGED_ROUTES_MAX: usize = 256;
 pub(super) struct ChangedRoutes {
     /// Those that the other version lacks, or has with other settings or in another order.
     pub(super) changed: BTreeSet<usize>,
-    /// Those that may get the requests of a changed route in the other version.
+    /// Those that may get the requests of a changed route in the other version, or the clients of
+    /// a changed redirect.
     pub(super) fallbacks: Vec<usize>,
 }
 
@@ -59,11 +60,20 @@ pub(super) fn changed_routes(
     if changed.len() > CHANGED_ROUTES_MAX {
         return None;
     }
+    let redirects = Vec::from_iter(changed.iter().filter_map(|index| {
+        let was = counterparts[*index].and_then(|at| other.routes[at].redirect.as_ref());
+        routes[*index]
+            .redirect
+            .as_ref()
+            .filter(|it| was != Some(it))
+    }));
     let is_fallback = |index: &usize| {
         let path = routes[*index].matches.compile().path;
         takers
             .iter()
             .any(|(at, taken)| at < index && may_overlap(taken, &path))
+            || (redirects.iter())
+                .any(|it| it.path.as_ref().is_none_or(|to| path.matches(to.as_str())))
     };
     let fallbacks = (0..routes.len()).filter(is_fallback).collect();
     Some(ChangedRoutes { changed, fallbacks })

@@ -123,6 +123,26 @@ fn settings_and_their_secrets_affect_the_service() {
 }
 
 #[test]
+fn the_target_of_an_edited_redirect_is_watched() {
+    let base = BASE.replace("to: app, mirror: [{to: copy}]", "redirect: {path: /offers}");
+    for (from, to, expected) in [
+        (
+            "/offers",
+            "/ofers",
+            "route 0 n1n3, ~route 2 n1n3, old route 0 n1n3, ~old route 2 n1n3",
+        ),
+        (
+            "/offers}",
+            "/offers}, name: a",
+            "route 0 n1n3, old route 0 n1n3",
+        ),
+    ] {
+        let scope = Scope::between(&config(&base), &config(&base.replace(from, to)));
+        assert_eq!(describe(&scope), expected);
+    }
+}
+
+#[test]
 fn an_edit_affects_only_what_it_changes() {
     for (old, new, expected) in [
         ("name: shop,", "name: shop, labels: {a: b},", ""),

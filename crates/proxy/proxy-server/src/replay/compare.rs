@@ -255,6 +255,11 @@ impl Comparison<'_> {
                 false,
             ),
         };
+        let keeps_target = matches!(&old.end, End::Redirect { location: to, .. } if to == location);
+        let untested = |text: &str| Difference {
+            outcome: Outcome::Redirect,
+            ..Difference::unknown(Scope::Request, format!("{text}, if the upstream serves it"))
+        };
         let [before, after] =
             [old, self.new].map(|it| redirect::target(old, it, self.upstreams, self.urls));
         let fails = |text: String| {
@@ -270,17 +275,14 @@ impl Comparison<'_> {
                 (Target::Dead(end), _) if !matches!(before, Target::Dead(_)) => {
                     fails(format!("{text}, which gets {end}"))
                 }
+                (Target::Untested | Target::Elsewhere, _) if was_redirected && !keeps_target => {
+                    untested(&text)
+                }
                 _ if was_redirected => Difference::changes(Outcome::Redirect, text),
                 (_, Some(obstacle)) => fails(format!("{text}, which {obstacle}")),
                 (Target::Elsewhere | Target::Dead(_), _) => fails(text),
                 (Target::Works, _) => Difference::changes(Outcome::Redirect, text),
-                (Target::Untested, _) => Difference {
-                    outcome: Outcome::Redirect,
-                    ..Difference::unknown(
-                        Scope::Request,
-                        format!("{text}, if the upstream serves it"),
-                    )
-                },
+                (Target::Untested, _) => untested(&text),
             },
         )
     }

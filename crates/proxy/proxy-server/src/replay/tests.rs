@@ -250,6 +250,19 @@ fn routes_fail_move_or_cannot_be_judged() {
 }
 
 #[test]
+fn an_edited_redirect_is_not_judged_unless_its_target_is_known() {
+    let routes = "match: {path: /a}, redirect: {path: /offers}}, \
+        {match: {path: /local}, respond: {status: 200}}, {to: app";
+    let cases = "
+        path: /ofers => Unknown 100 redirect 301 to http://a/ofers, if
+        path: /offers, host: b => Unknown 100 redirect 301 to http://b/offers, if
+        path: /local => Changes 100 redirect 301
+        path: /offers, code: 302 => Changes 100 redirect 302";
+    let old = BASE.replace("to: app", routes);
+    check(&Shape::http("a/a", &[]), &old, "path: /offers", cases);
+}
+
+#[test]
 fn filters_are_judged_without_credentials() {
     let old = BASE.replace("to: app", "to: app, filters: [compress: {}]");
     let shape = Shape::http("a/", &[("authorization", "Basic eDp5"), ("cookie", "id=1")]);
