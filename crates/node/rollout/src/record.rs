@@ -122,6 +122,8 @@ pub struct Change {
     /// The services whose Settings it changes, each with the nodes on which they differ.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, Vec<NodeSet>>,
+    /// Whether each request keeps its route, so that a route's lost traffic has another cause.
+    pub keeps_routing: bool,
     /// The damage that its author intends.
     pub accepted: Vec<Accepted>,
     /// The late harm that it can cause.
@@ -151,7 +153,12 @@ impl Change {
     }
 
     pub(crate) fn scope(&self) -> Scope<'_> {
-        Scope::new(self.affected.as_deref(), &self.accepted, &self.settings)
+        Scope::new(
+            self.affected.as_deref(),
+            &self.accepted,
+            &self.settings,
+            self.keeps_routing,
+        )
     }
 }
 

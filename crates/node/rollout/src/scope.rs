@@ -107,6 +107,7 @@ pub(crate) struct Scope<'a> {
     affected: &'a [Affected],
     accepted: &'a [Accepted],
     settings: &'a BTreeMap<String, Vec<NodeSet>>,
+    keeps_routing: bool,
 }
 
 impl<'a> Scope<'a> {
@@ -114,12 +115,14 @@ impl<'a> Scope<'a> {
         affected: Option<&'a [Affected]>,
         accepted: &'a [Accepted],
         settings: &'a BTreeMap<String, Vec<NodeSet>>,
+        keeps_routing: bool,
     ) -> Self {
         let affected = affected.unwrap_or(&EVERYTHING);
         Self {
             affected,
             accepted,
             settings,
+            keeps_routing,
         }
     }
 
@@ -161,7 +164,12 @@ impl<'a> Scope<'a> {
         self.covers(flow) || self.meets_settings(flow) || (flow.is_unrouted() && self.can_reroute())
     }
 
-    /// Whether requests may take another route than before.
+    /// Whether requests may match another route than before, or none.
+    pub(crate) fn can_divert(self) -> bool {
+        self.can_reroute() && !self.keeps_routing
+    }
+
+    /// Whether requests may take another route or target than before.
     pub(crate) fn can_reroute(self) -> bool {
         self.changed()
             .any(|it| !matches!(it.series, Series::Cluster(_) | Series::Handshakes(_)))

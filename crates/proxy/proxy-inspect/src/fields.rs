@@ -2,7 +2,8 @@
 //!
 //! The comparison follows the JSON Schema, so it covers fields that no other code knows about. Its
 //! cost is that of the changed resources, plus one pass over the config's references if a Secret
-//! or Plugin changes. No result holds a field's value.
+//! or Plugin changes, and over its listeners if a Cluster's protocol does.
+//! No result holds a field's value.
 
 mod align;
 mod class;
@@ -70,6 +71,13 @@ pub fn changed(before: &ConfigSet, after: &ConfigSet) -> Vec<ChangedField> {
             {
                 it.class = Class::NoEffect;
             }
+            // A TCP or UDP session counts as served even if its reply is a protocol error.
+            if matches!(&*it.path, "protocol" | "proxy_protocol" | "tls")
+                && it.edit != Edit::Added
+                && carries_opaque_bytes(after, &id)
+            {
+                it.class = it.class.max(Class::Traffic(Traffic::Content));
+            }
             fields.push(ChangedField {
                 parts: parts(after, &id, &[&old, &new], &it),
                 resource: id.clone(),
@@ -93,6 +101,39 @@ pub fn changed(before: &ConfigSet, after: &ConfigSet) -> Vec<ChangedField> {
         fields.extend(used);
     }
     fields
+}
+
+/// Whether each request keeps its route, and each redirect its target.
+pub fn keeps_routing(before: &ConfigSet, after: &ConfigSet) -> bool {
+    changed(before, after).iter().all(|field| {
+        let name = field.path.split('.').find(|it| !it.starts_with("routes["));
+        match field.resource.kind {
+            // `cors` and `grpc_web` change what routes match, and a route's name is its series.
+            Kind::VirtualHost => !matches!(
+                name.and_then(|it| it.split('[').next()).unwrap_or_default(),
+                "" | "nodes"
+                    | "listeners"
+                    | "domains"
+                    | "escaped_slashes"
+                    | "routes"
+                    | "match"
+                    | "name"
+                    | "redirect"
+                    | "filters"
+                    | "skip_filters"
+            ),
+            kind => kind == Kind::Cluster || field.class == Class::NoEffect,
+        }
+    })
+}
+
+/// Whether `id` is a listener that does not speak HTTP, or a Cluster behind one.
+fn carries_opaque_bytes(config: &ConfigSet, id: &ResourceId) -> bool {
+    config.of_kind(Kind::Listener).any(|listener| {
+        let targets = || listener.spec.references(listener.namespace());
+        matches!(&listener.spec, Spec::Listener(it) if !it.is_http())
+            && (listener.id() == *id || targets().iter().any(|it| it.target == *id))
+    })
 }
 
 /// The labels by which Segments select Services. Nothing reads a Service's other labels.

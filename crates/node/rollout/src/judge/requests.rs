@@ -214,7 +214,7 @@ impl Comparison<'_> {
     /// be too few to reach the threshold.
     fn diverted(&self, pool: &Pool) -> Option<Finding> {
         let outcome = pool.outcome;
-        if !matches!(outcome, Outcome::ClientError | Outcome::Redirect) || !self.scope.can_reroute()
+        if !matches!(outcome, Outcome::ClientError | Outcome::Redirect) || !self.scope.can_divert()
         {
             return None;
         }

@@ -95,6 +95,20 @@ fn assert_harmless(name: &str, change: &Change, routes: &[Route]) {
 }
 
 #[test]
+fn a_route_that_goes_idle_was_diverted_only_if_routing_changed() {
+    let is_lost = Behavior::with(|it| it.is_lost = true);
+    let mut redirect = Route::steady("old", 1.0, is_lost).every(1);
+    redirect.new = Behavior::with(|it| it.redirects = 1.0);
+    let mut routes = healthy(20.0);
+    routes.extend([Route::breaking("api", 1.0, is_lost).every(1), redirect]);
+    let mut change = changing([route("api")]);
+    let mut mesh = Mesh::of_three(&routes, 0).start_with(change.clone(), Policy::default());
+    mesh.expect(State::Reverted, "other requests were redirected");
+    change.keeps_routing = true;
+    assert_harmless("idle route", &change, &routes);
+}
+
+#[test]
 fn traffic_that_moves_takes_its_outcomes_along() {
     type Move = fn(&mut Flow);
     let moves: [(&str, Move); 4] = [

@@ -79,6 +79,50 @@ fn each_edit_is_one_field_with_its_class() {
 }
 
 #[test]
+fn served_traffic_proves_neither_a_tcp_protocol_nor_the_target_of_a_redirect() {
+    let base = format!(
+        "{BASE}
+{{kind: Listener, name: db, bind: ':81', protocol: tcp, to: db}}
+{{kind: Cluster, name: db, endpoints: ['127.0.0.1:2']}}
+{{kind: VirtualHost, name: old, domains: [old.test], routes: [{{redirect: {{path: /new}}}}]}}"
+    );
+    let [content, requests] = [Traffic::Content, Traffic::Requests].map(Class::Traffic);
+    for (from, added, class) in [
+        (":2']", ", proxy_protocol: v1", content),
+        (":1']", ", proxy_protocol: v1", requests),
+        (":2']", ", connect_timeout: 1s", requests),
+        ("':81'", ", proxy_protocol: optional", content),
+        ("':80'", ", proxy_protocol: optional", requests),
+        ("/new", "s", content),
+        ("/new", ", code: 302", Class::Replayed),
+    ] {
+        let after = config(&base.replace(from, &format!("{from}{added}")));
+        assert_eq!(
+            changed(&config(&base), &after)[0].class,
+            class,
+            "{from}{added}"
+        );
+    }
+}
+
+#[test]
+fn only_some_edits_can_give_a_request_another_route() {
+    for (from, to, keeps) in [
+        ("/a}", "/a}, timeout: 60s", true),
+        ("next: 2", "next: 3", true),
+        (":1'", ":2'", true),
+        ("/a", "/c", false),
+        ("shop.test", "shop.example", false),
+        ("{match: {path: /a}, to: app}, ", "", false),
+        ("/a}, to: app", "/a}, redirect: {path: /b}", false),
+        (":80", ":81", false),
+    ] {
+        let after = config(&BASE.replace(from, to));
+        assert_eq!(keeps_routing(&config(BASE), &after), keeps, "{to}");
+    }
+}
+
+#[test]
 fn a_secret_is_judged_where_it_is_used() {
     let parts = replace("second", "other").remove(0).parts;
     assert!(matches!(parts[..], [TrafficPart::Route { index: 1, .. }]));
