@@ -205,7 +205,7 @@ fn commands(image: &Image, lease: i64, values: BTreeMap<Bytes, Bytes>) -> Vec<Co
 
 #[cfg(test)]
 mod tests {
-    use store_mvcc::{Machine, Proposal};
+    use store_mvcc::{Machine, Proposal, TickOp};
 
     use super::*;
 
@@ -283,6 +283,26 @@ mod tests {
         assert_eq!(register(&mut machine, "n1", &[82]), 2);
         assert_eq!(register(&mut machine, "n1", &[]), 1);
         assert_eq!(machine.image().lease_count(), 1);
+    }
+
+    #[test]
+    fn a_renewal_extends_the_lease() {
+        let mut machine = Machine::new();
+        register(&mut machine, "n1", &[80]);
+        register(&mut machine, "n2", &[80]);
+        let revision = machine.image().revision();
+        for second in 0..2 * LEASE_TTL.as_secs() {
+            let tick = Command::Tick(TickOp {
+                from_ms: second * 1000,
+                advance_ms: 1000,
+                term: 1,
+            });
+            machine.apply(&Proposal::internal(tick)).result.unwrap();
+            register(&mut machine, "n1", &[80]);
+        }
+        // The only write is the expiry of `n2`.
+        let image = machine.image();
+        assert_eq!((image.len(), image.revision()), (1, revision + 1));
     }
 
     #[test]
