@@ -45,6 +45,7 @@ pub(super) fn describe(before: &ConfigSet, after: &ConfigSet) -> Change {
     // No wider scope could stand for these, so they are outside the limit.
     Change {
         settings: settings.collect(),
+        keeps_routing: fields::keeps_routing(before, after),
         ..describe_traffic(scope, before, after)
     }
 }
