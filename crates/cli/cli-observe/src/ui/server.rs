@@ -24,8 +24,9 @@ use tokio::net::TcpListener;
 const CONNECTIONS_MAX: usize = 128;
 /// The largest request head. Browsers also send the cookies of other local servers.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// The time for a request head to arrive, and for an idle connection to send its next one.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for a request head to arrive, and for an idle connection to send its next one. No page
+/// polls at this interval, so no request races with the close.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(12);
 /// The limits of a write's body.
 const BODY_BYTES_MAX: usize = 4 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
