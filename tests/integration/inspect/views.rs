@@ -100,10 +100,11 @@ fn one_node_shows_the_whole_mesh_even_without_a_quorum() {
     let top: Top = view(n1, "top?sort=errors&limit=1");
     assert_eq!((&*top.rows[0].name, top.omitted), ("shop cart", 1));
     assert_eq!(view::<Top>(n1, "top?node=n1").rows, []);
-    let overview = view_when(n1, "overview", |it: &Overview| !it.history.is_empty());
+    let overview = view_when(n1, "overview", |it: &Overview| {
+        let mut problems = it.problems.iter().map(|it| &it.message);
+        !it.history.is_empty() && problems.any(|it| it == "Cluster/api: 1 of 2 endpoints is down")
+    });
     assert_eq!((overview.listeners, overview.clusters), (2, 3));
-    let mut problems = overview.problems.iter().map(|it| &it.message);
-    assert!(problems.any(|it| it == "cluster api: 1 of 2 endpoints is down"));
     failed_requests_can_be_found(n1);
     bad_queries_are_refused(n1);
 
@@ -111,7 +112,8 @@ fn one_node_shows_the_whole_mesh_even_without_a_quorum() {
     mesh.nodes[2].kill();
     let n1 = &mesh.nodes[0];
     let overview = view_when(n1, "overview", |it: &Overview| {
-        !it.has_quorum && it.origin.missing.len() == 2
+        let is_listed = it.problems.iter().any(|it| it.code == "no-quorum");
+        !it.has_quorum && it.origin.missing.len() == 2 && is_listed
     });
     assert!(overview.problems[0].message.contains("no quorum"));
     assert_eq!(view::<History>(n1, "history").versions.len(), 1);
@@ -211,8 +213,10 @@ fn an_expiring_certificate_is_a_problem(node: &Node) {
         let rows = rows.map(|it| format!("{} {} {}", it.kind, it.name, it.state));
         rows.eq(["secret shop expiring", "managed a.test valid"])
     });
-    let problems = view::<Overview>(node, "overview").problems;
-    assert_eq!(problems[0].message, "certificate shop expires soon");
+    view_when(node, "overview", |it: &Overview| {
+        let problems = it.problems.iter().map(|it| (&*it.code, &*it.subject));
+        problems.eq([("certificate-expiring", "shop")])
+    });
 }
 
 fn only_readers_of_the_whole_config_may_query(mesh: &Mesh) {

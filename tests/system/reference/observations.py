@@ -13,6 +13,10 @@ REFUSING = re.compile(
     r"listener:.*|virtual_host:default/(redirect|shop|service:(web|api))"
     r"|cluster:default/service:(web|api)|route:default/(shop/2|(redirect|service:(web|api))/0)"
 )
+# These describe the last minutes, in which the steps have stopped servers and reverted a roll-out on purpose.
+OF_EARLIER_STEPS = {"leader-changes", "store-calls-failing", "rollout-reverted"}
+# These are true of a busy test machine.
+OF_THE_MACHINE = {"slow-fsync", "slow-link", "workers-saturated", "quota-exceeds-memory"}
 CLIENT_ERRORS = re.compile(r"\d+ % of the requests end in a client error")
 
 
@@ -37,17 +41,14 @@ def doctor(deployment: Deployment) -> Iterator[str]:
     report = json.loads(done.stdout)
     check_equal("doctor's exit code", done.returncode, int(report["outcome"] == "failure"))
     for finding in report["findings"]:
-        # These are true of a busy test machine.
-        is_about_speed = finding["check"] == "fsync" or finding["message"].startswith("a round trip")
-        if finding["outcome"] != "ok" and not is_about_speed:
+        if finding["outcome"] != "ok" and finding["code"] not in OF_EARLIER_STEPS | OF_THE_MACHINE:
             yield f"{finding['node'] or finding['check']} {finding['message']}"
 
 
 def dashboard(deployment: Deployment) -> Iterator[str]:
     overview = deployment.dashboard("overview")
-    # The overview lists only the worst routes and clusters, so those come from the graph.
     for problem in overview["problems"]:
-        if not problem["graph_node"] and "routes and clusters have problems" not in problem["message"]:
+        if problem["code"] not in OF_EARLIER_STEPS | OF_THE_MACHINE:
             yield problem["message"]
     for box in deployment.dashboard("graph?show=problems")["nodes"]:
         if box["reason"] and not (REFUSING.fullmatch(box["id"]) and CLIENT_ERRORS.fullmatch(box["reason"])):
@@ -59,7 +60,8 @@ OBSERVERS = {"dashboard": dashboard, "status": status, "doctor": doctor}
 
 
 def without_error_rates(complaints: Iterator[str]) -> Iterator[str]:
-    """The dashboard gives a rate as a box's only reason, or after another one."""
+    """The dashboard gives a rate as a box's only reason, or after another one. A problem adds its cause."""
+    complaints = (it for it in complaints if not re.search(r"^(traffic )?\S+/\S+: \d+ % of the requests fail[,:]", it))
     return filter(None, (re.sub(r"(^[^;]*:|;) \d+ % of the requests fail$", "", it) for it in complaints))
 
 

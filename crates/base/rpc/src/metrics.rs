@@ -148,6 +148,25 @@ impl CallMetrics {
         Self(Arc::new(Methods { in_order, by_path }))
     }
 
+    /// The unary calls that have ended, and those of them that failed through no fault of the client.
+    pub fn unary_totals(&self) -> (u64, u64) {
+        use Code::{DataLoss, DeadlineExceeded, Internal, ResourceExhausted, Unavailable, Unknown};
+        let failures = [
+            Unknown,
+            DeadlineExceeded,
+            ResourceExhausted,
+            Internal,
+            Unavailable,
+            DataLoss,
+        ];
+        let unary = || self.0.in_order.iter().filter(|it| it.kind == "unary");
+        let failed = unary().flat_map(|it| failures.map(|code| load(&it.handled[code as usize])));
+        (
+            unary().flat_map(|it| &it.handled).map(load).sum(),
+            failed.sum(),
+        )
+    }
+
     /// Wraps `handler` so that its calls are counted.
     pub fn counting(&self, handler: impl Handler) -> Arc<dyn Handler> {
         let metrics = self.clone();

@@ -5,15 +5,16 @@ use std::io::{self, Write};
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::client::views::{ViewQuery, is_too_new};
 use cli_base::error::CommandError;
-use cli_base::output::{Output, Report};
-use mesh_report::view::{Doctor, Outcome, ViewName};
+use cli_base::output::{Output, Report, age};
+use mesh_report::view::{Doctor, Finding, Outcome, Problem, ViewName};
 use model::NodeName;
 
-/// Check the quorum, nodes, ports, disks, backups, clocks, versions and certificates
+/// Check the quorum, nodes, traffic, ports, disks, backups, clocks and certificates
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It exits with 1 if a check fails, and with 0 if there are only warnings. It needs no quorum. Links
-are measured from the server that responds; choose it with --endpoints.
+It exits with 1 if a check fails, and with 0 if there are only warnings, as for an application that
+fails. It needs no quorum. Links are measured from the server that responds; choose it with
+--endpoints.
 
 Examples:
   skein doctor
@@ -90,18 +91,42 @@ impl Report for DoctorReport<'_> {
                 "{outcome:4}  {check:width$}  {node}{}",
                 finding.message
             )?;
-            if let Some(remedy) = &finding.remedy {
-                writeln!(out, "{:4}  {:width$}  remedy: {remedy}", "", "")?;
+            let remedy = finding.remedy.iter().map(|it| format!("remedy: {it}"));
+            let details = self.problem(finding).into_iter().flat_map(details);
+            for line in remedy.chain(details) {
+                writeln!(out, "{:4}  {:width$}  {line}", "", "")?;
             }
         }
         Ok(())
     }
 }
 
+impl DoctorReport<'_> {
+    fn problem(&self, finding: &Finding) -> Option<&Problem> {
+        let key = (finding.code.as_ref()?, finding.subject.as_ref()?);
+        (self.0.problems.iter()).find(|it| (&it.code, &it.subject) == key)
+    }
+}
+
+fn details(problem: &Problem) -> Vec<String> {
+    let since = age::utc(problem.since_ms / 1000);
+    let mut lines = vec![format!("problem: {}, since {since} UTC", problem.code)];
+    if let Some(change) = &problem.change {
+        let delay = age::since(Some(change.time_ms / 1000), problem.since_ms / 1000);
+        let mut line = format!("change: version {}, {delay} earlier", change.version);
+        for (separator, text) in [(", by ", &change.author), (": ", &change.message)] {
+            line.extend([separator, text].into_iter().filter(|_| !text.is_empty()));
+        }
+        lines.push(line);
+    }
+    lines.push(format!("next: {}", problem.command));
+    lines
+}
+
 #[cfg(test)]
 mod tests {
     use cli_base::output::rendered;
-    use mesh_report::view::Finding;
+    use mesh_report::problem::Change;
 
     use super::*;
 
@@ -118,15 +143,34 @@ mod tests {
             node: Some("n4".into()),
             message: "is down".into(),
             remedy: Some("start it".into()),
+            code: Some("node-down".into()),
+            subject: Some("n4".into()),
+        };
+        let problem = Problem {
+            code: "node-down".into(),
+            subject: "n4".into(),
+            since_ms: 9_000,
+            command: "skein status".into(),
+            change: Some(Change {
+                version: 7,
+                time_ms: 2_000,
+                author: "ci".into(),
+                message: String::new(),
+            }),
+            ..Problem::default()
         };
         let (text, _) = rendered(&DoctorReport(&Doctor {
             findings: vec![passed, warning],
+            problems: vec![problem],
             ..Doctor::default()
         }));
         let expected = "\
 ok    quorum  1 of 3 voters may fail
 WARN  nodes   n4: is down
               remedy: start it
+              problem: node-down, since 1970-01-01 00:00:09 UTC
+              change: version 7, 7s earlier, by ci
+              next: skein status
 ";
         assert_eq!(text, expected);
     }

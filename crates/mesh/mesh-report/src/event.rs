@@ -22,6 +22,8 @@ pub enum EventKind {
     Endpoint,
     /// A certificate.
     Certificate,
+    /// The beginning or the end of a problem.
+    Problem,
     /// A node's liveness or membership. The kinds of later versions are read as this one.
     #[default]
     #[serde(other)]
@@ -30,13 +32,14 @@ pub enum EventKind {
 
 impl EventKind {
     /// Every kind.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Election,
         Self::Node,
         Self::Config,
         Self::Rollout,
         Self::Endpoint,
         Self::Certificate,
+        Self::Problem,
     ];
 
     /// The name in views and on the command line.
@@ -48,6 +51,7 @@ impl EventKind {
             Self::Rollout => "rollout",
             Self::Endpoint => "endpoint",
             Self::Certificate => "certificate",
+            Self::Problem => "problem",
         }
     }
 }
@@ -70,6 +74,9 @@ pub struct Event {
     pub version: Option<u64>,
     /// It happens only once, however late a node learns of it.
     pub is_unique: bool,
+    /// The code of its problem. Servers word a problem differently, so this identifies it instead.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
 }
 
 impl Event {
@@ -110,7 +117,8 @@ impl Event {
     }
 
     fn content(&self) -> (EventKind, &str, &str) {
-        (self.kind, &self.subject, &self.message)
+        let text = self.code.as_ref().unwrap_or(&self.message);
+        (self.kind, &self.subject, text)
     }
 
     fn row(&self) -> EventRow {
@@ -124,6 +132,7 @@ impl Event {
             message: self.message.clone(),
             nodes: Vec::new(),
             version: self.version,
+            code: self.code.clone(),
         }
     }
 }
@@ -146,6 +155,10 @@ pub fn timeline(mut observations: Vec<Observation<'_>>) -> Vec<EventRow> {
         let first = rows.len();
         for Observation { node, event } in equal {
             let is_same = |row: &&mut EventRow| {
+                if event.code.is_some() {
+                    // Each server records the same step, whenever its own survey sees it.
+                    return row.severity == event.severity;
+                }
                 let is_other = node.is_some_and(|node| row.nodes.iter().all(|it| it != node));
                 event.is_unique || (is_other && event.time_ms - row.time_ms <= MERGE_WINDOW_MS)
             };
@@ -200,6 +213,31 @@ mod tests {
         let expected = ["20001 n3 n2", "5000 n3 n1", "1200 n4 n1", "1000 n3 n1,n2"];
         assert_eq!(lines, expected);
         assert_eq!(rows[3].id, merged(&[("n2", "n3", 1_000)])[0].id);
+    }
+
+    #[test]
+    fn the_steps_of_a_problem_merge_whatever_their_words_and_times() {
+        use Severity::{Error, Info};
+        let steps = [
+            ("n1", Error, 1),
+            ("n2", Error, 90_000),
+            ("n2", Info, 200_000),
+            ("n1", Info, 300_000),
+            ("n1", Error, 400_000),
+        ];
+        let events = steps.map(|(node, severity, time_ms)| Event {
+            code: Some("disk-full".to_owned()),
+            ..Event::new(EventKind::Problem, "n3", node)
+                .with_severity(severity)
+                .at(time_ms)
+        });
+        let observations = events.iter().map(|event| Observation {
+            node: Some(&event.message),
+            event,
+        });
+        let rows = timeline(observations.collect());
+        let rows = rows.iter().map(|it| (it.severity, it.nodes.len()));
+        assert!(rows.eq([(Error, 1), (Info, 2), (Error, 2)]));
     }
 
     #[test]

@@ -8,9 +8,11 @@ pub mod doctor;
 pub mod event;
 pub mod impact;
 pub mod merge;
+pub mod problem;
 pub mod report;
 mod search;
 pub mod sites;
+pub mod tracker;
 pub mod view;
 
 /// Starts the text of a node's warning about a `files` root that it cannot serve.

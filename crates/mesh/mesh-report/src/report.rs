@@ -13,6 +13,7 @@ mod endpoints;
 mod failure;
 mod history;
 mod impact;
+mod symptoms;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -42,6 +43,7 @@ pub use history::{Interval, TrafficHistory};
 pub use impact::{
     Effect, ImpactRow, InstanceImpact, Move, NodeImpact, Outcome, SAMPLE_WINDOW, SharedBucket,
 };
+pub use symptoms::{ErrorKind, FlowErrors, StoreSymptoms, Symptoms};
 pub use timeline::{POINT_INTERVAL, POINTS_MAX, Point, Recorder, WINDOW_MAX, merge_timelines};
 pub use traffic::{LATENCY_BOUNDS_MICROS, Latency, Outcomes, Traffic};
 pub use vitals::{StoreVitals, Vitals};
@@ -66,6 +68,8 @@ pub struct ReportRequest {
     pub events: bool,
     /// Selects [`Report::vitals`].
     pub vitals: bool,
+    /// Selects [`Report::symptoms`].
+    pub symptoms: bool,
     /// Selects [`Report::availability`].
     pub availability: bool,
     /// Selects [`Report::endpoints`].
@@ -144,6 +148,9 @@ pub struct Report {
     pub events: Vec<Event>,
     /// The state of its process, workers and disk.
     pub vitals: Option<Vitals>,
+    /// What looks wrong on it, which 0.4 does not report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub symptoms: Option<Symptoms>,
     /// How many endpoints each cluster (`namespace/name`) has and can use.
     pub availability: BTreeMap<String, Availability>,
     /// The endpoints of each cluster (`namespace/name`).

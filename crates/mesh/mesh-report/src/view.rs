@@ -34,7 +34,7 @@ pub use graph::{GraphEdge, GraphLayer, GraphNode, Layer, TrafficGraph};
 pub use instances::{
     InstanceHealth, InstanceProbe, InstanceRow, Instances, ProbeRow, ServiceInstances,
 };
-pub use overview::{NodeRow, Overview, Problem, Sample, Severity};
+pub use overview::{NodeRow, Overview, Sample};
 pub use services::{CallRow, ObservedRow, RuleRow, ServiceRow, Services, Unmatched};
 pub use settings::{InstanceSettings, ServiceSettings, SettingsRow, SettingsState};
 pub use top::{Top, TopRow};
@@ -42,3 +42,5 @@ pub use xds::{
     Xds, XdsAuthentication, XdsClient, XdsClientRow, XdsClientState, XdsNack, XdsServer,
     XdsUnsupported,
 };
+
+pub use crate::problem::{Problem, Severity};

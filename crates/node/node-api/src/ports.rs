@@ -312,6 +312,7 @@ impl Ports {
             server: server.clone(),
         };
         server.register(&mut pages.registry());
+        pages.views.count_store_calls(server.calls());
         let metrics: MetricsText = Arc::new(move || pages.metrics());
         let control = Services::default()
             .with(config)

@@ -10,6 +10,7 @@
 //! | `document` | Resources as YAML, and their diffs |
 //! | `certificates_part` | What this node reports about its certificates |
 //! | `settings` | The Settings, holders and probes of services, for several views |
+//! | `survey`, `monitor` | The facts from which problems are found, and the task that gathers them regularly |
 //! | the others | The views |
 
 mod cache;
@@ -24,6 +25,7 @@ mod events;
 mod explain;
 mod history;
 mod instances;
+mod monitor;
 mod overview;
 mod parameters;
 mod query;
@@ -32,6 +34,7 @@ mod service;
 mod services;
 mod settings;
 mod snapshot;
+mod survey;
 mod topology;
 mod traffic;
 

@@ -91,9 +91,14 @@ impl<'a> Agent<'a> {
             outputs,
         } = startup;
         self.start_tasks(node, &mut api.admin_pages.registry());
+        let monitor = api
+            .admin_pages
+            .views
+            .monitor(node.data_plane.events.clone());
         let serve_admin = || api.serve_admin_alone(sockets.admin, &node.tasks);
         node.mesh_executor.enter(serve_admin);
         tasks::start_common(node, status, outputs);
+        node.tasks.spawn("problem monitor", monitor);
         supervisor::ready();
         let options = &node.info.options;
         tracing::info!(

@@ -30,9 +30,14 @@ pub(crate) async fn run(
         status,
         outputs,
     } = startup;
+    let monitor = api
+        .admin_pages
+        .views
+        .monitor(node.data_plane.events.clone());
     let (ports, servers) = api.serve(sockets, &node.tasks, &node.mesh_executor, &stopped);
     let membership = outputs.membership.subscribe();
     tasks::start(node, status, outputs);
+    node.tasks.spawn("problem monitor", monitor);
     supervisor::ready();
 
     let mut result = tokio::select! {

@@ -27,6 +27,8 @@ use node_mesh::membership::{MembershipStatus, generation, known_peers, last_addr
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::{StatusHandle, StatusSources};
 use node_observe::status::load::Load;
+use node_observe::status::problems::OpenProblems;
+use node_observe::status::symptoms::SymptomsPart;
 use node_observe::status::{metadata, metrics};
 use node_observe::views::{CertificatesPart, ViewSources, Views};
 use node_proxy::{acme, tickets};
@@ -281,6 +283,8 @@ impl Node {
         let workers = data_plane.proxy.liveness();
         node_proxy::metrics::register(&mut registry, data_plane.active.subscribe(), workers);
         metrics::register(&mut registry, status.clone(), Arc::clone(&outputs.backups));
+        let problems = OpenProblems::default();
+        registry.register_collector(Box::new(problems.clone()));
         let mesh_service = MeshService {
             info: Arc::clone(&self.info),
             status: status.clone(),
@@ -305,7 +309,7 @@ impl Node {
                 status: status.clone(),
                 phase: PhaseHandle::new(&self.phase),
                 active: data_plane.active.subscribe(),
-                views: self.views(status, mesh_service.clone()),
+                views: self.views(status, mesh_service.clone(), problems),
                 audit: self.info.audit.clone(),
                 registry: Mutex::new(registry),
             }),
@@ -322,7 +326,14 @@ impl Node {
         })
     }
 
-    fn views(&self, status: &StatusHandle, mesh: MeshService) -> Views {
+    fn views(&self, status: &StatusHandle, mesh: MeshService, problems: OpenProblems) -> Views {
+        let proxy = self.data_plane.proxy.metrics();
+        let symptoms = Arc::new(SymptomsPart::new(
+            status.clone(),
+            proxy.clone(),
+            problems.clone(),
+        ));
+        self.reporters.local().add_part(symptoms.clone());
         self.reporters.local().add_part(self.certificates_part());
         let sources = ViewSources {
             info: Arc::clone(&self.info),
@@ -332,6 +343,8 @@ impl Node {
             active: self.data_plane.active.subscribe(),
             reporters: self.reporters.clone(),
             services: self.data_plane.services.catalog.clone(),
+            problems,
+            symptoms,
         };
         Views::new(sources, Box::new(move |request| mesh.explanation(request)))
     }

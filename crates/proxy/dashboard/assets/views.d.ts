@@ -13,11 +13,15 @@ export interface Traffic {
 }
 export interface EndpointCounts { healthy: number; unhealthy: number; ejected: number; unknown: number }
 
+export interface Problem {
+  code: string; severity: Severity; subject: string; since_ms: number; message: string; command: string;
+  change: { version: number } | null; graph_node: string | null;
+}
 export interface Overview extends View {
   mesh_id: string; leader: string | null; has_quorum: boolean; voters: number; failure_tolerance: number | null;
   config_revision: number; cluster_version: string; traffic: Traffic; history: Sample[]; nodes: NodeRow[];
   listeners: number; virtual_hosts: number; clusters: number; endpoints: EndpointCounts;
-  problems: { severity: Severity; message: string; graph_node: string | null }[];
+  problems: Problem[];
   last_change: VersionSummary | null; rollout: Rollout | null;
 }
 export interface Sample { time_ms: number; traffic: Traffic }
@@ -64,7 +68,9 @@ export interface Events extends View {
 }
 export interface Doctor extends View {
   outcome: string;
-  findings: { check: string; outcome: string; node: string | null; message: string; remedy: string | null }[];
+  findings: {
+    check: string; outcome: string; node: string | null; message: string; remedy: string | null; code: string | null;
+  }[];
 }
 export interface Xds extends View {
   servers: { node: string; address: string; authentication: string; config_revision: number; clients: number }[];

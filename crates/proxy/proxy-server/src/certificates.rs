@@ -201,6 +201,7 @@ impl Certificates {
                 expiries: acceptor.expiries(),
                 reloads,
                 is_rejected: reload_error.is_some(),
+                reload_error,
             }
         };
         listeners.map(status).collect()
@@ -219,6 +220,7 @@ impl Certificates {
                 expiries: expiry.into_iter().collect(),
                 reloads,
                 is_rejected: reload_error.is_some() || entry.error.is_some(),
+                reload_error,
             }
         };
         loaded.clusters.values().map(status).collect()
@@ -236,6 +238,8 @@ pub(crate) struct CertificateStatus {
     pub(crate) reloads: u64,
     /// Whether the latest files or settings were rejected.
     pub(crate) is_rejected: bool,
+    /// Why the latest files were rejected.
+    pub(crate) reload_error: Option<LoadError>,
 }
 
 impl ClusterEntry {

@@ -173,6 +173,11 @@ impl StoreServer {
         registry.register_collector(Box::new(self.calls.clone()));
     }
 
+    /// The counters of the calls to this server. They do not keep the store open.
+    pub fn calls(&self) -> CallMetrics {
+        self.calls.clone()
+    }
+
     /// The store that these services run on.
     pub fn store(&self) -> &Store {
         &self.store

@@ -1,7 +1,9 @@
 //! Whether the quorum and every service survive without one node. Only nodes that have just
 //! responded count as survivors.
 
-use super::{Check, Facts, NodeFacts, NodeRole, ports};
+use super::check::Check;
+use super::facts::{Facts, NodeFacts, NodeRole};
+use super::ports;
 use crate::report::{DialTarget, Port};
 use crate::view::{Finding, InstanceHealth, InstanceRow, Outcome, ServiceInstances};
 
@@ -12,7 +14,9 @@ pub fn examine_stop(facts: &Facts, services: &[ServiceInstances], name: &str) ->
         dials: ports::results(facts),
         name,
     };
-    [stop.quorum(), stop.services(services)].concat()
+    [stop.quorum(), stop.services(services)]
+        .map(Check::into_findings)
+        .concat()
 }
 
 struct Stop<'a> {
@@ -22,7 +26,7 @@ struct Stop<'a> {
 }
 
 impl Stop<'_> {
-    fn quorum(&self) -> Vec<Finding> {
+    fn quorum(&self) -> Check {
         let (mut check, facts, name) = (Check::new("quorum"), self.facts, self.name);
         let voters = || facts.nodes.iter().filter(|it| it.role == NodeRole::Voter);
         let others = || voters().filter(|it| it.name != name);
@@ -39,7 +43,7 @@ impl Stop<'_> {
             "healthy voters without {name}: {left} of {}, and the quorum is {needed}",
             facts.voters
         );
-        let mut fail = |message, remedy| check.add(Outcome::Failure, None, message, remedy);
+        let mut fail = |message, remedy| _ = check.advise(Outcome::Failure, None, message, remedy);
         if !facts.has_quorum {
             let message = format!(
                 "{} reaches no quorum, so its view is outdated",
@@ -60,7 +64,7 @@ impl Stop<'_> {
         check.finish(summary)
     }
 
-    fn services(&self, services: &[ServiceInstances]) -> Vec<Finding> {
+    fn services(&self, services: &[ServiceInstances]) -> Check {
         let (mut check, name) = (Check::new("services"), self.name);
         let is_here = |it: &InstanceRow| it.node == name;
         let hosted = || {
@@ -75,7 +79,7 @@ impl Stop<'_> {
             let mut message = format!("{} has no working instance without {name}", service.name);
             message.extend(problems.into_iter().take(3));
             let remedy = "start or repair an instance on another node; see `skein services`";
-            check.add(Outcome::Failure, None, message, remedy);
+            check.advise(Outcome::Failure, None, message, remedy);
         }
         check.finish(match hosted().count() {
             0 => format!("{name} runs no service instance"),

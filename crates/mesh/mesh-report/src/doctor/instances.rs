@@ -1,9 +1,11 @@
-//! The check for Services whose instances are all unhealthy. It yields nothing without a problem.
+//! The checks of Services' instances and their hosts. They yield nothing without a problem.
 
-use super::{Check, Facts};
-use crate::view::{Finding, InstanceHealth, Outcome, ProbeRow, ServiceInstances};
+use super::check::Check;
+use super::facts::Facts;
+use crate::problem::Code;
+use crate::view::{InstanceHealth, Outcome, ProbeRow, ServiceInstances};
 
-pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("instances");
     for service in facts.services.iter().filter(|it| is_down(it)) {
         let name = service
@@ -15,12 +17,31 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             message += &format!(": {failure}");
         }
         let remedy = format!("check the application and its probe; see `skein services {name}`");
-        check.add(Outcome::Failure, None, message, &remedy);
+        let found = check.add(
+            Code::NoHealthyEndpoint,
+            Outcome::Warning,
+            None,
+            message,
+            &remedy,
+        );
+        found
+            .about(format!("Service/{name}"))
+            .related
+            .push(format!("Settings/{name}"));
     }
-    match check.problems.is_empty() {
-        true => Vec::new(),
-        false => check.finish(""),
+    check
+}
+
+pub(super) fn hosts(facts: &Facts) -> Check {
+    let mut check = Check::new("services");
+    for node in &facts.nodes {
+        for problem in &node.service_problems {
+            let remedy = "see the node's log and docs/services/services.md; the node keeps trying";
+            let (problem, remedy) = problem.split_once("; ").unwrap_or((problem, remedy));
+            check.warn(Code::ServiceHostFailing, node, problem.to_owned(), remedy);
+        }
     }
+    check
 }
 
 /// A healthy worker serves no calls, so workers count only if no instance listens.

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{Check, Facts, NodeFacts, Probe, failure_if, ports};
+use super::check::{Check, failure_if};
+use super::facts::{Facts, NodeFacts, Probe};
+use super::ports;
+use crate::problem::Code;
 use crate::report::{DialTarget, Port};
-use crate::view::{Finding, Outcome};
+use crate::view::Outcome;
 
 /// The round trips that an election timeout must have time for, and should.
 const ROUND_TRIPS_MIN: f64 = 5.0;
@@ -20,7 +23,7 @@ struct Link<'a> {
     election_timeout_ms: u64,
 }
 
-pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Check {
     let (mut check, dials) = (Check::new("links"), ports::results(facts));
     let links = facts
         .servers()
@@ -45,6 +48,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             );
             let outcome = failure_if(round_trip >= timeout as f64);
             check.add(
+                Code::SlowLink,
                 outcome,
                 Some(link.to),
                 message,
@@ -54,7 +58,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     }
     if timeouts.len() > 1 {
         let message = "the servers have different election timeouts".to_owned();
-        check.add(Outcome::Warning, None, message, &advice);
+        check.advise(Outcome::Warning, None, message, &advice);
     }
     let (from, time) = (slowest.from, slowest.round_trip_ms);
     check.finish(format!(

@@ -1,9 +1,11 @@
 //! The check of OIDC logins. It is listed only with a problem, because it tries no login itself.
 
-use super::{Check, Facts};
-use crate::view::{Finding, Outcome};
+use super::check::Check;
+use super::facts::Facts;
+use crate::problem::Code;
+use crate::view::Outcome;
 
-pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("logins");
     for (node, checkup) in facts.checkups() {
         for error in &checkup.login_errors {
@@ -18,11 +20,10 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
                 ),
             };
             let message = format!("filter {}: {}", error.filter, error.cause);
-            check.add(outcome, Some(node), message, remedy);
+            check
+                .add(Code::LoginsFailing, outcome, Some(node), message, remedy)
+                .about(&error.filter);
         }
     }
-    match check.problems.is_empty() {
-        true => Vec::new(),
-        false => check.finish(""),
-    }
+    check
 }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Check, Facts, NodeFacts, NodeRole, failure_if};
+use super::check::{Check, failure_if};
+use super::facts::{Facts, NodeFacts, NodeRole};
+use crate::problem::Code;
 use crate::report::{Dial, DialTarget, Port};
-use crate::view::{Finding, Outcome};
+use crate::view::Outcome;
 
 /// The most nodes that dial one port, so that the work grows with the mesh, not with its square.
 const DIALERS_MAX: usize = 8;
@@ -73,7 +75,7 @@ pub(super) fn results(facts: &Facts) -> Results<'_> {
     results
 }
 
-pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Check {
     let (mut check, mut passed) = (Check::new("ports"), 0);
     let results = results(facts);
     let is_undialed = |it: &&NodeFacts| {
@@ -119,6 +121,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         // Gossip is relayed, so it survives some blocked paths.
         let is_lost = to.is_unseen || failed.iter().any(|(from, _)| from.is_unseen);
         check.add(
+            Code::PortBlocked,
             failure_if(port != Port::Gossip || is_lost),
             Some(to),
             message,
@@ -131,7 +134,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     {
         let message = "can only dial out, so other zones do not call its instances".to_owned();
         let remedy = "if they should, open its gossip and service ports, and check --advertise";
-        check.add(Outcome::Warning, Some(node), message, remedy);
+        check.advise(Outcome::Warning, Some(node), message, remedy);
     }
     check.finish(match passed {
         0 => "there is no other node to dial".to_owned(),

@@ -2,24 +2,15 @@
 //!
 //! A node whose instances wait for one that has vanished reports that among its service problems.
 
-use super::{Check, Facts};
+use super::check::Check;
+use super::facts::{Facts, SettingsFacts};
+use crate::problem::{Code, resource_subject};
 use crate::report::SettingsState;
-use crate::view::{Finding, Outcome, ServiceSettings, SettingsRow};
+use crate::view::{Outcome, SettingsRow};
 
-/// What is known about the Settings of one Service.
-#[derive(Debug, Clone, Default)]
-pub struct SettingsFacts {
-    /// The Service, as users write it.
-    pub service: String,
-    /// Its Settings and instances.
-    pub settings: ServiceSettings,
-    /// Whether it has instances that run without a holder.
-    pub has_static_instances: bool,
-}
-
-pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Check {
     if facts.settings.is_empty() {
-        return Vec::new();
+        return Check::new("settings");
     }
     let mut check = Check::new("settings");
     for service in &facts.settings {
@@ -53,11 +44,21 @@ fn check_service(own: &SettingsFacts, facts: &Facts, check: &mut Check) {
         // The last change may be a rollback, which another one would undo.
         let remedy =
             "apply corrected Settings, or a version that worked: see `skein config history`";
-        check.add(Outcome::Failure, node_of(row), message, remedy);
+        let found = check.add(
+            Code::SettingsFailed,
+            Outcome::Failure,
+            node_of(row),
+            message,
+            remedy,
+        );
+        found
+            .about(format!("Service/{service}"))
+            .related
+            .extend(settings.resource.as_deref().map(resource_subject));
     }
     if *has_static_instances && settings.version.is_some() {
         let message = format!("the static instances of {service} do not receive its Settings");
-        check.add(
+        check.advise(
             Outcome::Warning,
             None,
             message,
@@ -70,6 +71,7 @@ fn check_service(own: &SettingsFacts, facts: &Facts, check: &mut Check) {
 mod tests {
     use super::*;
     use crate::report::InstanceSettings;
+    use crate::view::ServiceSettings;
 
     fn outcomes(states: &[SettingsState], has_static_instances: bool) -> Vec<Outcome> {
         let version = Some("0a1b2c3d".to_owned());
@@ -94,13 +96,17 @@ mod tests {
             settings,
             has_static_instances,
         });
-        check(&facts).iter().map(|it| it.outcome).collect()
+        check(&facts)
+            .into_findings()
+            .iter()
+            .map(|it| it.outcome)
+            .collect()
     }
 
     #[test]
     fn reports_a_stopped_sequence_and_static_instances() {
         use SettingsState::{Current, Failed, Restarting, Waiting};
-        assert_eq!(check(&Facts::default()), []);
+        assert_eq!(check(&Facts::default()).into_findings(), []);
         assert_eq!(
             outcomes(&[Current, Restarting, Waiting], false),
             [Outcome::Ok]

@@ -1,11 +1,13 @@
 //! The check that the mesh survives the loss of each site. It yields nothing without several zones.
 
-use super::{Check, Facts, NodeRole, ports};
+use super::check::Check;
+use super::facts::{Facts, NodeRole};
+use super::ports;
 use crate::report::{DialTarget, Port};
 use crate::sites::{SiteNode, losses, summary};
-use crate::view::{Finding, Outcome};
+use crate::view::Outcome;
 
-pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+pub(super) fn check(facts: &Facts) -> Check {
     let dials = ports::results(facts);
     let nodes = facts.nodes.iter().map(|node| {
         let target = DialTarget {
@@ -27,7 +29,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         Some(&facts.services[..]),
     );
     if losses.is_empty() {
-        return Vec::new();
+        return Check::new("sites");
     }
     let mut check = Check::new("sites");
     for loss in &losses {
@@ -38,7 +40,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             }
         };
         if let Some(problem) = loss.problem() {
-            check.add(Outcome::Warning, None, problem, remedy);
+            check.advise(Outcome::Warning, None, problem, remedy);
         }
     }
     check.finish(summary(&losses).unwrap_or_default())

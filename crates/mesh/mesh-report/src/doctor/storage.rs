@@ -1,14 +1,16 @@
 //! The checks of what nodes write: free disk space, log files and backups.
 
-use super::{Check, Facts, failure_if};
-use crate::view::{Finding, Outcome};
+use super::check::{Check, failure_if};
+use super::facts::Facts;
+use crate::problem::Code;
+use crate::view::Outcome;
 
 /// A disk is nearly full when it has less than this to spare, and less than a tenth of its size.
 const SPARE_BYTES_MIN: u64 = 1 << 30;
 /// A snapshot is overdue after two intervals and this long, which allows for writing it.
 const BACKUP_MARGIN_SECS: u64 = 60;
 
-pub(super) fn disks(facts: &Facts) -> Vec<Finding> {
+pub(super) fn disks(facts: &Facts) -> Check {
     let (mut check, mut least) = (Check::new("disks"), None::<u64>);
     for (node, checkup) in facts.checkups() {
         for disk in &checkup.disks {
@@ -18,6 +20,7 @@ pub(super) fn disks(facts: &Facts) -> Vec<Finding> {
             if let Some(error) = &disk.error {
                 let message = format!("its {directory} cannot be written: {error}");
                 check.add(
+                    Code::DiskFull,
                     Outcome::Failure,
                     Some(node),
                     message,
@@ -28,6 +31,7 @@ pub(super) fn disks(facts: &Facts) -> Vec<Finding> {
                 let message =
                     format!("its {directory} has {free} MiB free, and needs at least {needed} MiB");
                 check.add(
+                    spare.map_or(Code::DiskFull, |_| Code::DiskLow),
                     failure_if(spare.is_none()),
                     Some(node),
                     message,
@@ -42,19 +46,49 @@ pub(super) fn disks(facts: &Facts) -> Vec<Finding> {
     })
 }
 
-pub(super) fn logs(facts: &Facts) -> Vec<Finding> {
+pub(super) fn logs(facts: &Facts) -> Check {
     let mut check = Check::new("logs");
     for (node, checkup) in facts.checkups() {
         for error in &checkup.log_errors {
             let remedy =
                 "check the file's directory, permissions and free space; lines are being lost";
-            check.add(Outcome::Failure, Some(node), error.clone(), remedy);
+            check.add(
+                Code::LogFailing,
+                Outcome::Failure,
+                Some(node),
+                error.clone(),
+                remedy,
+            );
+        }
+    }
+    for (node, symptoms) in facts.symptoms() {
+        let (lines, spans) = (symptoms.lost_log_lines, symptoms.lost_spans);
+        if lines > 0 && node.checkup.iter().all(|it| it.log_errors.is_empty()) {
+            let message = format!("log lines that it dropped in the last minute: {lines}");
+            check.warn(
+                Code::LogLinesDropped,
+                node,
+                message,
+                "write its logs to a faster reader or disk",
+            );
+        }
+        if spans > 0 {
+            let message = format!("spans that it lost in the last minute: {spans}");
+            check
+                .warn(
+                    Code::SpansDropped,
+                    node,
+                    message,
+                    "check the tracing collector, and its address",
+                )
+                .related
+                .push("Defaults/default".to_owned());
         }
     }
     check.finish(format!("no log file has a write error{}", facts.coverage()))
 }
 
-pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
+pub(super) fn backups(facts: &Facts) -> Check {
     let mut check = Check::new("backups");
     let scheduled = || {
         facts
@@ -62,7 +96,9 @@ pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
             .filter_map(|(node, it)| Some((node, it.backup.as_ref()?)))
     };
     for (node, backup) in scheduled() {
-        let mut add = |outcome, message, remedy| check.add(outcome, Some(node), message, remedy);
+        let mut add = |code, outcome, message, remedy| {
+            _ = check.add(code, outcome, Some(node), message, remedy)
+        };
         let due = backup
             .interval_secs
             .saturating_mul(2)
@@ -74,6 +110,7 @@ pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
         let remedy = "check its --snapshot-dir and its log";
         if let Some(error) = &backup.error {
             add(
+                Code::BackupFailing,
                 Outcome::Failure,
                 format!("{last}, and saving one failed: {error}"),
                 remedy,
@@ -83,11 +120,17 @@ pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
                 "{last}; one is due every {}",
                 duration(backup.interval_secs)
             );
-            add(failure_if(backup.age_secs.is_some()), message, remedy);
+            add(
+                Code::BackupFailing,
+                failure_if(backup.age_secs.is_some()),
+                message,
+                remedy,
+            );
         }
         if let Some(reason) = &backup.unrestorable {
             let (problem, remedy) = reason.split_once("; ").unwrap_or((reason, remedy));
             add(
+                Code::BackupUnrestorable,
                 failure_if(backup.has_recovery_key),
                 problem.to_owned(),
                 remedy,
@@ -97,7 +140,7 @@ pub(super) fn backups(facts: &Facts) -> Vec<Finding> {
     if scheduled().next().is_none() {
         let message = format!("no server reports scheduled snapshots{}", facts.coverage());
         let advice = "start a server with --snapshot-dir, unless you save snapshots yourself";
-        check.add(Outcome::Ok, None, message, advice);
+        check.advise(Outcome::Ok, None, message, advice);
     }
     let newest = scheduled().filter_map(|(_, it)| it.age_secs).min();
     check.finish(format!(

@@ -1,12 +1,17 @@
 //! The findings for given facts.
 
-use model::ConfigRevision;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use model::{ConfigRevision, Version};
 
 use super::*;
-use crate::report::{Backup, Dial, DialTarget, Disk, Port};
-use crate::view::{InstanceHealth, InstanceRow, ServiceInstances};
+use crate::report::{Backup, Checkup, Dial, DialTarget, Disk, Port, StoreVitals, Vitals};
+use crate::view::{
+    CertificateRow, Health, InstanceHealth, InstanceRow, Outcome, ServiceInstances, Xds,
+};
 
-fn healthy() -> Facts {
+pub(super) fn healthy() -> Facts {
     let store = StoreVitals {
         election_timeout_ms: 500,
         fsyncs: 1_000,
@@ -44,7 +49,7 @@ fn healthy() -> Facts {
 fn problems(change: impl FnOnce(&mut Facts)) -> Vec<String> {
     let mut facts = healthy();
     change(&mut facts);
-    let problems = examine(&facts).into_iter();
+    let problems = examine(&facts).findings.into_iter();
     let problems = problems.filter(|it| it.outcome != Outcome::Ok);
     let line = |it: Finding| {
         let node = it.node.as_deref().unwrap_or("-");
@@ -59,8 +64,11 @@ fn problems_of_n2(change: impl FnOnce(&mut Probe)) -> Vec<String> {
 
 #[test]
 fn a_healthy_mesh_passes_every_check() {
-    let outcomes = examine(&healthy()).into_iter().map(|it| it.outcome);
-    assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Ok; 12]);
+    let outcomes = examine(&healthy())
+        .findings
+        .into_iter()
+        .map(|it| it.outcome);
+    assert_eq!(outcomes.collect::<Vec<_>>(), [Outcome::Ok; 13]);
 }
 
 #[test]
@@ -102,9 +110,14 @@ fn in_three_zones() -> Facts {
 #[test]
 fn a_zone_with_most_voters_is_reported() {
     let mut facts = in_three_zones();
-    assert_eq!(sites::check(&facts)[0].outcome, Outcome::Ok);
+    assert_eq!(sites::check(&facts).into_findings()[0].outcome, Outcome::Ok);
     facts.nodes[1].zone = "n1".to_owned();
-    let messages = Vec::from_iter(sites::check(&facts).into_iter().map(|it| it.message));
+    let messages = Vec::from_iter(
+        sites::check(&facts)
+            .into_findings()
+            .into_iter()
+            .map(|it| it.message),
+    );
     assert_eq!(messages, ["the loss of zone n1 would leave no quorum"]);
 }
 
@@ -120,7 +133,11 @@ fn a_slow_link_between_two_other_servers_yields_the_timeout_to_set() {
         error: None,
         round_trip_ms: Some(230),
     });
-    let remedy = links::check(&facts).remove(0).remedy.unwrap();
+    let remedy = links::check(&facts)
+        .into_findings()
+        .remove(0)
+        .remedy
+        .unwrap();
     assert!(remedy.contains("--election-timeout 2500ms"), "{remedy}");
 }
 
@@ -141,8 +158,12 @@ fn one_slow_sync_is_no_slow_disk() {
 fn a_pin_is_a_warning_and_other_refusals_are_failures() {
     let found = problems(|facts| {
         facts.nodes[0].probe.as_mut().unwrap().vitals.pinned = Some(ConfigRevision(1));
-        facts.nodes[0].refusals.push("pinned".to_owned());
-        facts.nodes[1].refusals.push("quarantined".to_owned());
+        facts.nodes[0]
+            .refusals
+            .push(Refusal::new("config", "pinned"));
+        facts.nodes[1]
+            .refusals
+            .push(Refusal::new("config", "quarantined"));
         facts.nodes[2].version = "0.1.0".to_owned();
     });
     let expected = [
@@ -163,7 +184,7 @@ fn a_long_list_keeps_its_worst_problems() {
         facts.certificates = vec![row(Health::Degraded); 50];
         facts.certificates.push(row(Health::Failing));
     });
-    assert_eq!(found.len(), PROBLEMS_MAX + 1);
+    assert_eq!(found.len(), check::FINDINGS_MAX + 1);
     assert_eq!(found[0], "certificates Failure -");
 }
 
@@ -203,9 +224,9 @@ fn a_blocked_port_is_named_with_its_direction_unless_its_node_is_down() {
     dial_n2(&mut facts, 2, Port::Peer, Some("timed out"));
     let expected =
         "its peer port (TCP 10.0.0.2:1) cannot be reached from n3: timed out; it can from n1";
-    assert_eq!(ports::check(&facts)[0].message, expected);
+    assert_eq!(ports::check(&facts).into_findings()[0].message, expected);
     facts.nodes[1].is_down = true;
-    assert_eq!(ports::check(&facts)[0].outcome, Outcome::Ok);
+    assert_eq!(ports::check(&facts).into_findings()[0].outcome, Outcome::Ok);
 }
 
 #[test]
@@ -214,12 +235,16 @@ fn a_service_port_that_no_node_dialed_is_counted() {
     facts.nodes[1].has_instances = true;
     dial_n2(&mut facts, 0, Port::Peer, None);
     assert!(
-        ports::check(&facts)[0]
+        ports::check(&facts).into_findings()[0]
             .message
             .ends_with("no node dialed: 1")
     );
     dial_n2(&mut facts, 0, Port::Service, None);
-    assert!(!ports::check(&facts)[0].message.contains("no node dialed"));
+    assert!(
+        !ports::check(&facts).into_findings()[0]
+            .message
+            .contains("no node dialed")
+    );
 }
 
 #[test]
@@ -309,10 +334,10 @@ fn new_defaults_are_recommended_once_every_node_is_upgraded() {
     let mut facts = healthy();
     facts.outdated_defaults = Some("they are old; switch".into());
     for index in 0..3 {
-        assert_eq!(defaults(&facts), []);
+        assert_eq!(config::defaults(&facts).into_findings(), []);
         facts.nodes[index].version = format!("{}.0", Version::CURRENT);
     }
-    let finding = &defaults(&facts)[0];
+    let finding = &config::defaults(&facts).into_findings()[0];
     assert_eq!(
         (finding.outcome, finding.remedy.as_deref()),
         (Outcome::Ok, Some("switch"))

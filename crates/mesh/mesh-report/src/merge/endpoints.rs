@@ -1,6 +1,6 @@
 //! Merges what the nodes know about each endpoint.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use model::NodeName;
 
@@ -8,15 +8,20 @@ use super::rates::rates;
 use crate::report::{self, Counters, Report};
 use crate::view::{Ejection, EndpointCounts, EndpointRow, EndpointState, ProbeVerdict, Traffic};
 
+/// Fewer errors than this show nothing about an endpoint or a flow.
+pub(crate) const ERRORS_MIN: u64 = 3;
+
 /// One row for each endpoint that any report lists, by cluster and address. `traffic` is the sum
 /// of the nodes' recent traffic.
 pub fn endpoints(reports: &BTreeMap<NodeName, Report>, traffic: &Counters) -> Vec<EndpointRow> {
     let mut rows: BTreeMap<(&str, &str), EndpointRow> = BTreeMap::new();
+    let mut avoided = HashSet::new();
     for (node, report) in reports {
         for (cluster, endpoints) in &report.endpoints {
             for endpoint in endpoints {
                 let key = (cluster.as_str(), endpoint.address.as_str());
                 add(rows.entry(key).or_default(), node, endpoint);
+                avoided.extend(endpoint.is_backing_off.then_some(key));
             }
         }
     }
@@ -24,7 +29,14 @@ pub fn endpoints(reports: &BTreeMap<NodeName, Report>, traffic: &Counters) -> Ve
     let finish = |((cluster, address), row): ((&str, &str), EndpointRow)| EndpointRow {
         cluster: cluster.to_owned(),
         address: address.to_owned(),
-        state: state(&row),
+        state: match state(&row) {
+            EndpointState::Unknown
+                if attempts.all_fail((cluster, address), avoided.contains(&(cluster, address))) =>
+            {
+                EndpointState::Unhealthy
+            }
+            state => state,
+        },
         traffic: attempts.at(cluster, address),
         ..row
     };
@@ -86,6 +98,13 @@ impl<'a> EndpointAttempts<'a> {
             by_endpoint: by_endpoint.collect(),
             span_ms: counters.span_ms,
         }
+    }
+
+    /// Whether no attempt succeeded, and either several failed or a node cannot connect.
+    fn all_fail(&self, endpoint: (&str, &str), is_avoided: bool) -> bool {
+        let attempts = self.by_endpoint.get(&endpoint);
+        let (requests, errors) = attempts.map_or((0, 0), |it| (it.requests, it.errors));
+        errors >= requests && (is_avoided || errors >= ERRORS_MIN)
     }
 
     /// The rates of the attempts at one endpoint of `cluster` (`namespace/name`).
@@ -169,6 +188,36 @@ mod tests {
         assert_eq!(merged(&[bystander]).state, EndpointState::Unhealthy);
         let unchecked = report::EndpointState::default();
         assert_eq!(merged(&[unchecked]).state, EndpointState::Unknown);
+    }
+
+    #[test]
+    fn an_unchecked_endpoint_that_fails_every_request_is_unhealthy() {
+        let state = |requests, errors, is_backing_off| {
+            let endpoint = report::EndpointState {
+                is_backing_off,
+                ..report::EndpointState::default()
+            };
+            let report = Report {
+                endpoints: [(String::new(), vec![endpoint])].into(),
+                ..Report::default()
+            };
+            let attempts = report::EndpointTraffic {
+                requests,
+                errors,
+                ..report::EndpointTraffic::default()
+            };
+            let traffic = Counters {
+                endpoints: vec![attempts],
+                ..Counters::default()
+            };
+            endpoints(&[("n1".parse().unwrap(), report)].into(), &traffic)[0].state
+        };
+        assert_eq!(
+            [state(3, 3, false), state(0, 0, true)],
+            [EndpointState::Unhealthy; 2]
+        );
+        let working = [state(2, 2, false), state(9, 8, false), state(9, 1, true)];
+        assert_eq!(working, [EndpointState::Unknown; 3]);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use model::ConfigRevision;
 use serde::{Deserialize, Serialize};
 
 use super::counters::Counters;
+use super::symptoms::{FlowErrors, flow_errors};
 
 /// How far back the history reaches.
 const HISTORY_MS: u64 = 300_000;
@@ -59,6 +60,13 @@ impl TrafficHistory {
     pub fn intervals(&self, now: &Counters, revision: ConfigRevision) -> Vec<Interval> {
         let recorded = self.intervals.iter().cloned();
         recorded.chain([self.current(now, revision)]).collect()
+    }
+
+    /// The flows with recent errors, up to the reading `now`.
+    pub fn flow_errors(&self, now: &Counters) -> Vec<FlowErrors> {
+        let current = self.current(now, self.revision);
+        let all = self.intervals.iter().chain([&current]).rev();
+        flow_errors(&Vec::from_iter(all.map(|it| &it.counters)))
     }
 
     fn current(&self, now: &Counters, revision: ConfigRevision) -> Interval {

@@ -193,7 +193,7 @@ pub enum Health {
 pub struct EndpointCounts {
     /// Those that pass their health checks.
     pub healthy: usize,
-    /// Those that fail their health checks.
+    /// Those that fail their health checks, or have none and fail every request.
     pub unhealthy: usize,
     /// Those that at least one node has ejected, unless they are unhealthy.
     pub ejected: usize,

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
 use crate::view::common::Origin;
 
 /// The results of all checks.
@@ -14,6 +15,8 @@ pub struct Doctor {
     pub outcome: Outcome,
     /// At least one for each check.
     pub findings: Vec<Finding>,
+    /// The problems that the findings show, worst first. 0.4 does not list them.
+    pub problems: Vec<Problem>,
     /// With the parameter `can_stop`, whether that node can be stopped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub can_stop: Option<bool>,
@@ -33,6 +36,10 @@ pub struct Finding {
     pub message: String,
     /// What to do. If the check passed, this is only a recommendation.
     pub remedy: Option<String>,
+    /// The code of its problem; `None` if it passed, or is advice on how the mesh is set up.
+    pub code: Option<String>,
+    /// The subject of its problem.
+    pub subject: Option<String>,
 }
 
 /// The outcome of a check, from best to worst.

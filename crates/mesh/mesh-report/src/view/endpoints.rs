@@ -52,7 +52,7 @@ pub enum EndpointState {
     Healthy,
     /// At least one node's outlier detection has ejected it.
     Ejected,
-    /// It fails its health checks.
+    /// It fails its health checks, or has none and fails every request.
     Unhealthy,
 }
 

@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Severity;
 use crate::view::common::Origin;
-use crate::view::overview::Severity;
 
 /// The events that match a query.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub struct EventRow {
     pub id: String,
     /// When it happened.
     pub time_ms: u64,
-    /// `election`, `node`, `config`, `rollout`, `endpoint` or `certificate`.
+    /// `election`, `node`, `config`, `rollout`, `endpoint`, `certificate` or `problem`.
     pub kind: String,
     /// How urgent it is.
     pub severity: Severity,
@@ -39,4 +39,6 @@ pub struct EventRow {
     pub nodes: Vec<String>,
     /// The config version that it concerns.
     pub version: Option<u64>,
+    /// The code of the problem that began, or that ended if the severity is `info`.
+    pub code: Option<String>,
 }

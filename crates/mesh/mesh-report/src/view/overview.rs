@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
 use crate::view::changes::{RolloutView, VersionSummary};
 use crate::view::common::{EndpointCounts, Origin, Traffic};
 
@@ -80,29 +81,4 @@ pub struct NodeRow {
     pub traffic: Option<Traffic>,
     /// Refused resources, failed listeners, store errors and warnings.
     pub problems: Vec<String>,
-}
-
-/// Something that needs attention.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Problem {
-    /// How urgent it is.
-    pub severity: Severity,
-    /// What is wrong.
-    pub message: String,
-    /// The id of the graph node that it concerns.
-    pub graph_node: Option<String>,
-}
-
-/// How urgent an event or a problem is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// It needs no action.
-    #[default]
-    Info,
-    /// It may need action.
-    Warning,
-    /// Something has failed.
-    Error,
 }

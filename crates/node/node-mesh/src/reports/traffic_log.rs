@@ -71,6 +71,13 @@ impl TrafficLog {
         if request.timeline {
             report.timeline = self.readings().recorder.timeline();
         }
+        if request.symptoms {
+            let flows = {
+                let readings = self.readings();
+                readings.history.flow_errors(&self.proxy.counters())
+            };
+            report.symptoms = Some(self.proxy.symptoms(flows));
+        }
         if request.counters || request.history || request.recent_secs.is_some() {
             // Read under the lock: a reading older than the recorder's would look like a restart.
             let Readings { recorder, history } = &*self.readings();

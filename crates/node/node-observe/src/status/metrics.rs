@@ -9,6 +9,7 @@ use node_mesh::backup::BackupStats;
 use node_proxy::discovery::dns;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use rollout::State;
@@ -84,6 +85,11 @@ impl NodeCollector {
     fn encode_node(&self, out: &mut Gauges<'_>) -> fmt::Result {
         let sources = &self.status.sources;
         let active = sources.active.borrow().clone();
+        let help = "1, with the name of this node";
+        let mut name =
+            (out.0).encode_descriptor("skein_node_name", help, None, MetricType::Gauge)?;
+        let labels = [("node", sources.info.options.name.as_str())];
+        name.encode_family(&labels)?.encode_gauge(&1_i64)?;
         let help = "The config revision that is active on this node";
         out.put("skein_config_revision", help, active.revision().0)?;
         let help =

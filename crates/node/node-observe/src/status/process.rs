@@ -1,8 +1,9 @@
-//! The standard Prometheus `process_*` metrics.
+//! The standard Prometheus `process_*` metrics, and the limits of the process.
 //!
 //! They are read from `/proc` on each scrape. A metric that cannot be read is omitted.
 
 use std::fmt;
+use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use prometheus_client::collector::Collector;
@@ -31,11 +32,9 @@ impl Collector for ProcessCollector {
             let help = "Virtual memory size in bytes";
             put("process_virtual_memory_bytes", help, &gauge(all))?;
         }
-        if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
+        if let Some(open) = open_descriptors() {
             let help = "Number of open file descriptors";
-            // Do not count the descriptor that reads the directory.
-            let open = open.count().saturating_sub(1);
-            put("process_open_fds", help, &gauge(open as u64))?;
+            put("process_open_fds", help, &gauge(open))?;
         }
         if let Some(limit) = getrlimit(Resource::Nofile).current {
             let help = "Maximum number of open file descriptors";
@@ -74,6 +73,52 @@ fn memory() -> Option<[u64; 2]> {
     Some([next()?, next()?])
 }
 
+fn open_descriptors() -> Option<u64> {
+    // Do not count the descriptor that reads the directory.
+    Some(
+        std::fs::read_dir("/proc/self/fd")
+            .ok()?
+            .count()
+            .saturating_sub(1) as u64,
+    )
+}
+
+/// The share of its limit of open files that the process uses.
+pub(super) fn descriptors_percent() -> Option<u64> {
+    // Since Linux 6.2 the size is the count, which saves listing every connection.
+    let size = std::fs::metadata("/proc/self/fd").ok().map(|it| it.len());
+    let open = size.filter(|it| *it > 0).or_else(open_descriptors)?;
+    (open * 100).checked_div(getrlimit(Resource::Nofile).current?)
+}
+
+/// The machine's memory, or the lowest limit of the process's cgroups, in bytes.
+pub(super) fn memory_limit() -> Option<u64> {
+    lowest_memory_limit(|path| std::fs::read_to_string(path).ok())
+}
+
+fn lowest_memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let memory = read(Path::new("/proc/meminfo")).unwrap_or_default();
+    let total = memory
+        .strip_prefix("MemTotal:")
+        .and_then(|it| it.split_whitespace().next()?.parse().ok());
+    let mut limits = Vec::from_iter(total.map(|kib: u64| kib << 10));
+    for line in read(Path::new("/proc/self/cgroup"))
+        .unwrap_or_default()
+        .lines()
+    {
+        let (root, file, group) = match line.split_once(':').and_then(|it| it.1.split_once(":/")) {
+            Some(("", group)) => ("/sys/fs/cgroup", "memory.max", group),
+            Some(("memory", group)) => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        let files = Path::new(group)
+            .ancestors()
+            .map(|it| Path::new(root).join(it).join(file));
+        limits.extend(files.filter_map(|it| read(&it)?.trim().parse::<u64>().ok()));
+    }
+    limits.into_iter().min()
+}
+
 fn cpu_seconds() -> Option<f64> {
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
     // The process name, in parentheses, may contain any character.
@@ -88,6 +133,25 @@ mod tests {
     use telemetry::Registry;
 
     use super::*;
+
+    #[test]
+    fn the_lowest_limit_of_the_machine_and_all_cgroups_counts() {
+        let limit = |cgroups: &str| {
+            lowest_memory_limit(|path| {
+                let text = match path.to_str()? {
+                    "/proc/meminfo" => "MemTotal:       8 kB\nMemFree: 1 kB\n",
+                    "/proc/self/cgroup" => cgroups,
+                    "/sys/fs/cgroup/a/b/memory.max" => "max\n",
+                    "/sys/fs/cgroup/a/memory.max" => "4096\n",
+                    "/sys/fs/cgroup/memory/memory.limit_in_bytes" => "2048\n",
+                    _ => return None,
+                };
+                Some(text.to_owned())
+            })
+        };
+        let limits = ["0::/\n", "0::/a/b\n", "5:cpu:/a\n4:memory:/docker/x\n"].map(limit);
+        assert_eq!(limits, [8192, 4096, 2048].map(Some));
+    }
 
     #[test]
     fn exports_plausible_process_metrics() {

@@ -17,6 +17,8 @@ use store_raft::RaftStatus;
 use tokio::sync::watch;
 
 use crate::status::handle::{MeshHealth, StatusHandle};
+use crate::status::problems::OpenProblems;
+use crate::status::symptoms::SymptomsPart;
 
 /// How often a view is worth querying, unless the size of the mesh makes that too expensive.
 pub(super) const REFRESH: Duration = Duration::from_secs(2);
@@ -30,6 +32,8 @@ pub struct ViewSources {
     pub active: watch::Receiver<Arc<ActiveConfig>>,
     pub reporters: Reporters,
     pub services: Catalog,
+    pub problems: OpenProblems,
+    pub symptoms: Arc<SymptomsPart>,
 }
 
 /// The local state that one view is built from.

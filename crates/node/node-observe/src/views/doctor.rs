@@ -1,30 +1,21 @@
-//! The `doctor` view: measures every node, and hands the facts to the checks.
+//! The `doctor` view: a survey on demand, with advice on how the mesh is set up.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use control_api::v1;
-use mesh_report::doctor::{Facts, NodeFacts, NodeRole, Probe, examine, examine_stop, plan_dials};
-use mesh_report::report::ReportRequest;
-use mesh_report::sites;
+use mesh_report::doctor::{Examination, Facts, examine, examine_stop};
 use mesh_report::view::{Doctor, Origin, Outcome, ViewError, Xds};
-use model::NodeName;
-use node_base::blocking;
 use node_config::boundary;
-use node_mesh::reports::{Fetched, Reporters};
-use node_services::catalog::Catalog;
+use node_mesh::reports::Fetched;
 use proxy_config::compiled::Edition;
-use proxy_secrets::certificate_names;
 
 use crate::views::cache::Cached;
 use crate::views::context::{Context, ViewSources};
 use crate::views::parameters::Parameters;
-use crate::views::{certificates, settings};
+use crate::views::survey::{self, Measurements, Vitals, fetch_checkups, fetch_vitals};
 
-/// The fastest of this many requests counts. The first may have to open a connection.
-const ROUNDS: usize = 3;
 /// Each query calls every node several times, and the results change slowly.
 const REFRESH_MS: u64 = 10_000;
 /// How long viewers share the nodes' vitals and certificates.
@@ -42,18 +33,6 @@ pub(super) struct Examiner {
     fresh: Cached<(Instant, Measurements)>,
 }
 
-/// What the nodes have responded.
-#[derive(Clone)]
-pub(super) struct Measurements {
-    vitals: Arc<Vitals>,
-    checkups: Arc<Fetched>,
-}
-
-struct Vitals {
-    probes: BTreeMap<String, Probe>,
-    certificates: Fetched,
-}
-
 impl Examiner {
     /// Everything runs concurrently, so that unresponsive nodes cost one timeout.
     pub(super) async fn measure(
@@ -67,7 +46,7 @@ impl Examiner {
         let is_fresh = parameters.choice("fresh", &[("true", true), ("false", false)])?;
         let (reporters, arrived) = (sources.reporters.including_unseen(), Instant::now());
         let vitals = Box::pin(fetch_vitals(&reporters));
-        let checkups = Box::pin(fetch_checkups(&reporters, sources, context));
+        let checkups = Box::pin(fetch_checkups(&reporters, sources, context, usize::MAX));
         if stopping.is_some() || is_fresh == Some(true) {
             let load = async {
                 let started = Instant::now();
@@ -99,56 +78,6 @@ impl Examiner {
     }
 }
 
-async fn fetch_checkups(
-    reporters: &Reporters,
-    sources: &ViewSources,
-    context: &Arc<Context>,
-) -> Arc<Fetched> {
-    let (context, services) = (Arc::clone(context), sources.services.clone());
-    let plan = blocking::run(move || {
-        let nodes = known_nodes(&context, &services);
-        plan_dials(&nodes, rand::random::<u16>().into())
-    });
-    Arc::new(reporters.checkups(plan.await).await)
-}
-
-async fn fetch_vitals(reporters: &Reporters) -> Vitals {
-    let request = ReportRequest {
-        settings: true,
-        ..certificates::request()
-    };
-    let certificates = reporters.all(&request).await;
-    // A node that has just timed out would delay every round.
-    let names: Vec<_> = certificates.reports.keys().cloned().collect();
-    let request = ReportRequest {
-        vitals: true,
-        ..ReportRequest::default()
-    };
-    let mut probes: BTreeMap<String, Probe> = BTreeMap::new();
-    for _ in 0..ROUNDS {
-        let fetched = reporters.named(&names, &request).await;
-        for (name, round_trip) in &fetched.round_trips {
-            let Some(report) = fetched.reports.get(name) else {
-                continue;
-            };
-            let probe = Probe {
-                round_trip: round_trip.duration,
-                sent_ms: round_trip.sent_ms,
-                clock_ms: report.time_ms,
-                vitals: report.vitals.unwrap_or_default(),
-            };
-            let fastest = probes.entry(name.to_string()).or_insert(probe);
-            if probe.round_trip < fastest.round_trip {
-                *fastest = probe;
-            }
-        }
-    }
-    Vitals {
-        probes,
-        certificates,
-    }
-}
-
 pub(super) fn build(
     sources: &ViewSources,
     measured: &Measurements,
@@ -157,42 +86,24 @@ pub(super) fn build(
 ) -> Doctor {
     // Not the query's context, which is older than the measurements.
     let context = Context::new(sources);
-    let (status, certificates) = (&context.status, &measured.vitals.certificates);
-    let used = status.live_bytes.saturating_mul(100);
-    let mut nodes = known_nodes(&context, &sources.services);
-    add_measurements(&mut nodes, measured);
     let advice = |it| {
         format!(
             "the mesh keeps the defaults of {it}; {}",
             Edition::UPGRADE_ADVICE
         )
     };
-    let services = context.active.compiled.config.services.values();
-    let mut services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
-    settings::add_reports(&mut services, certificates);
     let facts = Facts {
-        measured_from: status.answered_by.clone(),
-        has_quorum: status.has_quorum,
-        voters: context.raft.voters.len(),
-        failure_tolerance: context.failure_tolerance.unwrap_or(0),
-        mistaken_founding: sources
-            .status
-            .other_mesh_warning()
-            .filter(|_| status.config_revision == 0),
-        is_changing_voters: context.raft.joint,
         outdated_defaults: outdated_edition(&context).map(advice),
-        quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
-        nodes,
-        certificates: certificates::rows(&context, certificates),
-        uncovered_domains: uncovered_domains(&context),
+        uncovered_domains: survey::uncovered_domains(&context),
         boundary_errors: boundary_errors(&context),
-        xds,
-        services,
-        settings: settings::facts(&context.active.compiled.config, certificates),
+        ..survey::facts(sources, &context, measured, xds)
     };
     let stopping = parameters.text("can_stop");
-    let findings = match stopping {
-        Some(name) => examine_stop(&facts, &facts.services, name),
+    let Examination { findings, problems } = match stopping {
+        Some(name) => Examination {
+            findings: examine_stop(&facts, &facts.services, name),
+            problems: Vec::new(),
+        },
         None => examine(&facts),
     };
     let outcome = findings
@@ -203,10 +114,11 @@ pub(super) fn build(
     Doctor {
         origin: Origin {
             refresh_ms: REFRESH_MS,
-            ..context.origin_of(certificates)
+            ..context.origin_of(&measured.vitals.reports)
         },
         outcome,
         findings,
+        problems,
         can_stop: stopping.map(|_| outcome != Outcome::Failure),
     }
 }
@@ -215,15 +127,6 @@ pub(super) fn build(
 fn outdated_edition(context: &Context) -> Option<Edition> {
     let config = &context.active.compiled.config;
     Some(config.edition()).filter(|it| context.active.has_config() && *it < Edition::LATEST)
-}
-
-fn uncovered_domains(context: &Context) -> Vec<String> {
-    let Some(image) = &context.image else {
-        return Vec::new();
-    };
-    let config = context.config.at_least(image).checked.clone();
-    let warnings = config.uncovered_domains(certificate_names);
-    warnings.iter().map(ToString::to_string).collect()
 }
 
 fn boundary_errors(context: &Context) -> Vec<String> {
@@ -236,83 +139,4 @@ fn boundary_errors(context: &Context) -> Vec<String> {
     let ips = addresses.flatten().map(|it: SocketAddr| it.ip());
     let errors = boundary::survey(image, &config, ips.collect());
     errors.iter().map(ToString::to_string).collect()
-}
-
-/// The facts that the status has.
-fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
-    let hosts = services.service_ports();
-    let facts = |node: &v1::NodeStatus| {
-        let refused = node.refused.iter();
-        let refused = refused.map(|it| format!("{}: {}", it.resource, it.fault));
-        let listeners = node.listeners.iter().filter(|it| !it.fault.is_empty());
-        let listeners = listeners.map(|it| format!("Listener/{}: {}", it.name, it.fault));
-        let votes = context.raft.voters.iter().any(|it| it.id.0 == node.id);
-        let is_down = node.state() == v1::ConfigState::Down;
-        // The status gives no reason for a voter that is down or has no store.
-        let is_absent =
-            votes && context.status.has_quorum && (is_down || node.role() == v1::Role::None);
-        let absence = is_absent.then_some("it takes no part in Raft");
-        NodeFacts {
-            name: node.name.clone(),
-            version: node.version.clone(),
-            role: match node.role() {
-                _ if votes => NodeRole::Voter,
-                v1::Role::Agent => NodeRole::Agent,
-                _ => NodeRole::Learner,
-            },
-            is_down,
-            zone: node.zone.clone(),
-            only_dials_out: node.warnings.iter().any(|it| it.about == sites::INBOUND),
-            has_instances: hosts.contains_key(&node.name),
-            is_unseen: node.state() == v1::ConfigState::Unspecified,
-            is_stale: node.state() == v1::ConfigState::Stale,
-            voter_problem: control_api::voter_problem(node)
-                .or(absence)
-                .map(str::to_owned),
-            refusals: refused.chain(listeners).collect(),
-            root_warnings: (node.warnings.iter())
-                .filter(|it| it.fault.starts_with(mesh_report::FILES_ROOT_PREFIX))
-                .map(|it| format!("{}: {}", it.about, it.fault))
-                .collect(),
-            error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
-            ..NodeFacts::default()
-        }
-    };
-    context.status.nodes.iter().map(facts).collect()
-}
-
-fn add_measurements(nodes: &mut [NodeFacts], measured: &Measurements) {
-    // Of a replaced node and its successor, the live one has responded.
-    let mut by_name: BTreeMap<NodeName, &mut NodeFacts> = BTreeMap::new();
-    for node in nodes {
-        if let Ok(name) = node.name.parse::<NodeName>()
-            && by_name.get(&name).is_none_or(|it| it.is_down)
-        {
-            by_name.insert(name, node);
-        }
-    }
-    let Vitals {
-        probes,
-        certificates,
-    } = &*measured.vitals;
-    for (name, node) in by_name {
-        let missing = certificates.missing.get(&name);
-        node.missing = missing
-            .or_else(|| measured.checkups.missing.get(&name))
-            .cloned();
-        node.probe = probes.get(&node.name).copied();
-        node.checkup = measured
-            .checkups
-            .reports
-            .get(&name)
-            .and_then(|it| it.checkup.clone());
-        if let Some(report) = certificates.reports.get(&name) {
-            node.service_problems.clone_from(&report.service_problems);
-        }
-        // A response outweighs gossip.
-        if node.is_down || node.is_unseen {
-            (node.is_down, node.is_unseen) =
-                (node.is_down && node.probe.is_none(), node.probe.is_some());
-        }
-    }
 }

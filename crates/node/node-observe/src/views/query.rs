@@ -9,6 +9,7 @@ use mesh_report::merge;
 use mesh_report::report::ReportRequest;
 use mesh_report::view::{Origin, ViewError, ViewName, Xds};
 use node_base::blocking;
+use node_base::state::event_log::EventLog;
 use node_mesh::reports::Fetched;
 use serde::Serialize;
 use store_mvcc::Caller;
@@ -21,8 +22,8 @@ use crate::views::parameters::Parameters;
 use crate::views::snapshot::{self, Snapshot};
 use crate::views::topology::MeshTopology;
 use crate::views::{
-    certificates, config, doctor, errors, events, explain, history, instances, overview, rollouts,
-    services, traffic,
+    certificates, config, doctor, errors, events, explain, history, instances, monitor, overview,
+    rollouts, services, traffic,
 };
 
 /// The most views that are built at once. Further queries wait.
@@ -36,7 +37,7 @@ const XDS_CLIENTS_DEFAULT: usize = 200;
 /// How long a topology is kept if the config and the nodes stay the same.
 const TOPOLOGY_LIFETIME: Duration = Duration::from_secs(300);
 
-/// Serves every view. Cheap to clone, and idle while there are no queries.
+/// Serves every view. Cheap to clone.
 #[derive(Clone)]
 pub struct Views(Arc<Shared>);
 
@@ -44,7 +45,7 @@ pub struct Views(Arc<Shared>);
 type Reports = (ReportRequest, Arc<Fetched>);
 
 struct Shared {
-    sources: ViewSources,
+    sources: Arc<ViewSources>,
     explainer: Explainer,
     queries: Semaphore,
     builds: Arc<Semaphore>,
@@ -67,7 +68,7 @@ struct Query {
 impl Views {
     pub fn new(sources: ViewSources, explainer: Explainer) -> Self {
         Self(Arc::new(Shared {
-            sources,
+            sources: Arc::new(sources),
             explainer,
             queries: Semaphore::new(QUERIES_MAX),
             builds: Arc::new(Semaphore::new(BUILDS_MAX)),
@@ -79,6 +80,16 @@ impl Views {
             services: Cached::default(),
             doctor: doctor::Examiner::default(),
         }))
+    }
+
+    /// The task that keeps the list of problems current. It never returns.
+    pub fn monitor(&self, events: EventLog) -> impl Future<Output = ()> + use<> {
+        monitor::run(Arc::clone(&self.0.sources), events)
+    }
+
+    /// Lets failing store calls become a problem.
+    pub fn count_store_calls(&self, calls: rpc::CallMetrics) {
+        *self.0.sources.symptoms.calls.lock() = Some(calls);
     }
 
     /// The view as JSON. All work that grows with the mesh runs on the blocking pool.
@@ -126,8 +137,8 @@ impl Query {
         match view {
             ViewName::Overview => {
                 let snapshot = self.snapshot().await;
-                let xds = self.xds(XDS_CLIENTS_DEFAULT).await;
-                (self.build(move |it, _| Ok(overview::build(it, &snapshot, &xds)))).await
+                let problems = shared.sources.problems.list();
+                (self.build(move |it, _| Ok(overview::build(it, &snapshot, problems)))).await
             }
             ViewName::Graph => self.select(traffic::graph).await,
             ViewName::Top => self.select(traffic::top).await,

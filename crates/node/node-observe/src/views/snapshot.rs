@@ -7,11 +7,10 @@ use std::time::Duration;
 use dashboard::graph::{LiveGraph, Topology};
 use mesh_report::merge::{self, rates};
 use mesh_report::report::{Counters, Report, ReportRequest, merge_timelines};
-use mesh_report::view::{CertificateRow, EndpointRow, Origin, Sample, Traffic};
+use mesh_report::view::{EndpointRow, Origin, Sample, Traffic};
 use model::NodeName;
 use node_mesh::reports::{Fetched, Reporters};
 
-use crate::views::certificates;
 use crate::views::context::{Context, REFRESH};
 use crate::views::topology::MeshTopology;
 
@@ -37,7 +36,6 @@ pub(super) struct Snapshot {
     /// Sorted by cluster and address.
     pub(super) endpoints: Vec<EndpointRow>,
     pub(super) graph: Arc<LiveGraph>,
-    pub(super) certificates: Vec<CertificateRow>,
 }
 
 /// Fetches the reports for a [`Snapshot`]. One node of each class lists all its endpoints, and the
@@ -48,7 +46,6 @@ pub(super) async fn fetch(reporters: &Reporters, topology: &MeshTopology) -> [Fe
         timeline: true,
         endpoints: true,
         notable_only: true,
-        certificates: true,
         ..ReportRequest::default()
     };
     let endpoints = ReportRequest {
@@ -63,7 +60,6 @@ impl Snapshot {
     pub(super) fn new(context: &Context, topology: &Topology, fetched: [Fetched; 2]) -> Self {
         let [all, listings] = fetched;
         let mut origin = context.origin_of(&all);
-        let certificates = certificates::rows(context, &all);
         let mut reports = all.reports;
         let both = reports.values().chain(listings.reports.values());
         let fetched_entries: usize = both.map(entries).sum();
@@ -77,8 +73,7 @@ impl Snapshot {
         let graph = LiveGraph::new(topology, &traffic, &endpoints);
         let timelines = reports.values().map(|report| report.timeline.as_slice());
         let points = merge_timelines(timelines, origin.time_ms.saturating_sub(POINT_DELAY_MS));
-        origin.refresh_ms = lifetime(fetched_entries + graph.vertices().len() + certificates.len())
-            .as_millis() as u64;
+        origin.refresh_ms = lifetime(fetched_entries + graph.vertices().len()).as_millis() as u64;
         let nodes = reports.into_iter().map(|(node, it)| (node, it.recent));
         Self {
             origin,
@@ -88,7 +83,6 @@ impl Snapshot {
             history: merge::samples(&points),
             endpoints,
             graph: Arc::new(graph),
-            certificates,
         }
     }
 
@@ -120,7 +114,7 @@ impl Snapshot {
 fn entries(report: &Report) -> usize {
     let endpoints: usize = report.endpoints.values().map(Vec::len).sum();
     let series = report.recent.flows.len() + report.recent.endpoints.len();
-    endpoints + series + report.timeline.len() + report.certificates.len()
+    endpoints + series + report.timeline.len()
 }
 
 /// How long to keep what was merged from this many entries.

@@ -7,7 +7,7 @@ import { badge, detail, message, notice, table, toneOf } from "../widgets.js";
 /** @type {import("../page.js").Page<import("../views.js").Doctor>} */
 export const doctor = {
   title: "Doctor",
-  summary: "Quorum, ports, disks, backups, clocks and certificates",
+  summary: "Quorum, traffic, ports, disks, backups, clocks and certificates",
   render({ outcome, findings }) {
     const open = findings.filter((finding) => finding.outcome !== "ok").length;
     const verdict = open === 0 ? "All checks pass." : `${format.plural(open, "finding")} to look into.`;
@@ -17,7 +17,7 @@ export const doctor = {
         class: "narrow",
         cell: (finding) => (finding.outcome === "ok" && finding.remedy ? badge("note", "info") : badge(finding.outcome)),
       },
-      { title: "Check", class: "short", cell: (finding) => finding.check },
+      { title: "Check", class: "short", cell: (finding) => [finding.check, finding.code && detail(finding.code)] },
       { title: "Node", class: "name", cell: (finding) => finding.node ?? h("span.quiet", {}, "all") },
       { title: "Finding", cell: (finding) => [message(finding.message), detail(message(finding.remedy ?? ""))] },
     ]);

@@ -8,12 +8,13 @@ import { detail, empty, message, omitted, stateIcon, time, versionLink } from ".
 /** @type {import("../page.js").Page<import("../views.js").Events>} */
 export const events = {
   title: "Events",
-  summary: "Elections, nodes, config, endpoints and certificates on one timeline",
+  summary: "Problems, elections, nodes, config, endpoints and certificates on one timeline",
   parameters: ["search", "kind", "node"],
   controls: () => [
     search("Search events"),
     choice("kind", "Kind", [
-      ["", "All"], ["election", "Elections"], ["node", "Nodes"], ["config", "Config"], ["rollout", "Roll-outs"],
+      ["", "All"], ["problem", "Problems"],
+      ["election", "Elections"], ["node", "Nodes"], ["config", "Config"], ["rollout", "Roll-outs"],
       ["endpoint", "Endpoints"], ["certificate", "Certificates"],
     ]),
     activeFilter("node", "Node"),

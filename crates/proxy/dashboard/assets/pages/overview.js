@@ -118,12 +118,18 @@ function configTile({ config_revision: version, last_change: change, origin }) {
 }
 
 /** @param {Overview} data */
-function problems({ problems }) {
+function problems({ problems, origin }) {
   if (problems.length === 0) return null;
-  const items = problems.slice(0, PROBLEMS_MAX).map(({ severity, message: text, graph_node: id }) =>
-    h("li", {}, stateIcon(severity), message(text), id && link("graph", { focus: id, selected: id }, "Show in graph")),
-  );
-  const rest = omitted(problems.length - PROBLEMS_MAX, "The graph and the doctor have all of them.");
+  const items = problems.slice(0, PROBLEMS_MAX).map((problem) => {
+    const { code, since_ms, change, command, graph_node: id } = problem;
+    const after = change ? `, after version ${change.version}` : "";
+    const about = `${code}, began ${format.relative(since_ms, origin.time_ms)}${after}. Next: \`${command}\``;
+    return h(
+      "li", {}, stateIcon(problem.severity), h("div", {}, message(problem.message), detail(message(about))),
+      id && link("graph", { focus: id, selected: id }, "Show in graph"),
+    );
+  });
+  const rest = omitted(problems.length - PROBLEMS_MAX, "The doctor lists them.");
   return card({ title: "Needs attention" }, h("ul.problems", {}, items), rest);
 }
 

@@ -166,7 +166,11 @@ fn endpoint(row: &EndpointRow, traffic: Traffic) -> LiveVertex {
     let mut live = LiveVertex::new(Arc::new(vertex), traffic);
     match (row.state, row.ejections.as_slice()) {
         (EndpointState::Unhealthy, _) => {
-            live.worsen(Health::Failing, "it fails its health checks".to_owned());
+            let reason = match row.probes.is_empty() && row.traffic.errors_per_second > 0.0 {
+                true => "it is unchecked",
+                false => "it fails its health checks",
+            };
+            live.worsen(Health::Failing, reason.to_owned());
         }
         (_, [first, others @ ..]) => {
             let nodes = match others.len() {

@@ -12,6 +12,7 @@ mod outlier;
 mod report;
 mod routes;
 mod spans;
+mod symptoms;
 mod tls;
 mod udp;
 
@@ -80,7 +81,7 @@ impl ProxyMetrics {
     }
 
     /// Each worker's total busy time.
-    pub(crate) fn busy_time(&self) -> impl Iterator<Item = Duration> {
+    pub fn busy_time(&self) -> impl Iterator<Item = Duration> {
         // A worker's runtime has one thread.
         self.workers
             .iter()

@@ -1,0 +1,194 @@
+//! What is known about the mesh: the input of the checks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::problem::Key;
+use crate::report::{Checkup, StoreVitals, Symptoms, Vitals};
+use crate::view::{
+    CertificateRow, RolloutView, ServiceInstances, ServiceSettings, VersionSummary, Xds,
+};
+
+/// What the checks examine.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// The node that took the measurements.
+    pub measured_from: String,
+    /// Its wall clock.
+    pub time_ms: u64,
+    /// Whether it is an agent, which knows only itself.
+    pub is_agent: bool,
+    /// When the problems that are already known began.
+    pub began: BTreeMap<Key, u64>,
+    /// The recent config versions, newest first.
+    pub changes: Vec<VersionSummary>,
+    /// The newest roll-out.
+    pub rollout: Option<RolloutView>,
+    /// Whether it is paused, or cannot be reverted.
+    pub is_rollout_stuck: bool,
+    /// Whether the store accepts writes.
+    pub has_quorum: bool,
+    /// The number of voters.
+    pub voters: usize,
+    /// How many more of them may fail.
+    pub failure_tolerance: usize,
+    /// Set if the measuring node has founded an empty mesh at the address of another mesh's server.
+    pub mistaken_founding: Option<String>,
+    /// Whether a change of the voters is in flight.
+    pub is_changing_voters: bool,
+    /// Set while the mesh keeps the defaults of an earlier release, as `problem; remedy`.
+    pub outdated_defaults: Option<String>,
+    /// The share of the store's quota that is used.
+    pub quota_percent: u64,
+    /// Every node.
+    pub nodes: Vec<NodeFacts>,
+    /// Every certificate.
+    pub certificates: Vec<CertificateRow>,
+    /// Served domains that have no certificate, as `problem; remedy`.
+    pub uncovered_domains: Vec<String>,
+    /// What teams use outside their namespaces without consent, as `problem; remedy`.
+    pub boundary_errors: Vec<String>,
+    /// The xDS ports and their clients.
+    pub xds: Xds,
+    /// Every Service.
+    pub services: Vec<ServiceInstances>,
+    /// The Services that have Settings.
+    pub settings: Vec<SettingsFacts>,
+}
+
+/// What is known about the Settings of one Service.
+#[derive(Debug, Clone, Default)]
+pub struct SettingsFacts {
+    /// The Service, as users write it.
+    pub service: String,
+    /// Its Settings and instances.
+    pub settings: ServiceSettings,
+    /// Whether it has instances that run without a holder.
+    pub has_static_instances: bool,
+}
+
+/// A node's part in the store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum NodeRole {
+    /// A server that votes.
+    Voter,
+    /// Any other server.
+    Learner,
+    /// It has no store.
+    #[default]
+    Agent,
+}
+
+/// What is known about one node.
+#[derive(Debug, Clone, Default)]
+pub struct NodeFacts {
+    /// Its name.
+    pub name: String,
+    /// The version of its binary.
+    pub version: String,
+    /// Its part in the store.
+    pub role: NodeRole,
+    /// Its zone; empty if it has none.
+    pub zone: String,
+    /// Whether it is a live agent of another zone that the measuring node cannot dial.
+    pub only_dials_out: bool,
+    /// Whether it runs service instances.
+    pub has_instances: bool,
+    /// Whether gossip has lost it, and it does not respond otherwise either.
+    pub is_down: bool,
+    /// Whether gossip has lost it although it runs.
+    pub is_unseen: bool,
+    /// Why it does not count as a voter although it runs.
+    pub voter_problem: Option<String>,
+    /// The results of its own tests.
+    pub checkup: Option<Checkup>,
+    /// Whether it lags behind the config.
+    pub is_stale: bool,
+    /// Whether its store has stopped.
+    pub has_store_stopped: bool,
+    /// What it could not apply.
+    pub refusals: Vec<Refusal>,
+    /// The `files` roots that it cannot serve yet and the invalid registrations.
+    pub config_warnings: Vec<Refusal>,
+    /// The names that it cannot resolve, with the errors.
+    pub dns_errors: Vec<(String, String)>,
+    /// What looks wrong on it.
+    pub symptoms: Option<Symptoms>,
+    /// What keeps services from working on it, each with its cause.
+    pub service_problems: Vec<String>,
+    /// The error of its control plane.
+    pub error: Option<String>,
+    /// Why it sent no report.
+    pub missing: Option<String>,
+    /// Its fastest response.
+    pub probe: Option<Probe>,
+}
+
+/// Config that a node does not use.
+#[derive(Debug, Clone, Default)]
+pub struct Refusal {
+    /// Its name.
+    pub resource: String,
+    /// The reason, as `problem; remedy`.
+    pub error: String,
+}
+
+impl Refusal {
+    /// Copies both texts.
+    pub fn new(resource: &str, error: &str) -> Self {
+        let (resource, error) = (resource.to_owned(), error.to_owned());
+        Self { resource, error }
+    }
+}
+
+/// One timed request for a node's vitals.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Probe {
+    /// The time until the response.
+    pub round_trip: Duration,
+    /// The requesting node's wall clock when it sent the request.
+    pub sent_ms: u64,
+    /// The responding node's wall clock.
+    pub clock_ms: u64,
+    /// The response.
+    pub vitals: Vitals,
+}
+
+impl Probe {
+    /// How far the node's clock is ahead, at least: it was read at some time during the round trip.
+    pub(super) fn clock_offset_ms(&self) -> i128 {
+        let (sent, clock) = (i128::from(self.sent_ms), i128::from(self.clock_ms));
+        clock - clock.clamp(sent, sent + self.round_trip.as_millis().cast_signed())
+    }
+}
+
+impl Facts {
+    pub(super) fn probes(&self) -> impl Iterator<Item = (&NodeFacts, &Probe)> {
+        (self.nodes.iter()).filter_map(|node| Some((node, node.probe.as_ref()?)))
+    }
+
+    pub(super) fn servers(&self) -> impl Iterator<Item = (&NodeFacts, &Probe, StoreVitals)> {
+        (self.probes()).filter_map(|(node, probe)| Some((node, probe, probe.vitals.store?)))
+    }
+
+    pub(super) fn checkups(&self) -> impl Iterator<Item = (&NodeFacts, &Checkup)> {
+        self.live_nodes()
+            .filter_map(|node| Some((node, node.checkup.as_ref()?)))
+    }
+
+    pub(super) fn symptoms(&self) -> impl Iterator<Item = (&NodeFacts, &Symptoms)> {
+        (self.live_nodes()).filter_map(|node| Some((node, node.symptoms.as_ref()?)))
+    }
+
+    /// A suffix for the message of a check that passed without the results of some nodes.
+    pub(super) fn coverage(&self) -> String {
+        match (self.checkups().count(), self.nodes.len()) {
+            (checked, all) if checked < all => format!(" (checked on {checked} of {all} nodes)"),
+            _ => String::new(),
+        }
+    }
+
+    pub(super) fn live_nodes(&self) -> impl Iterator<Item = &NodeFacts> {
+        self.nodes.iter().filter(|node| !node.is_down)
+    }
+}

@@ -1,0 +1,190 @@
+//! The problems for given facts.
+
+use proptest::prelude::*;
+
+use super::tests::healthy;
+use super::*;
+use crate::problem::{Code, OTHER_SUBJECTS, Severity};
+use crate::report::{Availability, FlowErrors, StoreSymptoms, Symptoms};
+use crate::view::{Outcome, ResourceChange, VersionSummary};
+
+/// Traffic from the virtual host `shop`. `counts` are requests and errors, newest first.
+fn flow(cluster: &str, counts: &[(u64, u64)]) -> FlowErrors {
+    FlowErrors {
+        entry: "VirtualHost/shop".to_owned(),
+        cluster: Some(format!("default/{cluster}").into()),
+        counts: counts.to_vec(),
+        ..FlowErrors::default()
+    }
+}
+
+fn with_flows(flows: &[FlowErrors]) -> Facts {
+    let mut facts = healthy();
+    for node in &mut facts.nodes {
+        node.symptoms.get_or_insert_default().flows = flows.to_vec();
+    }
+    facts
+}
+
+fn listed(facts: &Facts) -> Vec<String> {
+    let problems = examine(facts).problems;
+    Vec::from_iter(
+        problems
+            .iter()
+            .map(|it| format!("{} {}", it.code, it.subject)),
+    )
+}
+
+#[test]
+fn a_dead_cluster_is_one_error_on_any_number_of_nodes_and_the_doctor_only_warns() {
+    let facts = with_flows(&[flow("api", &[(9, 9); 3]), flow("web", &[(9, 0); 3])]);
+    assert_eq!(listed(&facts), ["no-healthy-endpoint Cluster/api"]);
+    let Examination { findings, problems } = examine(&facts);
+    assert_eq!(
+        findings.iter().map(|it| it.outcome).max(),
+        Some(Outcome::Warning)
+    );
+    assert_eq!(
+        (problems[0].severity, problems[0].nodes.len()),
+        (Severity::Error, 3)
+    );
+    assert_eq!(problems[0].command, "skein endpoints api");
+}
+
+#[test]
+fn errors_count_from_a_share_and_until_enough_requests_have_succeeded() {
+    let found = |counts: &[(u64, u64)]| listed(&with_flows(&[flow("api", counts)]));
+    let failing = ["requests-failing VirtualHost/shop"];
+    assert_eq!(found(&[(50, 4); 4]), failing);
+    assert_eq!(
+        found(&[(20, 0), (50, 4), (50, 4)]),
+        failing,
+        "a lucky interval"
+    );
+    assert_eq!(found(&[(3, 3), (50, 10)]), failing, "an unlucky instant");
+    assert_eq!(found(&[(50, 2); 4]), [""; 0]);
+    assert_eq!(found(&[(1, 1), (1, 1)]), [""; 0]);
+    assert_eq!(found(&[(5, 0), (50, 50), (50, 50)]), [""; 0]);
+}
+
+#[test]
+fn an_empty_cluster_is_a_problem_only_with_traffic() {
+    let found = |flows: &[FlowErrors], endpoints, healthy| {
+        let mut facts = with_flows(flows);
+        let availability = Availability {
+            endpoints,
+            healthy,
+            ejected: 0,
+        };
+        let symptoms = facts.nodes[0].symptoms.as_mut().unwrap();
+        symptoms
+            .clusters
+            .insert("default/service:web".into(), availability);
+        listed(&facts)
+    };
+    let down = ["no-healthy-endpoint Service/web"];
+    assert_eq!(found(&[], 0, 0), [""; 0]);
+    assert_eq!(found(&[flow("service:web", &[(3, 3)])], 0, 0), down);
+    assert_eq!(found(&[], 2, 0), down);
+    assert_eq!(found(&[], 2, 1), ["endpoints-down Service/web"]);
+}
+
+#[test]
+fn only_a_change_of_the_subject_just_before_is_named() {
+    let named = |resource: &str, time_ms| {
+        let mut facts = with_flows(&[flow("api", &[(9, 9)])]);
+        facts.time_ms = 9_000_000;
+        facts.began.insert(
+            ("no-healthy-endpoint".into(), "Cluster/api".into()),
+            1_000_000,
+        );
+        let change = ResourceChange {
+            resource: resource.to_owned(),
+            ..ResourceChange::default()
+        };
+        facts.changes.push(VersionSummary {
+            time_ms,
+            changes: vec![change],
+            ..VersionSummary::default()
+        });
+        examine(&facts).problems[0].change.is_some()
+    };
+    assert!(named("Cluster/default/api", 990_000) && named("VirtualHost/default/shop", 990_000));
+    assert!(!named("Cluster/team/api", 990_000));
+    assert!(!named("Cluster/default/api", 1_000_001) && !named("Cluster/default/api", 1_000));
+}
+
+#[test]
+fn the_subjects_of_a_code_are_bounded_and_a_shell_gets_no_odd_name() {
+    let flows = Vec::from_iter((0..200).map(|it| flow(&format!("$(x){it}"), &[(9, 9)])));
+    let problems = examine(&with_flows(&flows)).problems;
+    assert_eq!(problems.len(), check::SUBJECTS_MAX + 1);
+    assert_eq!(problems[check::SUBJECTS_MAX].subject, OTHER_SUBJECTS);
+    assert_eq!(problems[0].command, "skein endpoints NAME");
+}
+
+#[test]
+fn the_quota_must_fit_the_memory_twice() {
+    let found = |memory_bytes| {
+        let store = StoreSymptoms {
+            quota_bytes: 1 << 30,
+            memory_bytes,
+            ..StoreSymptoms::default()
+        };
+        let mut facts = healthy();
+        facts.nodes[1].symptoms = Some(Symptoms {
+            store: Some(store),
+            ..Symptoms::default()
+        });
+        listed(&facts)
+    };
+    assert_eq!(found(Some(3 << 29)), ["quota-exceeds-memory n2"]);
+    assert_eq!([found(Some(2 << 30)), found(None)].concat(), [""; 0]);
+}
+
+#[test]
+fn each_code_has_an_entry_in_the_manual_and_exactly_one_alert() {
+    let manual = include_str!("../../../../../docs/operate/troubleshooting.md");
+    let rules = include_str!("../../../../../config-examples/monitoring/alerts.yml");
+    let selected = |operator: &str| {
+        let lists = rules
+            .split(operator)
+            .skip(1)
+            .filter_map(|it| it.split('"').next());
+        Vec::from_iter(lists.flat_map(|it| it.split('|')))
+    };
+    let (mut own, mut excluded) = (selected("(skein_problem{code=\""), selected("code!~\""));
+    for code in Code::ALL.iter().map(|it| it.as_str()) {
+        assert!(
+            manual.contains(&format!("| `{code}` |")),
+            "{code} has no entry"
+        );
+    }
+    assert!(
+        own.iter()
+            .all(|it| Code::ALL.iter().any(|code| code.as_str() == *it))
+    );
+    own.sort_unstable();
+    excluded.sort_unstable();
+    assert!(own.is_sorted_by(|a, b| a < b), "a code has two alerts");
+    assert_eq!(
+        own, excluded,
+        "SkeinProblem must cover exactly the other codes"
+    );
+}
+
+proptest! {
+    /// The counts may come from an agent, so any value must be safe.
+    #[test]
+    fn the_servers_list_what_an_agent_finds_for_itself(
+        counts in prop::collection::vec((any::<u64>(), any::<u64>(), 0..64_u32), 0..8),
+    ) {
+        let counts = Vec::from_iter(counts.iter().map(|it| (it.0 >> it.2, it.1 >> it.2)));
+        let mut facts = with_flows(&[flow("web", &[(9, 0)])]);
+        facts.nodes[2].symptoms.as_mut().unwrap().flows.push(flow("api", &counts));
+        let everywhere = listed(&facts);
+        (facts.is_agent, facts.has_quorum) = (true, false);
+        facts.nodes.drain(..2);
+        prop_assert_eq!(listed(&facts), everywhere);
+    }
+}

@@ -1,0 +1,156 @@
+//! The checks of the store: its quorum, its quota and its servers.
+
+use super::check::{Check, failure_if};
+use super::facts::{Facts, NodeRole};
+use crate::problem::Code;
+use crate::view::Outcome;
+
+/// The highest acceptable bucket for the 99th percentile of syncs. etcd recommends 10 ms.
+const FSYNC_WARNING_MS: u64 = 16;
+/// With fewer syncs, the percentile is the slowest one, which gets a higher limit.
+const FSYNC_SAMPLES_MIN: u64 = 100;
+const SINGLE_FSYNC_WARNING_MS: u64 = 128;
+/// A server holds a second copy of the store while it recovers.
+const MEMORY_PER_QUOTA: u64 = 2;
+/// More leader changes in 15 minutes than a restart of every server causes.
+const LEADER_CHANGES_MIN: u64 = 5;
+const MISSED_CHECKS_MIN: u64 = 3;
+/// The calls that must fail in a minute, as a count and as a share.
+const FAILED_CALLS_MIN: u64 = 6;
+const FAILED_CALLS_PERCENT: u64 = 5;
+
+pub(super) fn quorum(facts: &Facts) -> Check {
+    let mut check = Check::new("quorum");
+    let (voters, tolerance) = (facts.voters, facts.failure_tolerance);
+    if !facts.has_quorum {
+        let from = &facts.measured_from;
+        let message = format!("the store has no quorum and accepts no writes through {from}");
+        let running = facts.live_nodes().filter(|it| it.role == NodeRole::Voter);
+        let remedy = match running.count() > voters / 2 {
+            true => "most voters are running: check their peer ports and their logs",
+            false => {
+                "start the servers that are down; if they are lost, see `skein recover --help`"
+            }
+        };
+        check.add(Code::NoQuorum, Outcome::Failure, None, message, remedy);
+    } else if tolerance == 0 {
+        let message = "no failures left: the loss of one more voter stops writes".to_owned();
+        let remedy = "repair the voters that are unhealthy or down";
+        match voters {
+            0..3 => check.advise(
+                Outcome::Warning,
+                None,
+                message,
+                "run three or five servers in production",
+            ),
+            _ => check.add(Code::QuorumAtRisk, Outcome::Failure, None, message, remedy),
+        };
+    }
+    for node in facts.live_nodes() {
+        if let Some(problem) = &node.voter_problem {
+            let message = format!("does not count as a voter: {problem}");
+            let remedy = "check the peer ports, its disk and its log; stop no other server";
+            check.add(
+                Code::VoterUnhealthy,
+                Outcome::Failure,
+                Some(node),
+                message,
+                remedy,
+            );
+        }
+    }
+    if facts.quota_percent >= 80 {
+        let mut message = format!("the store uses {} % of its quota", facts.quota_percent);
+        let (code, outcome) = match facts.quota_percent {
+            100.. => (Code::StoreFull, Outcome::Failure),
+            _ => (Code::QuotaLow, Outcome::Warning),
+        };
+        if code == Code::StoreFull {
+            message += ", so it refuses new keys; config can still change";
+        }
+        check.add(
+            code,
+            outcome,
+            None,
+            message,
+            "delete keys, or raise the quota",
+        );
+    }
+    check.finish(format!("{tolerance} of {voters} voters may fail"))
+}
+
+/// Yields nothing without a problem.
+pub(super) fn servers(facts: &Facts) -> Check {
+    let mut check = Check::new("store");
+    let stores = || {
+        facts
+            .symptoms()
+            .filter_map(|(node, it)| Some((node, it.store?)))
+    };
+    for (node, store) in stores() {
+        let needed = store.quota_bytes.saturating_mul(MEMORY_PER_QUOTA);
+        if let Some(memory) = store.memory_bytes.filter(|it| *it < needed) {
+            let (quota, needed, memory) = (store.quota_bytes >> 20, needed >> 20, memory >> 20);
+            let message = format!(
+                "its quota of {quota} MiB needs {needed} MiB of memory, and it has {memory} MiB"
+            );
+            let remedy = "lower --quota on every server, or give this one more memory";
+            check.warn(Code::QuotaExceedsMemory, node, message, remedy);
+        }
+        if store.repairs > 0 {
+            let message = "its state was corrupt, and was replaced within the last hour".to_owned();
+            check.warn(
+                Code::StoreCorrupt,
+                node,
+                message,
+                "if it recurs, test the machine's memory",
+            );
+        }
+        if store.missed_checks >= MISSED_CHECKS_MIN {
+            let message = format!(
+                "the last {} corruption checks did not confirm its state",
+                store.missed_checks
+            );
+            let remedy = "check that it keeps up with the leader";
+            check.warn(Code::CorruptionCheckStalled, node, message, remedy);
+        }
+        let (failed, calls) = (store.failed_calls, store.calls);
+        let is_explained = !facts.has_quorum || facts.quota_percent >= 100;
+        if failed >= FAILED_CALLS_MIN.max(calls.saturating_mul(FAILED_CALLS_PERCENT) / 100)
+            && !is_explained
+        {
+            let message = format!("{failed} of the last minute's {calls} store calls failed");
+            let remedy = "check its disk and its links, and the errors that its clients get";
+            check
+                .warn(Code::StoreCallsFailing, node, message, remedy)
+                .about("store");
+        }
+    }
+    if let Some(changes @ LEADER_CHANGES_MIN..) = stores().map(|it| it.1.leader_changes).max() {
+        let message = format!("the leader has changed {changes} times in 15 minutes");
+        let remedy = "check the servers' disks, CPU and links";
+        check.add(Code::LeaderChanges, Outcome::Warning, None, message, remedy);
+    }
+    check
+}
+
+pub(super) fn fsync(facts: &Facts) -> Check {
+    let mut check = Check::new("fsync");
+    for (node, _, store) in facts.servers() {
+        let (p99, is_significant) = (store.fsync_p99_ms, store.fsyncs >= FSYNC_SAMPLES_MIN);
+        let limit = match is_significant {
+            true => FSYNC_WARNING_MS,
+            false => SINGLE_FSYNC_WARNING_MS,
+        };
+        if p99 > limit {
+            let outcome = failure_if(is_significant && p99 / 2 >= store.election_timeout_ms);
+            let message = format!("the 99th percentile of log syncs is over {} ms", p99 / 2);
+            let remedy = "put its data directory on an SSD that nothing else keeps busy";
+            check.add(Code::SlowFsync, outcome, Some(node), message, remedy);
+        }
+    }
+    check.finish(match facts.servers().map(|it| it.2.fsync_p99_ms).max() {
+        None | Some(0) => "no server has synced its log recently".to_owned(),
+        Some(p99) => format!("the 99th percentile of log syncs is at most {p99} ms"),
+    })
+}

@@ -1,0 +1,250 @@
+//! The check of traffic and endpoints, for every protocol.
+//!
+//! Each node is judged by its own traffic, so an agent finds what the servers find for it. Errors
+//! are charged to a cluster that is down, and otherwise to the virtual host or listener.
+
+use std::collections::BTreeMap;
+
+use super::check::{Check, name_nodes};
+use super::facts::Facts;
+use crate::merge::ERRORS_MIN;
+use crate::problem::{Code, resource_subject};
+use crate::report::{FlowErrors, Symptoms};
+use crate::view::Outcome;
+
+/// The share of errors from which traffic is failing.
+const ERRORS_PERCENT: u64 = 5;
+/// The share is taken over at least this many intervals and requests, if there were that many.
+const INTERVALS_MIN: usize = 4;
+const REQUESTS_MIN: u64 = 100;
+/// Traffic has recovered once this many errors were to be expected, and none came.
+const EXPECTED_ERRORS: u64 = 5;
+
+/// What one node sees.
+struct Seen {
+    code: Code,
+    /// `Kind/name` or `Kind/namespace/name`, as the node names it.
+    resource: String,
+    cause: String,
+    related: Vec<String>,
+}
+
+pub(super) fn check(facts: &Facts) -> Check {
+    let mut check = Check::new("traffic");
+    let mut all: BTreeMap<(Code, String), (Seen, Vec<String>)> = BTreeMap::new();
+    for (node, symptoms) in facts.symptoms() {
+        for seen in judge(symptoms) {
+            let key = (seen.code, resource_subject(&seen.resource));
+            let nodes = &mut all.entry(key).or_insert((seen, Vec::new())).1;
+            nodes.push(node.name.clone());
+        }
+    }
+    let examined = facts.symptoms().count();
+    let down = all.keys().filter(|it| it.0 == Code::NoHealthyEndpoint);
+    for subject in Vec::from_iter(down.map(|it| it.1.clone())) {
+        all.remove(&(Code::EndpointsDown, subject));
+    }
+    for ((code, subject), (seen, mut nodes)) in all {
+        nodes.dedup();
+        let mut message = format!("{subject}: {}", seen.cause);
+        if nodes.len() < examined {
+            message += &format!("; seen on {}", name_nodes(&nodes));
+        }
+        let found = check
+            .add(code, Outcome::Warning, None, message, remedy(code))
+            .about(subject);
+        found.related = Vec::from_iter(seen.related.iter().map(|it| resource_subject(it)));
+        (found.nodes, found.graph_node) = (nodes, graph_node(&seen.resource));
+    }
+    for node in facts.live_nodes() {
+        for (name, error) in &node.dns_errors {
+            let (message, remedy) = (
+                format!("{name} does not resolve: {error}"),
+                "check the name, and the node's resolver",
+            );
+            // Without its port.
+            check
+                .warn(Code::DnsFailing, node, message, remedy)
+                .about(name.split(':').next().unwrap_or(name));
+        }
+    }
+    check.finish(match facts.nodes.len() {
+        nodes if examined < nodes => {
+            format!("nothing is failing (checked on {examined} of {nodes} nodes)")
+        }
+        _ => "nothing is failing".to_owned(),
+    })
+}
+
+fn judge(symptoms: &Symptoms) -> Vec<Seen> {
+    let mut by_cluster: BTreeMap<&str, Vec<&FlowErrors>> = BTreeMap::new();
+    by_cluster.extend(symptoms.clusters.keys().map(|it| (it.as_str(), Vec::new())));
+    let mut by_entry: BTreeMap<&str, Vec<&FlowErrors>> = BTreeMap::new();
+    for flow in &symptoms.flows {
+        match &flow.cluster {
+            Some(cluster) => by_cluster.entry(cluster).or_default().push(flow),
+            None => by_entry.entry(&flow.entry).or_default().push(flow),
+        }
+    }
+    let mut all = Vec::new();
+    for (cluster, flows) in by_cluster {
+        let seen = judge_cluster(cluster, &flows, symptoms);
+        if seen
+            .as_ref()
+            .is_none_or(|it| it.code == Code::EndpointsDown)
+        {
+            for flow in flows {
+                by_entry.entry(&flow.entry).or_default().push(flow);
+            }
+        }
+        all.extend(seen);
+    }
+    for (entry, flows) in by_entry {
+        let Some(percent) = failing_percent(&sum(&flows)) else {
+            continue;
+        };
+        let latest = latest(&flows);
+        let cluster = latest.and_then(|it| it.cluster.as_ref());
+        let cluster = cluster.map(|it| resource_subject(&format!("Cluster/{it}")));
+        let mut cause = format!("{percent} % of the requests fail");
+        cause.extend(cluster.iter().map(|it| format!(", the latest at {it}")));
+        all.push(Seen {
+            code: if has_flag(latest, "FF") {
+                Code::FiltersFailing
+            } else {
+                Code::RequestsFailing
+            },
+            resource: entry.to_owned(),
+            cause: explained(cause, latest),
+            related: Vec::from_iter(cluster),
+        });
+    }
+    all
+}
+
+fn judge_cluster(cluster: &str, flows: &[&FlowErrors], symptoms: &Symptoms) -> Option<Seen> {
+    let (counts, latest) = (sum(flows), latest(flows));
+    let endpoints = symptoms
+        .clusters
+        .get(cluster)
+        .map(|it| (it.endpoints, it.healthy));
+    let overflow = failing_percent(&counts).filter(|_| has_flag(latest, "UO"));
+    // A filter that fails after the route has chosen its cluster says nothing about that cluster.
+    let is_down = all_fail(&counts) && !has_flag(latest, "FF");
+    let (code, cause) = match (endpoints, overflow) {
+        (Some((1, 0)), _) => (
+            Code::NoHealthyEndpoint,
+            "its only endpoint is down".to_owned(),
+        ),
+        (Some((all @ 2.., 0)), _) => (
+            Code::NoHealthyEndpoint,
+            format!("all {all} endpoints are down"),
+        ),
+        // A Service may be scaled to zero, which matters only once it gets requests.
+        (Some((0, _)), _) if is_down => (Code::NoHealthyEndpoint, "it has no endpoints".to_owned()),
+        (_, Some(percent)) => (
+            Code::ClusterOverflow,
+            format!("{percent} % of the requests fail"),
+        ),
+        _ if is_down => (Code::NoHealthyEndpoint, "every request fails".to_owned()),
+        (Some((all, healthy)), _) if healthy < all => {
+            let verb = if all - healthy == 1 { "is" } else { "are" };
+            (
+                Code::EndpointsDown,
+                format!("{} of {all} endpoints {verb} down", all - healthy),
+            )
+        }
+        _ => return None,
+    };
+    Some(Seen {
+        code,
+        resource: format!("Cluster/{cluster}"),
+        cause: explained(cause, latest.filter(|_| code != Code::EndpointsDown)),
+        related: Vec::from_iter(flows.iter().map(|it| it.entry.clone())),
+    })
+}
+
+/// The requests and errors of all `flows` in each interval, newest first.
+fn sum(flows: &[&FlowErrors]) -> Vec<(u64, u64)> {
+    let intervals = flows.iter().map(|it| it.counts.len()).max().unwrap_or(0);
+    let at = |index| {
+        flows
+            .iter()
+            .filter_map(|it| it.counts.get(index))
+            .fold((0, 0), add)
+    };
+    (0..intervals).map(at).collect()
+}
+
+fn add(sum: (u64, u64), count: &(u64, u64)) -> (u64, u64) {
+    (sum.0.saturating_add(count.0), sum.1.saturating_add(count.1))
+}
+
+/// Whether the latest requests, at least a few, have all failed.
+fn all_fail(counts: &[(u64, u64)]) -> bool {
+    let failed = counts
+        .iter()
+        .take_while(|(requests, errors)| errors >= requests);
+    // The newest interval may be an instant, in which only a minority has happened to fail.
+    failed.clone().count() >= counts.len().min(2) && failed.fold((0, 0), add).1 >= ERRORS_MIN
+}
+
+/// The share of errors before the latest one, unless it is small or the traffic has recovered.
+fn failing_percent(counts: &[(u64, u64)]) -> Option<u64> {
+    let (clean, earlier) = counts.split_at(counts.iter().position(|it| it.1 > 0)?);
+    let (mut requests, mut errors) = (0, 0);
+    for (index, count) in earlier.iter().enumerate() {
+        if index >= INTERVALS_MIN && requests >= REQUESTS_MIN {
+            break;
+        }
+        (requests, errors) = add((requests, errors), count);
+    }
+    let percent = errors.saturating_mul(100) / requests.max(errors);
+    let expected = clean.iter().fold((0, 0), add).0.saturating_mul(percent) / 100;
+    (errors >= ERRORS_MIN && percent >= ERRORS_PERCENT && expected < EXPECTED_ERRORS)
+        .then_some(percent)
+}
+
+/// The flow with the most errors in the newest interval that has any.
+fn latest<'a>(flows: &[&'a FlowErrors]) -> Option<&'a FlowErrors> {
+    let index = sum(flows).iter().position(|it| it.1 > 0)?;
+    flows
+        .iter()
+        .copied()
+        .max_by_key(|it| it.counts.get(index).map(|it| it.1))
+}
+
+fn has_flag(flow: Option<&FlowErrors>, flag: &str) -> bool {
+    flow.is_some_and(|it| it.flags.iter().any(|it| it == flag))
+}
+
+fn explained(mut cause: String, flow: Option<&FlowErrors>) -> String {
+    cause.extend(
+        flow.and_then(|it| it.last_error.as_ref())
+            .map(|it| format!(": {it}")),
+    );
+    cause
+}
+
+fn remedy(code: Code) -> &'static str {
+    match code {
+        Code::ClusterOverflow => "find out why the upstream is slow, or raise the cluster's limits",
+        Code::FiltersFailing => "check the filter, and the server that it calls",
+        Code::RequestsFailing => "look up the failed requests, and check the application",
+        _ => {
+            "check that the application runs, and the address, TLS settings and probe of its endpoints"
+        }
+    }
+}
+
+fn graph_node(resource: &str) -> Option<String> {
+    let (kind, name) = resource.split_once('/')?;
+    let layer = match kind {
+        "Cluster" => "cluster",
+        "Listener" => "listener",
+        _ => "virtual_host",
+    };
+    let namespace = if name.contains('/') { "" } else { "default/" };
+    // The names of built-in listeners and hosts start with an underscore.
+    (!name.starts_with('_')).then(|| format!("{layer}:{namespace}{name}"))
+}

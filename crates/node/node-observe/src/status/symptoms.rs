@@ -1,0 +1,163 @@
+//! The part of this node's symptoms that is about its process and its store.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use mesh_report::report::{ErrorKind, Report, ReportRequest, StoreSymptoms};
+use node_mesh::reports::ReportPart;
+use parking_lot::Mutex;
+use proxy_server::ProxyMetrics;
+use rpc::CallMetrics;
+use store_raft::Store;
+
+use crate::status::handle::StatusHandle;
+use crate::status::problems::OpenProblems;
+use crate::status::process;
+
+/// The totals are kept at this interval, for [`HOUR`].
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Adds to the symptoms that the proxy has reported.
+pub struct SymptomsPart {
+    status: StatusHandle,
+    proxy: ProxyMetrics,
+    problems: OpenProblems,
+    /// Set once the store's server runs.
+    pub(crate) calls: Mutex<Option<CallMetrics>>,
+    /// Oldest first.
+    samples: Mutex<VecDeque<(Instant, Totals)>>,
+}
+
+/// Counters since the start.
+#[derive(Clone, Copy, Default)]
+struct Totals {
+    /// The mean of the workers.
+    busy_ms: u64,
+    lost_log_lines: u64,
+    lost_spans: u64,
+    leader_changes: u64,
+    repairs: u64,
+    calls: u64,
+    failed_calls: u64,
+}
+
+impl ReportPart for SymptomsPart {
+    fn fill(&self, _: &ReportRequest, report: &mut Report) {
+        let Some(symptoms) = &mut report.symptoms else {
+            return;
+        };
+        let (sources, now) = (&*self.status.sources, Instant::now());
+        let store = sources.store.get();
+        let totals = self.totals(store.as_ref());
+        let samples = self.sample(now, totals);
+        let increase = |window: Duration, counter: fn(&Totals) -> u64| {
+            let start = samples
+                .iter()
+                .rfind(|it| now.saturating_duration_since(it.0) >= window);
+            let start = start.or(samples.front()).map_or(totals, |it| it.1);
+            counter(&totals).saturating_sub(counter(&start))
+        };
+        let busy_window = 5 * MINUTE;
+        symptoms.busy_percent =
+            (increase(busy_window, |it| it.busy_ms) / (busy_window.as_secs() * 10)).min(100);
+        symptoms.lost_log_lines = increase(MINUTE, |it| it.lost_log_lines);
+        symptoms.lost_spans = increase(MINUTE, |it| it.lost_spans);
+        symptoms.descriptors_percent = process::descriptors_percent().unwrap_or(0);
+        symptoms.error_kind = self.error_kind(store.as_ref());
+        let filters = sources.filter_errors.borrow().clone();
+        symptoms.failed_filters = filters.iter().map(|it| it.resource.to_string()).collect();
+        symptoms.store = store.map(|store| {
+            let (options, verified) = (
+                &sources.info.options,
+                store.integrity().borrow().verified_unix,
+            );
+            let interval = options.corruption_check_interval.filter(|_| verified > 0);
+            let age_secs = (report.time_ms / 1000).saturating_sub(verified);
+            StoreSymptoms {
+                quota_bytes: options.limits.quota_bytes,
+                memory_bytes: process::memory_limit(),
+                leader_changes: increase(15 * MINUTE, |it| it.leader_changes),
+                repairs: increase(HOUR, |it| it.repairs),
+                missed_checks: interval.map_or(0, |it| age_secs / it.max(MINUTE).as_secs()),
+                calls: increase(MINUTE, |it| it.calls),
+                failed_calls: increase(MINUTE, |it| it.failed_calls),
+            }
+        });
+        if symptoms.store.is_some() {
+            let began = self.problems.began().into_iter();
+            symptoms.problem_ages = began
+                .map(|(key, ms)| (key, report.time_ms.saturating_sub(ms)))
+                .collect();
+        }
+    }
+}
+
+impl SymptomsPart {
+    pub fn new(status: StatusHandle, proxy: ProxyMetrics, problems: OpenProblems) -> Self {
+        Self {
+            status,
+            proxy,
+            problems,
+            calls: Mutex::default(),
+            samples: Mutex::default(),
+        }
+    }
+
+    fn totals(&self, store: Option<&Store>) -> Totals {
+        let busy = Vec::from_iter(self.proxy.busy_time().map(|it| it.as_millis() as u64));
+        let calls = self.calls.lock().as_ref().map(CallMetrics::unary_totals);
+        let (calls, failed_calls) = calls.unwrap_or_default();
+        Totals {
+            busy_ms: busy.iter().sum::<u64>() / busy.len().max(1) as u64,
+            lost_log_lines: self.proxy.lost_log_lines() + telemetry::dropped_log_lines(),
+            lost_spans: self.proxy.lost_spans(),
+            // The first leader that a node sees is no change.
+            leader_changes: store.map_or(0, |it| it.counters().leader_changes.saturating_sub(1)),
+            repairs: store.map_or(0, |it| it.integrity().borrow().repairs),
+            calls,
+            failed_calls,
+        }
+    }
+
+    /// Keeps `totals` if a sample is due, and returns the samples.
+    fn sample(
+        &self,
+        now: Instant,
+        totals: Totals,
+    ) -> parking_lot::MutexGuard<'_, VecDeque<(Instant, Totals)>> {
+        let mut samples = self.samples.lock();
+        let age = |it: &(Instant, Totals)| now.saturating_duration_since(it.0);
+        if samples.back().is_none_or(|it| age(it) >= SAMPLE_INTERVAL) {
+            samples.push_back((now, totals));
+        }
+        while samples.get(1).is_some_and(|it| age(it) >= HOUR) {
+            samples.pop_front();
+        }
+        samples
+    }
+
+    /// The source of [`StatusHandle::store_error`].
+    fn error_kind(&self, store: Option<&Store>) -> ErrorKind {
+        let (sources, error) = (&*self.status.sources, self.status.store_error());
+        let integrity = store
+            .map(|it| it.integrity().borrow().clone())
+            .unwrap_or_default();
+        let is_unusable = || {
+            sources
+                .certificates
+                .ports()
+                .any(|it| it.1.status().reload_error.is_some())
+        };
+        match error {
+            None => ErrorKind::Other,
+            _ if error == integrity.corruption => ErrorKind::Corrupt,
+            _ if error == integrity.no_majority => ErrorKind::Diverged,
+            _ if !sources.task_failures.borrow().is_empty() => ErrorKind::Task,
+            _ if error != sources.certificates.warning() => ErrorKind::Other,
+            _ if is_unusable() => ErrorKind::PortFiles,
+            _ => ErrorKind::PortExpiry,
+        }
+    }
+}

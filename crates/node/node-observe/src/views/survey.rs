@@ -1,0 +1,259 @@
+//! Measures the nodes, and gathers the facts from which problems are found.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use control_api::{VOTER_WARNING, v1};
+use mesh_report::doctor::{Facts, NodeFacts, NodeRole, Probe, Refusal, plan_dials};
+use mesh_report::problem::Key;
+use mesh_report::report::ReportRequest;
+use mesh_report::sites;
+use mesh_report::view::Xds;
+use model::NodeName;
+use node_base::blocking;
+use node_config::staging::record;
+use node_mesh::reports::{Fetched, Reporters};
+use node_services::catalog::Catalog;
+use proxy_secrets::certificate_names;
+
+use crate::views::context::{Context, ViewSources};
+use crate::views::{certificates, history, rollouts, settings};
+
+/// The fastest of this many requests to a server counts. The first may have to open a connection.
+const ROUNDS: usize = 3;
+/// The newest versions, among which the cause of a problem is looked for.
+const VERSIONS_MAX: usize = 30;
+/// The warnings of a node's status that other facts cover.
+const COVERED_WARNINGS: [&str; 5] = [
+    VOTER_WARNING,
+    sites::INBOUND,
+    sites::SERVICE_PORT,
+    "containers",
+    "gossip",
+];
+
+/// What the nodes have responded.
+#[derive(Clone)]
+pub(super) struct Measurements {
+    pub(super) vitals: Arc<Vitals>,
+    pub(super) checkups: Arc<Fetched>,
+}
+
+pub(super) struct Vitals {
+    probes: BTreeMap<String, Probe>,
+    pub(super) reports: Fetched,
+}
+
+/// Only `dialed_max` nodes dial each other, and servers come first.
+pub(super) async fn fetch_checkups(
+    reporters: &Reporters,
+    sources: &ViewSources,
+    context: &Arc<Context>,
+    dialed_max: usize,
+) -> Arc<Fetched> {
+    let (context, services) = (Arc::clone(context), sources.services.clone());
+    let plan = blocking::run(move || {
+        let mut nodes = known_nodes(&context, &services);
+        nodes.sort_by_key(|it| (it.role == NodeRole::Agent, !it.has_instances));
+        nodes.truncate(dialed_max);
+        plan_dials(&nodes, rand::random::<u16>().into())
+    });
+    Arc::new(reporters.checkups(plan.await).await)
+}
+
+pub(super) async fn fetch_vitals(reporters: &Reporters) -> Vitals {
+    let vitals = ReportRequest {
+        vitals: true,
+        ..ReportRequest::default()
+    };
+    let request = ReportRequest {
+        settings: true,
+        certificates: true,
+        symptoms: true,
+        ..vitals.clone()
+    };
+    let (reports, mut probes) = (reporters.all(&request).await, BTreeMap::new());
+    keep_fastest(&mut probes, &reports);
+    // Only servers' links are timed. A node that has just timed out would delay every round.
+    let servers = reports
+        .reports
+        .iter()
+        .filter(|it| it.1.vitals.is_some_and(|it| it.store.is_some()));
+    let servers = Vec::from_iter(servers.map(|it| it.0.clone()));
+    for _ in 0..ROUNDS {
+        keep_fastest(&mut probes, &reporters.named(&servers, &vitals).await);
+    }
+    Vitals { probes, reports }
+}
+
+fn keep_fastest(probes: &mut BTreeMap<String, Probe>, fetched: &Fetched) {
+    for (name, round_trip) in &fetched.round_trips {
+        let Some(report) = fetched.reports.get(name) else {
+            continue;
+        };
+        let probe = Probe {
+            round_trip: round_trip.duration,
+            sent_ms: round_trip.sent_ms,
+            clock_ms: report.time_ms,
+            vitals: report.vitals.unwrap_or_default(),
+        };
+        let fastest = probes.entry(name.to_string()).or_insert(probe);
+        if probe.round_trip < fastest.round_trip {
+            *fastest = probe;
+        }
+    }
+}
+
+/// All facts but those that take long to derive from the config. `context` must be newer than
+/// the measurements.
+pub(super) fn facts(
+    sources: &ViewSources,
+    context: &Context,
+    measured: &Measurements,
+    xds: Xds,
+) -> Facts {
+    let (status, reports) = (&context.status, &measured.vitals.reports);
+    let (config, is_agent) = (&context.active.compiled.config, context.info.is_agent());
+    let mut nodes = known_nodes(context, &sources.services);
+    nodes.retain(|it| !is_agent || (it.name == status.answered_by && !it.is_down));
+    add_measurements(&mut nodes, measured);
+    let services = config.services.values().filter(|_| !is_agent);
+    let mut services = Vec::from_iter(services.map(|it| sources.services.describe(it)));
+    settings::add_reports(&mut services, reports);
+    let active = context.image.as_ref().and_then(record::current);
+    let used = status.live_bytes.saturating_mul(100);
+    Facts {
+        measured_from: status.answered_by.clone(),
+        time_ms: context.origin.time_ms,
+        is_agent,
+        began: began(sources, &nodes, context.origin.time_ms),
+        changes: history::newest(context, VERSIONS_MAX),
+        rollout: rollouts::newest(context),
+        is_rollout_stuck: active.is_some_and(|it| {
+            it.rollout.state == rollout::State::Paused || it.rollout.revert_error.is_some()
+        }),
+        has_quorum: status.has_quorum,
+        voters: context.raft.voters.len(),
+        failure_tolerance: context.failure_tolerance.unwrap_or(0),
+        mistaken_founding: (sources.status.other_mesh_warning())
+            .filter(|_| status.config_revision == 0),
+        is_changing_voters: context.raft.joint,
+        quota_percent: used.checked_div(status.quota_bytes).unwrap_or(0),
+        nodes,
+        certificates: certificates::rows(context, reports),
+        xds,
+        services,
+        settings: settings::facts(config, reports),
+        ..Facts::default()
+    }
+}
+
+/// When each known problem began. A server that has just started learns it from the others.
+fn began(sources: &ViewSources, nodes: &[NodeFacts], now_ms: u64) -> BTreeMap<Key, u64> {
+    let mut began = sources.problems.began();
+    let others = nodes
+        .iter()
+        .filter(|it| it.role != NodeRole::Agent && it.name != sources.info.options.name.as_str());
+    for (key, age_ms) in others
+        .flat_map(|it| &it.symptoms)
+        .flat_map(|it| &it.problem_ages)
+    {
+        let theirs = now_ms.saturating_sub(*age_ms);
+        let since_ms = began.entry(key.clone()).or_insert(theirs);
+        *since_ms = theirs.min(*since_ms);
+    }
+    began
+}
+
+pub(super) fn uncovered_domains(context: &Context) -> Vec<String> {
+    let Some(image) = &context.image else {
+        return Vec::new();
+    };
+    let config = context.config.at_least(image).checked.clone();
+    let warnings = config.uncovered_domains(certificate_names);
+    warnings.iter().map(ToString::to_string).collect()
+}
+
+/// The facts that the status has.
+fn known_nodes(context: &Context, services: &Catalog) -> Vec<NodeFacts> {
+    let hosts = services.service_ports();
+    let name = |it: &v1::Warning| it.about.strip_prefix("name ").map(str::to_owned);
+    let facts = |node: &v1::NodeStatus| {
+        let refused = node.refused.iter();
+        let refused = refused.map(|it| Refusal::new(&it.resource, &it.fault));
+        let listeners = node.listeners.iter().filter(|it| !it.fault.is_empty());
+        let listeners =
+            listeners.map(|it| Refusal::new(&format!("Listener/{}", it.name), &it.fault));
+        let votes = context.raft.voters.iter().any(|it| it.id.0 == node.id);
+        let is_down = node.state() == v1::ConfigState::Down;
+        // The status gives no reason for a voter that is down or has no store.
+        let is_absent =
+            votes && context.status.has_quorum && (is_down || node.role() == v1::Role::None);
+        let absence = is_absent.then_some("it takes no part in Raft");
+        NodeFacts {
+            name: node.name.clone(),
+            version: node.version.clone(),
+            role: match node.role() {
+                _ if votes => NodeRole::Voter,
+                v1::Role::Agent => NodeRole::Agent,
+                _ => NodeRole::Learner,
+            },
+            is_down,
+            zone: node.zone.clone(),
+            only_dials_out: node.warnings.iter().any(|it| it.about == sites::INBOUND),
+            has_instances: hosts.contains_key(&node.name),
+            is_unseen: node.state() == v1::ConfigState::Unspecified,
+            is_stale: node.state() == v1::ConfigState::Stale,
+            voter_problem: control_api::voter_problem(node)
+                .or(absence)
+                .map(str::to_owned),
+            refusals: refused.chain(listeners).collect(),
+            config_warnings: (node.warnings.iter())
+                .filter(|it| !COVERED_WARNINGS.contains(&&*it.about) && name(it).is_none())
+                .map(|it| Refusal::new(&it.about, &it.fault))
+                .collect(),
+            dns_errors: (node.warnings.iter())
+                .filter_map(|it| Some((name(it)?, it.fault.clone())))
+                .collect(),
+            has_store_stopped: node.state() == v1::ConfigState::Stale
+                && node.role() == v1::Role::None,
+            error: Some(node.store_fault.clone()).filter(|error| !error.is_empty()),
+            ..NodeFacts::default()
+        }
+    };
+    context.status.nodes.iter().map(facts).collect()
+}
+
+fn add_measurements(nodes: &mut [NodeFacts], measured: &Measurements) {
+    // Of a replaced node and its successor, the live one has responded.
+    let mut by_name: BTreeMap<NodeName, &mut NodeFacts> = BTreeMap::new();
+    for node in nodes {
+        if let Ok(name) = node.name.parse::<NodeName>()
+            && by_name.get(&name).is_none_or(|it| it.is_down)
+        {
+            by_name.insert(name, node);
+        }
+    }
+    let Vitals { probes, reports } = &*measured.vitals;
+    for (name, node) in by_name {
+        let missing = reports.missing.get(&name);
+        node.missing = missing
+            .or_else(|| measured.checkups.missing.get(&name))
+            .cloned();
+        node.probe = probes.get(&node.name).copied();
+        node.checkup = measured
+            .checkups
+            .reports
+            .get(&name)
+            .and_then(|it| it.checkup.clone());
+        if let Some(report) = reports.reports.get(&name) {
+            node.service_problems.clone_from(&report.service_problems);
+            node.symptoms.clone_from(&report.symptoms);
+        }
+        // A response outweighs gossip.
+        if node.is_down || node.is_unseen {
+            (node.is_down, node.is_unseen) =
+                (node.is_down && node.probe.is_none(), node.probe.is_some());
+        }
+    }
+}
