@@ -18,6 +18,9 @@ pub(crate) enum Action {
     Changed,
     Unchanged,
     Deleted,
+    /// A Secret that the caller may not write, and that can differ only in its values.
+    #[serde(rename = "not_compared")]
+    NotCompared,
 }
 
 impl From<v1::Action> for Action {
@@ -26,7 +29,8 @@ impl From<v1::Action> for Action {
             v1::Action::Created => Self::Created,
             v1::Action::Changed => Self::Changed,
             v1::Action::Deleted => Self::Deleted,
-            v1::Action::Unchanged | v1::Action::Unspecified => Self::Unchanged,
+            v1::Action::Unchanged => Self::Unchanged,
+            v1::Action::Unspecified => Self::NotCompared,
         }
     }
 }
@@ -38,6 +42,7 @@ impl Action {
             Self::Changed => "changed",
             Self::Unchanged => "unchanged",
             Self::Deleted => "deleted",
+            Self::NotCompared => "not compared",
         }
     }
 }
@@ -60,6 +65,8 @@ pub(crate) struct Summary {
     changed: usize,
     unchanged: usize,
     deleted: usize,
+    #[serde(skip_serializing_if = "is_zero")]
+    not_compared: usize,
 }
 
 impl Change {
@@ -116,7 +123,7 @@ impl Change {
 
     /// Whether the resource is created, changed or deleted.
     pub(crate) fn has_effect(&self) -> bool {
-        self.action != Action::Unchanged
+        !matches!(self.action, Action::Unchanged | Action::NotCompared)
     }
 
     /// The namespace on which it can have an effect; `None` for all.
@@ -158,6 +165,7 @@ impl Summary {
                 Action::Changed => &mut summary.changed,
                 Action::Unchanged => &mut summary.unchanged,
                 Action::Deleted => &mut summary.deleted,
+                Action::NotCompared => &mut summary.not_compared,
             } += 1;
         }
         summary
@@ -170,6 +178,7 @@ impl Summary {
             (self.changed, Action::Changed),
             (self.unchanged, Action::Unchanged),
             (self.deleted, Action::Deleted),
+            (self.not_compared, Action::NotCompared),
         ];
         let parts = counts.iter().filter(|(count, _)| *count > 0);
         let parts: Vec<_> = parts
@@ -181,6 +190,10 @@ impl Summary {
             parts.join(", ")
         }
     }
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 #[cfg(test)]

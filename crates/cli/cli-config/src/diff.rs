@@ -1,20 +1,23 @@
 //! `skein config diff`. It compares files with the stored config here, so it needs no write access.
+//! Only a server can compare the plain values of Secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use cli_base::client::changes;
 use cli_base::client::session::{MeshCommand, Session};
 use cli_base::error::{CommandError, DiagnosticLine, ErrorKind};
 use cli_base::output::{Output, Report};
 use control_api::change;
 use model::CONFIG_PREFIX;
+use proxy_config::resource::Spec;
 use proxy_config::{Kind, Name, Resource, ResourceId, parse_value};
 use serde::Serialize;
 use store_api::etcdserverpb::RangeResponse;
 
 use crate::changes::{Change, Summary};
-use crate::documents::Inputs;
+use crate::documents::{Inputs, document};
 use crate::report::write_warnings;
 use crate::resources::{read_namespace, revision};
 use crate::selector::reference_to;
@@ -80,13 +83,48 @@ impl Diff {
         let loaded = Inputs::new(self.files.clone()).load(session.namespace())?;
         let stored = self.read(session, &loaded.resources).await?;
         let changes = self.changes(&stored, &loaded.resources, session.namespace());
-        let changes = changes.map_err(|error| loaded.locate(error))?;
+        let mut changes = changes.map_err(|error| loaded.locate(error))?;
+        for (resource, change) in loaded.resources.iter().zip(&mut changes) {
+            if let Spec::Secret(spec) = &resource.spec
+                && spec.values.values().any(|it| it.plain().is_some())
+                && change.versions().count() == 2
+                && let Some(compared) = self.compare_on_server(session, resource).await?
+            {
+                *change = compared;
+            }
+        }
         Ok(DiffReport {
             revision: revision(&stored),
             summary: Summary::count(&changes),
             changes,
             warnings: loaded.omissions,
         })
+    }
+
+    /// The result of a dry run for `secret` alone. `None` if that is refused or denied, which happens
+    /// only to a Secret that changes, or on a server older than 0.5.
+    async fn compare_on_server(
+        &self,
+        session: &Session,
+        secret: &Resource,
+    ) -> Result<Option<Change>, CommandError> {
+        let owner = self.owner.as_ref().or(secret.metadata.owner.as_ref());
+        let mut request = change::ApplyRequest {
+            documents: vec![document(secret)],
+            owner: owner.map(Name::to_string).unwrap_or_default(),
+            take_over: owner.is_some(),
+            ..Default::default()
+        };
+        request.options.get_or_insert_default().dry_run = true;
+        match changes::apply(session, &request).await {
+            Ok(it) => Ok(Change::all_from_proto(it.result.unwrap_or_default().changes)?.pop()),
+            Err(it)
+                if it.kind == ErrorKind::Refused || it.message.contains("permission denied") =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads only the namespaces that the comparison needs, all at one revision.

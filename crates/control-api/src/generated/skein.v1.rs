@@ -334,7 +334,7 @@ pub struct GraphResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Action {
-    /// Never sent.
+    /// Only in a dry run: a Secret's values were not compared, and the rest of it is the same.
     Unspecified = 0,
     /// It did not exist before.
     Created = 1,

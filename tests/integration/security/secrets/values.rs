@@ -84,10 +84,10 @@ fn values_are_used_changed_resealed_and_restored_without_a_leak() {
         requests.lock().contains(&format!("x-key: {SECOND}\r\n"))
     });
 
-    // Only a real write reveals that a value is the stored one.
+    // A writer learns that a value is the stored one, but never sees it.
     let plain = format!("{{kind: Secret, name: db, values: {{token: {SECOND}}}}}");
     let guess = mesh.try_apply(&plain, &["--dry-run"]).ok().stdout;
-    assert!(guess.contains("1 changed"), "{guess}");
+    assert!(guess.contains("1 unchanged"), "{guess}");
     assert!(mesh.apply(&plain).stdout.contains("1 unchanged"));
     shown += &guess;
     shown += &mesh

@@ -36,12 +36,10 @@ impl Config for ConfigService {
         write.dry_run = request.dry_run;
         let desired = DesiredState::read(&request.documents, &request.deletes)?;
         let (writer, keys) = (ConfigWriter { server, admission }, self.keys.clone());
-        let (caller, is_dry_run) = (write.caller.clone(), write.dry_run);
+        let caller = write.caller.clone();
         let written = writer.write(write, move |image| {
             let mut desired = desired.clone();
-            if !is_dry_run {
-                desired.keep_secret_values(image, &keys, &caller);
-            }
+            desired.keep_secret_values(image, &keys, &caller);
             desired.plan(image, &keys)
         });
         Ok(Response::new(written.await?.response))

@@ -8,7 +8,7 @@ use model::ConfigRevision;
 use node_config::history::{self, Access, Action, Delivery, Difference};
 use node_trust::secrets::data_keys::DataKeys;
 use node_trust::secrets::seal::prepare_secret;
-use node_trust::secrets::values::keep_unchanged;
+use node_trust::secrets::values::{assume_unchanged, keep_unchanged};
 use proxy_config::{Kind, Resource, ResourceId, parse_value};
 use store_mvcc::{
     Caller, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp, TxnOp,
@@ -84,7 +84,7 @@ impl DesiredState {
     }
 
     /// Makes the unchanged plain values of Secrets count as unchanged, if `caller` may write them.
-    /// A dry run must skip this, or it could be used to guess a value.
+    /// Any other caller could use that to guess a value.
     pub(super) fn keep_secret_values(&mut self, image: &Image, keys: &DataKeys, caller: &Caller) {
         let access = Access::new(image, caller);
         for secret in self.resources_mut().filter(|it| it.kind() == Kind::Secret) {
@@ -93,6 +93,24 @@ impl DesiredState {
                 keep_unchanged(keys, secret, image.get(key.as_slice()).map(|kv| &kv.value));
             }
         }
+    }
+
+    /// For a dry run: leaves out the plain values of the Secrets that `access` may not write. Returns
+    /// those Secrets, unless they change in another way.
+    pub(super) fn skip_secret_values(
+        &mut self,
+        image: &Image,
+        access: &Access<'_>,
+    ) -> Vec<v1::ResourceRef> {
+        let mut skipped = Vec::new();
+        for secret in self.resources_mut().filter(|it| it.kind() == Kind::Secret) {
+            let key = secret.key().into_bytes();
+            let stored = image.get(key.as_slice()).map(|kv| &kv.value);
+            if !access.controls(&key) && assume_unchanged(secret, stored) {
+                skipped.push(reference(&secret.id()));
+            }
+        }
+        skipped
     }
 
     pub(super) fn plan(&self, image: &Image, keys: &DataKeys) -> Result<Plan, Status> {

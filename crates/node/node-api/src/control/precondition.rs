@@ -32,9 +32,7 @@ pub(super) fn check(
     }
     let past = LazyCell::new(|| Past::at(image, revision));
     let mut conflicts = Vec::new();
-    let written = changes
-        .iter()
-        .filter(|it| it.action() != v1::Action::Unchanged);
+    let written = changes.iter().filter(|it| has_effect(it));
     for id in written.filter_map(changed_id) {
         let key = id.key();
         let readable = image.auth().check_read(caller, &KeyRange::key(key.clone()));
@@ -63,6 +61,14 @@ pub(super) fn check(
         true => Ok(()),
         false => Err(refused(&conflicts.join("\n"))),
     }
+}
+
+/// Whether the resource is created, changed or deleted.
+pub(super) fn has_effect(change: &v1::Change) -> bool {
+    !matches!(
+        change.action(),
+        v1::Action::Unchanged | v1::Action::Unspecified
+    )
 }
 
 /// The resource that a change is about.

@@ -34,8 +34,8 @@ pub(super) fn check_sealed(
 }
 
 /// Replaces each plain value that equals the `stored` one with its sealed form, so that writing it
-/// again changes nothing. The result confirms a guess, so call this only for an authorized write, and
-/// never for a dry run.
+/// again changes nothing. The result confirms a guess, so call this only for a caller that may
+/// write the Secret.
 pub fn keep_unchanged(keys: &DataKeys, secret: &mut Resource, stored: Option<&Bytes>) {
     let id = secret.id();
     let Spec::Secret(spec) = &mut secret.spec else {
@@ -53,6 +53,30 @@ pub fn keep_unchanged(keys: &DataKeys, secret: &mut Resource, stored: Option<&By
             value.clone_from(held);
         }
     }
+}
+
+/// Replaces `secret` with the `stored` one, and returns `true`, if it has plain values and differs in
+/// nothing else. The result does not depend on those values.
+pub fn assume_unchanged(secret: &mut Resource, stored: Option<&Bytes>) -> bool {
+    let Some(stored) = stored.and_then(|json| parse_value(&secret.key(), json).ok()) else {
+        return false;
+    };
+    let mut assumed = secret.clone().with_values_of(&stored);
+    let Spec::Secret(spec) = &mut assumed.spec else {
+        return false;
+    };
+    let mut has_plain = false;
+    for (key, value) in &mut spec.values {
+        if let (Some(_), Some(held)) = (value.plain(), value_of(&stored, key)) {
+            value.clone_from(held);
+            has_plain = true;
+        }
+    }
+    let is_assumed = has_plain && assumed.canonical_json() == stored.canonical_json();
+    if is_assumed {
+        *secret = assumed;
+    }
+    is_assumed
 }
 
 fn value_of<'a>(secret: &'a Resource, key: &str) -> Option<&'a SecretValue> {

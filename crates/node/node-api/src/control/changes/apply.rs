@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use control_api::change as pb;
+use control_api::{change as pb, v1};
 use model::{CONFIG_PREFIX, ConfigRevision};
 use node_config::history::{self, Access, Delivery};
 use node_config::staging::record;
@@ -92,11 +92,13 @@ impl Apply {
         for resource in desired.resources_mut() {
             self.resolve_owner(resource, &base)?;
         }
-        if !self.is_dry_run {
-            desired.keep_secret_values(image, keys, &self.caller);
-        }
-        // Another team may use the same owner name.
+        desired.keep_secret_values(image, keys, &self.caller);
         let access = Access::new(image, &self.caller);
+        let not_compared = match self.is_dry_run {
+            true => desired.skip_secret_values(image, &access),
+            false => Vec::new(),
+        };
+        // Another team may use the same owner name.
         let owned = self.prune.iter().flat_map(|prune| base.owned_keys(prune));
         for key in owned.filter(|key| access.may_read(key)) {
             desired.insert_unless_requested(stored_id(&key)?, None);
@@ -105,11 +107,17 @@ impl Apply {
             let previous = value.as_ref().map(|value| stored_resource(key, value));
             desired.insert_unless_requested(stored_id(key)?, previous.transpose()?);
         }
+        let mut plan = desired.plan(image, keys)?;
+        for change in &mut plan.changes {
+            if (change.resource.as_ref()).is_some_and(|it| not_compared.contains(it)) {
+                change.set_action(v1::Action::Unspecified);
+            }
+        }
         Ok(Plan {
             // A roll-out that starts after planning must not be ended without being undone.
             reads_whole_config: self.prune.is_some() || self.is_all_now,
             ends_rollout: replaced,
-            ..desired.plan(image, keys)?
+            ..plan
         })
     }
 
