@@ -72,6 +72,11 @@ pub const MUST_WAIT: &str = "this change must wait for the roll-out of version "
 /// that omits it is taken to know only `rows`, and gets opened access there too.
 pub const ACCEPT_KEY: &str = "skein-accept";
 
+/// The metadata of `Namespaces.Contend` that queues the caller. The request has the id of a lease,
+/// which holds the position, and the response the number of callers ahead. Both are decimal. A node
+/// older than 0.5 ignores it.
+pub const QUEUE_KEY: &str = "skein-queue";
+
 /// The maximum size of a request or response, in bytes. A larger request fails with `OUT_OF_RANGE`
 /// before it is read. Set it on clients and servers, whose default of 4 MiB is smaller.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;

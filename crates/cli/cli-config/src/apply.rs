@@ -20,6 +20,7 @@ Examples:
   skein apply -f config/ --dry-run              # show the changes and their impact on traffic
   skein apply -f config/ --wait                 # wait until every live node has applied it
   skein apply -f config/ --rollout              # in stages; a bad stage reverts the change
+  skein apply -f config/ --rollout --queue      # after the roll-outs that came first
   skein apply -f edge.yaml --confirm-within 5m  # reverts unless `skein config confirm` follows
   skein apply -f config/ --owner shop --prune   # also delete what is no longer in the files
   sed s/v1/v2/ shop.yaml | skein apply -f -

@@ -27,6 +27,9 @@ pub(crate) struct ChangeFlags {
     /// Send the change to the nodes in stages, show the progress, and revert if a stage fails
     #[arg(long)]
     rollout: bool,
+    /// Wait for the active roll-out, and for the changes that were queued earlier, instead of failing
+    #[arg(long, requires = "rollout")]
+    queue: bool,
     /// Accept one row of the impact, by the id that a dry run or a refusal prints; repeatable
     #[arg(long, value_name = "ID")]
     accept: Vec<String>,
@@ -187,7 +190,10 @@ pub(crate) async fn send(
     output: &mut Output<'_>,
 ) -> Result<ApplyReport, CommandError> {
     let submit = async || changes::submit(session, request, &flags.accept).await;
-    let response = queue::when_free(session, output, submit).await?;
+    let response = match flags.queue {
+        true => queue::in_order(session, output, submit).await?,
+        false => queue::when_free(session, output, submit).await?,
+    };
     ApplyReport::assessed(
         response,
         Mode::Applied,

@@ -7,6 +7,7 @@
 
 pub mod gate;
 mod policy;
+pub mod queue;
 pub mod record;
 mod scope;
 pub mod series;

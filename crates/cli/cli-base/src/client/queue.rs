@@ -1,21 +1,138 @@
-//! Changing the config while another team's roll-out is active.
+//! Changing the config while another roll-out is active.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use control_api::change::ActiveRequest;
-use control_api::{MUST_WAIT, v1};
+use control_api::{MUST_WAIT, QUEUE_KEY, v1};
+use store_api::etcdserverpb::LeaseGrantRequest;
 use store_client::ClientError;
-use tonic::Code;
+use tonic::{Code, Request};
 
 use crate::client::changes::command_error;
 use crate::client::history::namespaces;
 use crate::client::session::Session;
-use crate::error::CommandError;
+use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
 
 /// Shorter than the interval of a command that follows its roll-out, so that a waiting change
 /// usually precedes that team's next one.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a command that has died keeps its queue position.
+const QUEUE_TTL_SECS: i64 = 15;
+/// How long a queued command waits for a server to respond.
+const OUTAGE_MAX: Duration = Duration::from_secs(60);
+/// How long each command ahead may take to start its roll-out, before it is passed.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Calls `send` once no roll-out is active, and the commands that queued earlier have had their turn.
+pub async fn in_order<T>(
+    session: &Session,
+    output: &mut Output<'_>,
+    send: impl AsyncFn() -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    let store = session.store();
+    let grant = LeaseGrantRequest {
+        ttl: QUEUE_TTL_SECS,
+        id: 0,
+    };
+    let lease = store.lease_grant(grant).await?.id;
+    let keep = async {
+        store.keep_lease(lease).await;
+        // A write must not be cancelled, and the next poll reports the loss.
+        std::future::pending().await
+    };
+    let sending = async {
+        loop {
+            first_in_queue(session, output, lease).await?;
+            let sent = when_free(session, output, &send).await;
+            // A command that does not queue may have started a roll-out in between.
+            let is_refused = matches!(&sent, Err(it) if it.kind == ErrorKind::Refused);
+            if !is_refused
+                || !position(session, lease)
+                    .await
+                    .is_ok_and(|it| it.active != 0)
+            {
+                return sent;
+            }
+        }
+    };
+    let sent = tokio::select! {
+        sent = Box::pin(sending) => sent,
+        never = keep => never,
+    };
+    // Otherwise it expires.
+    let _ = store.lease_revoke(lease).await;
+    sent
+}
+
+/// What a queued command waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Position {
+    /// The version of the active roll-out, or 0.
+    active: u64,
+    /// The commands ahead; `None` if the server keeps no queue.
+    ahead: Option<u32>,
+}
+
+async fn position(session: &Session, lease: i64) -> Result<Position, ClientError> {
+    let call = |channel| async move {
+        let mut request = Request::new(ActiveRequest {});
+        request.metadata_mut().insert(QUEUE_KEY, lease.into());
+        let response = namespaces(channel).contend(request).await?;
+        let ahead = response.metadata().get(QUEUE_KEY);
+        Ok(Position {
+            active: response.get_ref().version,
+            ahead: ahead.and_then(|it| it.to_str().ok()?.parse().ok()),
+        })
+    };
+    session.store().read(call).await
+}
+
+async fn first_in_queue(
+    session: &Session,
+    output: &mut Output<'_>,
+    lease: i64,
+) -> Result<(), CommandError> {
+    let (mut known, mut since) = (None, Instant::now());
+    loop {
+        let now = match position(session, lease).await {
+            // The lease outlasts an outage, and so does the position.
+            Err(ClientError::Unavailable { .. })
+                if known.is_some() || since.elapsed() < OUTAGE_MAX =>
+            {
+                None
+            }
+            result => Some(result.map_err(command_error)?),
+        };
+        let has_moved = std::mem::replace(&mut known, now) != now;
+        if has_moved {
+            since = Instant::now();
+        }
+        let line = match now {
+            Some(Position { active: 0, ahead })
+                if since.elapsed() >= START_TIMEOUT * ahead.unwrap_or(0) =>
+            {
+                return Ok(());
+            }
+            Some(Position { active, ahead }) => {
+                let place = match ahead {
+                    Some(ahead) => format!("at position {}", ahead + 1),
+                    None => "in no order, because the server is older than 0.5".to_owned(),
+                };
+                match active {
+                    0 => format!("queued {place}"),
+                    _ => format!("queued {place}, behind the roll-out of version {active}"),
+                }
+            }
+            None => "waiting for a server that has a quorum".to_owned(),
+        };
+        if has_moved {
+            output.note(&line);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
 
 /// Calls `send`, and again after each roll-out that the change must wait for.
 pub async fn when_free<T>(

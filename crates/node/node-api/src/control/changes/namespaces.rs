@@ -2,10 +2,10 @@
 
 use std::time::SystemTime;
 
-use control_api::change as pb;
 use control_api::change::namespaces_server::Namespaces;
+use control_api::{QUEUE_KEY, change as pb};
 use node_config::history::Access;
-use node_config::staging::{gate, record};
+use node_config::staging::{gate, queue, record};
 use node_trust::records::Records;
 use proxy_config::Name;
 use rollout::Audience;
@@ -80,7 +80,21 @@ impl Namespaces for NamespaceService {
             // If the record has changed in between, the client's next call decides again.
             self.records.commit(decision).await?;
         }
-        Ok(Response::new(describe(&image)))
+        let mut response = Response::new(describe(&image));
+        if let Some(lease) = call.metadata().get(QUEUE_KEY) {
+            let lease = lease.to_str().ok().and_then(|it| it.parse().ok());
+            let lease =
+                lease.ok_or_else(|| refused(&format!("{QUEUE_KEY}: expected a lease id")))?;
+            let (mut ahead, joining) = queue::join(&image, lease)?;
+            // Another client has joined first, and this one joins with its next call.
+            if let Some(change) = joining
+                && !self.records.commit(change).await?
+            {
+                ahead += 1;
+            }
+            response.metadata_mut().insert(QUEUE_KEY, ahead.into());
+        }
+        Ok(response)
     }
 }
 
