@@ -5,6 +5,7 @@ pub(crate) mod changes;
 pub(crate) mod config;
 pub(crate) mod holders;
 pub(crate) mod keys;
+mod manual_changes;
 pub mod mesh;
 mod not_judged;
 mod plan;

@@ -138,6 +138,7 @@ impl Admission for ConfigAdmission {
     fn context_of(&self, call: &Extensions) -> Option<ChangeContext> {
         let request = ChangeRequest {
             author: Author::of(call, ""),
+            is_manual: true,
             ..ChangeRequest::default()
         };
         Some(request.to_context())

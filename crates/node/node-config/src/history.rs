@@ -19,10 +19,11 @@ mod version;
 pub use access::Access;
 pub use author::Author;
 pub use commit::commit;
+pub(crate) use difference::changed_since;
 pub use difference::{
-    Action, Difference, NotKept, changes, config_at, diff, inverse, preceding, redacted,
+    Action, Difference, NotKept, changes, config_at, diff, inverse, preceding, previous_values,
+    redacted,
 };
-pub(crate) use difference::{changed_since, previous_values};
 pub use request::{ChangeRequest, Delivery, MESSAGE_BYTES_MAX, needs_upgrade};
 pub(crate) use retention::Retention;
 pub(crate) use undo::UNDO_BYTES_MAX;

@@ -27,6 +27,7 @@ use store_mvcc::{Caller, Image};
 use tokio::time::Instant;
 
 use crate::control::not_judged::ChangedFields;
+use crate::control::precondition::has_effect;
 use crate::control::proposals::{Proposer, SelectionCache};
 use crate::control::verdict::{Acceptance, Intent, Opened, Verdict, list_access};
 use crate::control::warnings::Review;
@@ -47,6 +48,9 @@ const QUICK: Budget = Budget {
 const RESOURCES_MAX: usize = 10;
 /// An older leader ignores the accepted impact.
 const ACCEPTS_SINCE: Version = Version { major: 0, minor: 3 };
+
+/// Follows the names of the nodes in a preview.
+const NO_REPLAY: &str = "can replay traffic only for a caller that may write";
 
 /// What a replay may cost.
 struct Budget {
@@ -74,6 +78,9 @@ pub(super) struct Candidate {
     pub(super) changes: Vec<v1::Change>,
     pub(super) validated: DryRun,
     pub(super) is_dry_run: bool,
+    /// A dry run by a caller that may not write.
+    pub(super) is_preview: bool,
+    pub(super) is_manual: bool,
 }
 
 /// The result of an assessment.
@@ -136,7 +143,16 @@ impl Assessor {
         let Candidate {
             image, validated, ..
         } = candidate;
-        (candidate.changes.iter()).find(|it| it.action() != v1::Action::Unchanged)?;
+        (candidate.changes.iter()).find(|it| has_effect(it))?;
+        // Trying out routes would reveal the sample's paths and users, which a reader cannot list.
+        if candidate.is_preview {
+            let mut replays = Replays::default();
+            let nodes = self.status.mesh_status().nodes;
+            for name in nodes.iter().filter_map(|it| it.name.parse().ok()) {
+                replays.add(name, Err(NO_REPLAY.to_owned()));
+            }
+            return Some(replays);
+        }
         let (budget, revision_min) = match record::current(image) {
             _ if !candidate.is_thorough() => (QUICK, ConfigRevision(0)),
             // The nodes that a roll-out holds back are one revision behind.
@@ -179,6 +195,7 @@ impl Candidate {
             before: &self.validated.before,
             after: &self.validated.after,
             changes: &self.changes,
+            is_manual: self.is_manual,
             nodes,
         };
         review.warnings()
@@ -191,7 +208,7 @@ impl Candidate {
             let key = opening.resource.key();
             Opened {
                 is_visible: access.may_read(key.as_bytes()),
-                may_accept: access.controls(key.as_bytes()),
+                may_accept: self.is_preview || access.controls(key.as_bytes()),
                 row: opening.into(),
             }
         };
@@ -247,7 +264,7 @@ impl Candidate {
             false => AssessmentResult::Committed,
         };
         let changed = after.changed_since(before).take(RESOURCES_MAX);
-        let is_notable = self.is_thorough() || is_harmful;
+        let is_notable = !self.is_preview && (self.is_thorough() || is_harmful);
         let mut assessed = Assessed {
             verdict: Some(verdict),
             record: is_notable.then(|| Assessment {

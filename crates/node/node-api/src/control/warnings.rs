@@ -12,6 +12,7 @@ use proxy_secrets::certificate_names;
 use proxy_syntax::Diagnostic;
 use store_mvcc::{Caller, Image, KeyRange};
 
+use crate::control::manual_changes;
 use crate::control::precondition::changed_id;
 
 /// The most warnings about config, and about keys, in a response. The rest are counted.
@@ -27,6 +28,7 @@ pub(super) struct Review<'a> {
     pub(super) after: &'a Validated,
     /// The resources of the request, including the unchanged ones.
     pub(super) changes: &'a [v1::Change],
+    pub(super) is_manual: bool,
     pub(super) nodes: &'a [v1::NodeStatus],
 }
 
@@ -44,6 +46,10 @@ impl Review<'_> {
             .warnings_since(self.before, &touched, environment);
         all.extend(self.after.rotation_warnings_since(self.before));
         all.extend(self.after.detachment_warnings_since(self.before));
+        all.extend(match self.is_manual {
+            true => manual_changes::of_owned(self.changes),
+            false => manual_changes::overwritten(self.image, self.changes),
+        });
         let (mut shown, hidden): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|it| self.may_read(&it.resource));
         truncate(

@@ -12,7 +12,7 @@ use prost::Message;
 use proxy_syntax::Diagnostic;
 use store_api::verdict::Proposed;
 use store_api::write_id;
-use store_mvcc::{Caller, Command, Image, ProposalId};
+use store_mvcc::{Caller, Command, Image, ProposalId, TxnOp};
 use store_raft::NOTE_BYTES_MAX;
 use store_server::{LeaderDeadline, StoreServer, WriteOutcome, caller_of, write_id_of};
 use tonic::{Request, Status};
@@ -122,6 +122,7 @@ impl ConfigWrite {
             deadline: server.leader_deadline(call.metadata()),
             request: ChangeRequest {
                 author: Author::of(call.extensions(), claimed_author),
+                is_manual: true,
                 ..ChangeRequest::default()
             },
             dry_run: false,
@@ -139,7 +140,7 @@ impl ConfigWriter<'_> {
         mut write: ConfigWrite,
         planner: impl Fn(&Image) -> Result<Plan, Status> + Send + Sync + 'static,
     ) -> Result<Written, Status> {
-        if let Some(id) = write.id.as_ref().filter(|id| id.cancels) {
+        if let Some(id) = write.id.as_ref().filter(|id| id.cancels && !write.dry_run) {
             let (outcome, note) = self
                 .server
                 .writer()
@@ -181,9 +182,7 @@ impl ConfigWriter<'_> {
         let (server, caller, revision) = (self.server, &write.caller, image.config_revision());
         let txn = plan.txn();
         let command = Command::Txn(txn.clone());
-        // The response contains the resources, so the caller must be authorized for their keys.
-        Access::new(&image, caller).check_txn(&txn)?;
-        server.authorize(caller, &command, write.deadline).await?;
+        let is_preview = self.authorize(write, &image, &txn).await?;
         let needs_base = plan.reads_whole_config || write.expected.is_some();
         let mut request = ChangeRequest {
             base: needs_base.then_some(revision),
@@ -191,6 +190,8 @@ impl ConfigWriter<'_> {
             delivery: plan.delivery.unwrap_or(write.request.delivery),
             ..write.request.clone()
         };
+        // A preview is validated as an administrator's change.
+        request.author.user.take_if(|_| is_preview);
         let mut written = Written {
             response: v1::ApplyResponse {
                 config_revision: revision.0,
@@ -213,6 +214,8 @@ impl ConfigWriter<'_> {
                 caller: caller.clone(),
                 changes: written.response.changes.clone(),
                 is_dry_run: write.dry_run,
+                is_preview,
+                is_manual: request.is_manual,
             };
             // A verdict on a change that cannot commit would let its author probe others' traffic.
             if let (Some(cause), false) = (&candidate.validated.must_wait, write.dry_run) {
@@ -246,6 +249,29 @@ impl ConfigWriter<'_> {
             assessor.remember(&mut written.assessed, &request, version);
         }
         Ok(Some(written))
+    }
+
+    /// The response contains the resources, so the caller must be authorized for their keys. Returns
+    /// whether this is a preview: a dry run by a caller that may read all config and write none.
+    async fn authorize(
+        &self,
+        write: &ConfigWrite,
+        image: &Image,
+        txn: &TxnOp,
+    ) -> Result<bool, Status> {
+        let access = Access::new(image, &write.caller);
+        let is_preview = write.dry_run && access.reads_all() && access.check_writer().is_err();
+        let mut txn = txn.clone();
+        if is_preview {
+            txn.success.clear();
+        }
+        access.check_txn(&txn)?;
+        let command = Command::Txn(txn);
+        (self
+            .server
+            .authorize(&write.caller, &command, write.deadline))
+        .await?;
+        Ok(is_preview)
     }
 
     /// Adds what only the commit reveals.

@@ -157,7 +157,7 @@ pub fn config_at(image: &Image, number: ConfigRevision) -> Result<BTreeMap<Bytes
 
 /// The keys that version `number` changed, each with the value that it had before. `None` if the
 /// version cannot be undone.
-pub(crate) fn previous_values(
+pub fn previous_values(
     image: &Image,
     number: ConfigRevision,
 ) -> Option<Vec<(Bytes, Option<Bytes>)>> {

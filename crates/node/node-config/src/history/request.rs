@@ -78,6 +78,8 @@ pub struct ChangeRequest {
     /// The impact that the author has declared intended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub accepted: Vec<rollout::Accepted>,
+    /// A client made the change without `--owner`. Nodes older than 0.5 never set it.
+    pub is_manual: bool,
 }
 
 impl ChangeRequest {

@@ -90,6 +90,7 @@ impl Undo {
                 reason,
                 base: Some(base),
                 accepted: Vec::new(),
+                is_manual: false,
             },
         })
     }

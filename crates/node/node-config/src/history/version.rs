@@ -26,6 +26,9 @@ pub struct Version {
     pub author: Author,
     pub message: String,
     pub origin: Origin,
+    /// See [`ChangeRequest::is_manual`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_manual: bool,
     /// The version whose config a rollback or a revert restored.
     pub restored: Option<ConfigRevision>,
     /// Why a roll-out was undone.
@@ -91,6 +94,7 @@ impl Version {
                 Delivery::Rollback | Delivery::PartialRollback => Origin::Rollback,
                 Delivery::Revert => Origin::Revert,
             },
+            is_manual: request.is_manual,
             restored: request.restored,
             reason: request.reason.clone(),
             resources: listed.map(ChangedResource::of).collect(),

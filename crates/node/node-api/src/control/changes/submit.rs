@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use control_api::change::proposals_server::Proposals;
 use control_api::{ACCEPT_KEY, change as pb};
+use mesh_identity::Role;
 use node_base::blocking;
 use node_config::history::{Access, Delivery};
 use node_mesh::reports::Reporters;
 use node_observe::status::handle::StatusHandle;
+use node_trust::identity::verifier::MeshCaller;
 use parking_lot::Mutex;
-
+use store_api::verdict::Proposed;
 use store_mvcc::Image;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -82,6 +84,14 @@ impl ChangeService {
     ) -> Result<Written, Status> {
         let delivery = apply::delivery(call.get_ref())?;
         let mut write = self.write_of(&call, call.get_ref().options.as_ref(), delivery)?;
+        let role = call.extensions().get::<MeshCaller>().map(MeshCaller::role);
+        if role == Some(Role::Viewer) && !write.dry_run {
+            return Err(Proposed::No.mark(Status::permission_denied(
+                "skein: permission denied for the role viewer, which may only use --dry-run; log \
+                 in with an admin token, or pass --data-dir on a server",
+            )));
+        }
+        write.request.is_manual = call.get_ref().owner.is_empty();
         write.assessor = assessor;
         let (request, caller) = (call.into_inner(), write.caller.clone());
         let apply = blocking::run(move || Apply::read(&request, caller)).await?;

@@ -33,7 +33,8 @@ const MONITOR_METHODS: Methods = &[
     ("skein.backup.v1.Recovery", &["GetKey"]),
 ];
 
-/// The further methods of a viewer. The store denies it a `Txn` that writes.
+/// The further methods of a viewer. The store denies it a `Txn` that writes. `Apply` and `Submit`
+/// accept only its dry runs.
 const VIEWER_METHODS: Methods = &[
     ("etcdserverpb.KV", &["Range", "RangeStream", "Txn"]),
     ("etcdserverpb.Watch", &["Watch"]),
@@ -45,7 +46,11 @@ const VIEWER_METHODS: Methods = &[
     ),
     (MESH, &["Explain", "Graph"]),
     (VIEWS, &["Query"]),
-    ("skein.change.v1.Changes", &["History", "Show", "Diff"]),
+    (
+        "skein.change.v1.Changes",
+        &["History", "Show", "Diff", "Apply"],
+    ),
+    ("skein.change.v1.Proposals", &["Submit"]),
     (
         "skein.change.v1.Namespaces",
         &["History", "Show", "Diff", "Active"],
@@ -212,7 +217,7 @@ mod tests {
             ("/skein.report.v1.Holders/Restart", "tfsa"),
             ("/skein.change.v1.Changes/Diff", "tfsav"),
             ("/skein.change.v1.Changes/Rollback", "tfsa"),
-            ("/skein.change.v1.Proposals/Submit", "tfsa"),
+            ("/skein.change.v1.Proposals/Submit", "tfsav"),
             ("/skein.change.v1.Namespaces/Diff", "tfsav"),
             ("/skein.change.v1.Namespaces/Rollback", "tfsa"),
             ("/skein.change.v1.Namespaces/Contend", "tfsa"),
