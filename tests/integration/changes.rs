@@ -7,6 +7,7 @@ mod impact;
 mod not_judged;
 mod opened_access;
 mod own_checks;
+mod pipelines;
 mod rollouts;
 mod safety;
 mod settings;
