@@ -6,8 +6,8 @@
 """Runs every query in config-examples/monitoring against a real Prometheus that scrapes a mesh as a monitor.
 
 Fails if a query is invalid, if it names a metric, label or label value that the mesh does not export, or if a panel has
-no data. The mesh has some deliberate problems, and then loses two of its three nodes; exactly the alerts for those must
-fire.
+no data. The mesh has some deliberate problems, and then loses its agent and two of its three servers; exactly the
+alerts for those must fire.
 """
 
 import contextlib
@@ -16,7 +16,6 @@ import json
 import random
 import re
 import ssl
-import urllib.parse
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -25,14 +24,12 @@ from harness.addresses import Ports
 from harness.certificates import make_certificate
 from harness.checks import Failure, Fatal, until
 from harness.client import request
-from harness.manual import code_blocks
 from harness.meshes import Mesh, loopback_nodes
 from harness.paths import ROOT
+from harness.prometheus import MONITORING, Prometheus, is_due_to_load
 from harness.sandbox import Sandbox, sandbox
 from harness.traffic import Traffic
 from harness.upstreams import Handler, Upstream
-
-MONITORING = ROOT / "config-examples/monitoring"
 
 CONFIG = """
 kind: Defaults
@@ -56,11 +53,15 @@ domains: ["*"]
 filters: [{{ cors: {{ origins: ["https://app.example.com"] }} }}]
 routes:
   - {{ name: down, match: {{ path: /down }}, to: down }}
+  - to: shop
+---
+kind: VirtualHost
+name: guarded
+domains: [guarded.test]
+routes:
   - name: guarded
-    match: {{ path: /guarded }}
     filters: [{{ ext_authz: {{ url: "http://{closed}" }} }}]
     to: shop
-  - to: shop
 ---
 kind: Cluster
 name: shop
@@ -80,15 +81,14 @@ EXPECTED_ALERTS = {
     "SkeinCertificateExpiring",
     "SkeinFiltersFailing",
     "SkeinHigh5xxRatio",
-    "SkeinLogLinesDropped",
     "SkeinNoHealthyEndpoints",
     "SkeinSpansDropped",
 }
-# A busy test machine may deserve these.
-TOLERATED_ALERTS = {"SkeinFrequentLeaderChanges", "SkeinSlowFsync", "SkeinStoreCallsFailing", "SkeinWorkersSaturated"}
 
 STRING = r'"(?:[^"\\]|\\.)*"'
 GROUPING = re.compile(r"\b(?:by|without|on|ignoring|group_left|group_right)\s*\(([^)]*)\)")
+# As in `label_replace`.
+STRING_ARGUMENT = re.compile(rf",\s*{STRING}")
 # A name that is not a function's, a duration's unit or a keyword, and its matchers.
 SELECTOR = re.compile(
     rf"(?<![\w.])(?!(?:and|or|unless|offset|bool)\b)([a-zA-Z_]\w*)\b(?!\s*\()(\{{(?:{STRING}|[^}}\"])*\}})?"
@@ -99,7 +99,7 @@ class Application(Handler):
     """Serves the proxy's requests, and rejects its spans."""
 
     def do_GET(self) -> None:
-        self.respond(404 if self.path == "/missing" else 200, "hello", {"connection": "close"})
+        self.respond({"/missing": 404, "/broken": 500}.get(self.path, 200), "hello", {"connection": "close"})
 
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["content-length"]))
@@ -107,12 +107,13 @@ class Application(Handler):
 
 
 def start_mesh(box: Sandbox) -> Mesh:
-    """Three nodes with CONFIG, and traffic to their proxies and their store."""
-    first, _, last = nodes = loopback_nodes(box, 3)
+    """Three servers and an agent with CONFIG, and traffic to the servers' proxies and their store."""
+    *servers, agent = loopback_nodes(box, 4)
+    first, _, last = servers
     cert, key = make_certificate(box, "localhost", f"DNS:localhost,IP:{last.ip}", days=2)
     # Some metrics exist only with these flags.
     last.flags += ["--client-cert-file", cert, "--client-key-file", key, "--snapshot-dir", box.home / "snapshots"]
-    mesh, ports = Mesh(nodes).init(), Ports(first.ip)
+    mesh, ports = Mesh(servers, [agent]).init(), Ports(first.ip)
     first.skein("snapshot", "key", "create", "recovery.key")
     tls = ssl.create_default_context(cadata=first.skein("ca", "export"))
     tls.load_cert_chain(first.data_dir / "credentials/cert.pem", first.data_dir / "credentials/key.pem")
@@ -127,9 +128,10 @@ def start_mesh(box: Sandbox) -> Mesh:
     until("the config is applied", lambda: first.apply(config, "--wait"))
 
     def send() -> None:
-        edge = f"http://{random.choice(nodes).ip}:{ports['edge']}"
-        for path in ("/", "/missing", "/down", "/guarded"):
+        edge = f"http://{random.choice(servers).ip}:{ports['edge']}"
+        for path in ("/", "/missing", "/broken", "/down"):
             request(edge + path, seconds=10)
+        request(edge + "/", host="guarded.test", seconds=10)
         put = f"https://{first.address('client')}/v3/kv/put"
         request(put, "POST", '{"key": "YQ==", "value": "Yg=="}', tls=tls, seconds=10)
 
@@ -137,28 +139,17 @@ def start_mesh(box: Sandbox) -> Mesh:
     return mesh
 
 
-class Prometheus:
-    """Runs the sample config with the manual's TLS settings, and with every interval and `for` cut to a second."""
+def without_problem_values(matchers: str) -> str:
+    """A series of `skein_problem` exists only during its problem, so the codes are looked up in the manual instead."""
+    manual = (ROOT / "docs/operate/troubleshooting.md").read_text()
+    codes = {code for value in re.findall(r'\bcode[=!~]+"([^"]*)"', matchers) for code in value.split("|")}
+    if unknown := {code for code in codes if f"`{code}`" not in manual}:
+        raise Failure(f"troubleshooting.md has no entry for the codes {sorted(unknown)}")
+    return re.sub(rf"\b(code|subject|severity)[=!~]+{STRING}", r'\1=~".+"', matchers)
 
-    def __init__(self, box: Sandbox, targets: list[str]) -> None:
-        config = (MONITORING / "prometheus.yml").read_text()
-        config, count = re.subn(r"targets: .*", f"targets: {json.dumps(targets)}", config)
-        if count != 1:
-            raise Failure("prometheus.yml must have one list of targets")
-        manual = "".join(code_blocks("operate/observability.md", {"/var/lib/prometheus": box.home}))
-        config += re.search(r"(?s) +scheme: https.*?key\.pem\n", manual)[0]
-        box.write("prometheus.yml", re.sub(r"_interval: \w+", "_interval: 1s", config))
-        rules = (MONITORING / "alerts.yml").read_text()
-        box.write("alerts.yml", re.sub(r"(?m)^( +for): \w+$", r"\1: 1s", rules))
-        self.address = Ports().address("web")
-        flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={self.address}"]
-        box.start("prometheus", "prometheus", *flags)
 
-    def get(self, path: str, parameters: dict[str, str] | None = None) -> Any:
-        status, body, _ = request(f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters or {})}")
-        if status != 200:
-            raise Failure(f"{path} returned {status}: {body}")
-        return json.loads(body)["data"]
+class StrictPrometheus(Prometheus):
+    """Also checks that what a query names exists."""
 
     def series(self, selector: str) -> list[dict[str, str]]:
         found: list[dict[str, str]] = self.get("series", {"match[]": selector})
@@ -166,11 +157,13 @@ class Prometheus:
             raise Failure(f"no series matches {selector}")
         return found
 
-    def query(self, expression: str, shown_labels: list[str]) -> list[Any]:
+    def checked_query(self, expression: str, shown_labels: list[str]) -> list[Any]:
         """Runs a query, and checks that everything that it and its legend or summary name exists."""
-        results: list[Any] = self.get("query", {"query": expression})["result"]
+        results = self.query(expression)
         known = {"le"}
-        for name, matchers in SELECTOR.findall(GROUPING.sub("", expression)):
+        for name, matchers in SELECTOR.findall(GROUPING.sub("", STRING_ARGUMENT.sub("", expression))):
+            if name == "skein_problem":
+                matchers = without_problem_values(matchers)
             labels = {label for series in self.series(name + matchers) for label in series}
             # A matcher such as `=~".*"` also matches where its label is missing.
             if unknown := set(re.findall(r"\w+", re.sub(STRING, "", matchers))) - labels:
@@ -183,14 +176,11 @@ class Prometheus:
             raise Failure(f"the results have no label {unknown}")
         return results
 
-    def rules(self) -> list[Any]:
-        return [rule for group in self.get("rules")["groups"] for rule in group["rules"]]
-
     def expect_alerts(self, expected: set[str], *, exactly: bool) -> None:
-        firing = {rule["name"] for rule in self.rules() if rule["state"] == "firing"}
+        firing = {alert["labels"]["alertname"] for alert in self.firing() if not is_due_to_load(alert["labels"])}
         if missing := expected - firing:
             raise Failure(f"these alerts do not fire: {sorted(missing)}")
-        if exactly and (false_alarms := firing - expected - TOLERATED_ALERTS):
+        if exactly and (false_alarms := firing - expected):
             raise Failure(f"these alerts should not fire: {sorted(false_alarms)}")
 
 
@@ -202,7 +192,7 @@ def checking(what: str) -> Iterator[None]:
         raise Failure(f"{what}: {failure}") from None
 
 
-def check_dashboard(prometheus: Prometheus, file: Path) -> None:
+def check_dashboard(prometheus: StrictPrometheus, file: Path) -> None:
     dashboard = json.loads(file.read_text())
     values = {"__rate_interval": "1m"}
 
@@ -225,34 +215,36 @@ def check_dashboard(prometheus: Prometheus, file: Path) -> None:
             if panel["datasource"]["uid"] != "${datasource}":
                 raise Failure("it does not use the data source variable")
             legend = re.findall(r"\{\{(\w+)\}\}", target.get("legendFormat", ""))
-            if all(result["value"][1] == "NaN" for result in prometheus.query(expand(target["expr"]), legend)):
+            if all(result["value"][1] == "NaN" for result in prometheus.checked_query(expand(target["expr"]), legend)):
                 raise Failure("it has no data")
     print(f"{file.name}: {len(values) - 1} variables and {len(targets)} panel queries have data")
 
 
-def check_rules(prometheus: Prometheus) -> None:
+def check_rules(prometheus: StrictPrometheus) -> None:
     rules = prometheus.rules()
     for rule in rules:
         with checking(rule["name"]):
             if rule["health"] != "ok":
                 raise Failure(rule.get("lastError", "it has not been evaluated"))
-            prometheus.query(rule["query"], re.findall(r"\$labels\.(\w+)", rule["annotations"]["summary"]))
+            prometheus.checked_query(rule["query"], re.findall(r"\$labels\.(\w+)", rule["annotations"]["summary"]))
             for alert in rule["alerts"]:
                 if "<error" in alert["annotations"]["summary"]:
                     raise Failure(alert["annotations"]["summary"])
     print(f"alerts.yml: {len(rules)} rules are valid")
 
 
-def check_the_checks(prometheus: Prometheus) -> None:
+def check_the_checks(prometheus: StrictPrometheus) -> None:
     for mistake in (
         "sum(rate(up[1m])",
         "up or skein_no_such_metric",
         'up{no_such_label=~".*"}',
         'up{job="no such value"} == 0',
         "sum by (no_such_label) (up)",
+        'skein_problem{code="no-such-code"}',
+        'skein_problem{code="no-quorum", no_such_label=~".*"}',
     ):
         with contextlib.suppress(Failure):
-            prometheus.query(mistake, [])
+            prometheus.checked_query(mistake, [])
             raise Fatal(f"this test does not notice the mistake in {mistake}")
 
 
@@ -268,7 +260,7 @@ def run(box: Sandbox) -> None:
     mesh = start_mesh(box)
     box.skein("login", mesh.server().token("monitor"))
     box.skein("env")
-    prometheus = Prometheus(box, mesh.addresses("admin"))
+    prometheus = StrictPrometheus(box, "prometheus", mesh.addresses("admin"), interval="1s")
     retry(lambda: prometheus.expect_alerts(EXPECTED_ALERTS, exactly=True))
     print("firing:", *sorted(EXPECTED_ALERTS))
     check_the_checks(prometheus)
@@ -276,7 +268,9 @@ def run(box: Sandbox) -> None:
         retry(functools.partial(check_dashboard, prometheus, file))
     retry(lambda: check_rules(prometheus))
     for node, alerts in (
-        (mesh.nodes[2], {"SkeinNodeDown", "SkeinPeerUnreachable", "SkeinQuorumAtRisk"}),
+        # Prometheus scrapes only the servers.
+        (mesh.agents[0], {"SkeinPeerUnreachable"}),
+        (mesh.nodes[2], {"SkeinNodeDown", "SkeinQuorumAtRisk"}),
         (mesh.nodes[1], {"SkeinNoLeader"}),
     ):
         node.kill()
