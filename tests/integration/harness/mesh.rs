@@ -39,6 +39,7 @@ impl Mesh {
             node.start();
         }
         mesh.wait_formed();
+        mesh.wait_for_cluster_version();
         mesh
     }
 
@@ -61,6 +62,7 @@ impl Mesh {
         });
         let mesh = started.recv().expect("the nodes start");
         mesh.wait_formed();
+        mesh.wait_for_cluster_version();
         *shared = Arc::downgrade(&mesh);
         mesh
     }
@@ -120,6 +122,14 @@ impl Mesh {
         until("all running nodes serve clients", || {
             let mut servers = self.running().filter(|node| !node.is_agent());
             servers.all(|node| formed(node.status()))
+        });
+    }
+
+    /// A new mesh has none for up to half a second, in which a write is not retried after a failure.
+    fn wait_for_cluster_version(&self) {
+        until("every node has the cluster version", || {
+            let mut overviews = self.nodes.iter().map(Node::overview);
+            overviews.all(|it| it.is_some_and(|it| it["cluster_version"].as_str() > Some("")))
         });
     }
 

@@ -44,10 +44,6 @@ fn admitted_until_rejected(node: &Node) -> usize {
 fn three_nodes_share_a_limit_and_a_restarted_node_catches_up() {
     real_timeouts();
     let mut mesh = Mesh::start(3);
-    until("the cluster version allows filters", || {
-        let status = mesh.nodes[0].status();
-        status.is_some_and(|status| status["cluster_version"].is_string())
-    });
     mesh.apply(CONFIG);
 
     // Each node sees only a part of the limit, and together they see all of it.
