@@ -242,6 +242,26 @@ fn queued_jobs_go_in_order_and_one_that_stalls_loses_its_position() {
 }
 
 #[test]
+fn a_queued_job_does_not_undo_an_urgent_fix() {
+    let mesh = Mesh::start(1);
+    mesh.apply("{kind: RolloutPolicy, bake: 1h}");
+    add_user(&mesh, "shop", "readwrite /skein/config/shop/");
+    add_user(&mesh, "root", "readwrite /");
+    mesh.skein(&["auth", "enable"]).ok();
+    let run = |line: &str| mesh.skein(&words(&format!("{line} --user root:pw"))).ok();
+    let apply = |body, flags: &str| run(&format!("apply {} {flags}", input(&mesh, &host(body))));
+    apply(80, "--rollout --detach");
+    let mut queued = Job::start(&mesh, 1);
+    apply(81, "--all-now");
+    assert_eq!(queued.code(), Some(3));
+    assert!(
+        run("config get VirtualHost/shop/a")
+            .stdout
+            .contains("body-81")
+    );
+}
+
+#[test]
 fn a_fix_by_hand_warns_its_author_and_the_pipeline_that_overwrites_it() {
     let mesh = Mesh::start(1);
     let run = |line: &str| mesh.skein(&words(line)).ok().stdout;

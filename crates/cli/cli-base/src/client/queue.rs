@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use control_api::change::ActiveRequest;
+use control_api::change::{ActiveRequest, HistoryRequest, Origin, Version};
 use control_api::{MUST_WAIT, QUEUE_KEY, v1};
 use store_api::etcdserverpb::LeaseGrantRequest;
 use store_client::ClientError;
 use tonic::{Code, Request};
 
 use crate::client::changes::command_error;
-use crate::client::history::namespaces;
+use crate::client::history::{self, namespaces};
 use crate::client::session::Session;
 use crate::error::{CommandError, ErrorKind};
 use crate::output::Output;
@@ -24,6 +24,8 @@ const QUEUE_TTL_SECS: i64 = 15;
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// How long each command ahead may take to start its roll-out, before it is passed.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The newest versions in which a queued command looks for an urgent change.
+const VERSIONS_MAX: u32 = 100;
 
 /// Calls `send` once no roll-out is active, and the commands that queued earlier have had their turn.
 pub async fn in_order<T>(
@@ -31,6 +33,10 @@ pub async fn in_order<T>(
     output: &mut Output<'_>,
     send: impl AsyncFn() -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
+    let queued_at = newest(session, output, 1)
+        .await?
+        .first()
+        .map_or(0, |it| it.number);
     let store = session.store();
     let grant = LeaseGrantRequest {
         ttl: QUEUE_TTL_SECS,
@@ -45,6 +51,7 @@ pub async fn in_order<T>(
     let sending = async {
         loop {
             first_in_queue(session, output, lease).await?;
+            check_not_overruled(session, output, queued_at).await?;
             let sent = when_free(session, output, &send).await;
             // A command that does not queue may have started a roll-out in between.
             let is_refused = matches!(&sent, Err(it) if it.kind == ErrorKind::Refused);
@@ -64,6 +71,36 @@ pub async fn in_order<T>(
     // Otherwise it expires.
     let _ = store.lease_revoke(lease).await;
     sent
+}
+
+async fn newest(
+    session: &Session,
+    output: &mut Output<'_>,
+    limit: u32,
+) -> Result<Vec<Version>, CommandError> {
+    let request = HistoryRequest { limit };
+    Ok(history::versions(session, request, output).await?.versions)
+}
+
+/// An urgent fix, a rollback or an abort ends the active roll-out, and a change that was queued
+/// before it would undo it at once.
+async fn check_not_overruled(
+    session: &Session,
+    output: &mut Output<'_>,
+    queued_at: u64,
+) -> Result<(), CommandError> {
+    let versions = newest(session, output, VERSIONS_MAX).await?;
+    let is_urgent = |it: &&Version| {
+        it.number > queued_at && matches!(it.origin(), Origin::AllNow | Origin::Rollback)
+    };
+    let Some(Version { number, .. }) = versions.iter().find(is_urgent) else {
+        return Ok(());
+    };
+    let message = format!(
+        "nothing was changed: version {number} was an urgent change or a rollback while this one was \
+         queued; see `skein config show {number}`, and run this again if it should still be applied"
+    );
+    Err(CommandError::new(ErrorKind::Refused, message))
 }
 
 /// What a queued command waits for.
