@@ -66,7 +66,8 @@ impl OutcomeClass {
         match (end.status, end.grpc_status, end.flag) {
             // A malformed request can get a 501 or 505.
             (500.., _, Some(ResponseFlag::DownstreamProtocolError)) => Self::ClientError,
-            (500.., ..) => Self::Error,
+            // A filter that fails closed may respond with 403, as `ext_authz` does.
+            (500.., ..) | (400.., _, Some(ResponseFlag::FilterFailed)) => Self::Error,
             // Without a status, the client has left.
             (0 | 400.., ..) => Self::ClientError,
             // A local 404 or 429 has a gRPC status that would blame the server.
@@ -130,6 +131,14 @@ mod tests {
             (304, None, None, false, Success),
             (404, None, None, false, ClientError),
             (503, None, None, false, Error),
+            (403, None, Some(ResponseFlag::FilterFailed), false, Error),
+            (
+                403,
+                None,
+                Some(ResponseFlag::FilterDenied),
+                false,
+                ClientError,
+            ),
             (505, None, Some(DownstreamProtocolError), false, ClientError),
             (0, None, Some(DownstreamTermination), false, ClientError),
             (200, None, Some(DownstreamTermination), false, Success),
