@@ -116,7 +116,7 @@ groups:
           summary: "The leader of {{ $labels.job }} keeps changing; check disk and network latency."
       - alert: SkeinSlowFsync
         expr: max by (job, code, subject) (skein_problem{code="slow-fsync"})
-        for: 15m
+        for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The disk of {{ $labels.subject }} is slow to sync."
@@ -194,10 +194,10 @@ groups:
           label_replace(
             max by (job, code, subject) (skein_problem{code="cluster-overflow"}), "cluster", "$1", "subject", "Cluster/(.*)"
           )
-        for: 10m
-        labels: { severity: warning }
+        for: 5m
+        labels: { severity: critical }
         annotations:
-          summary: "Requests to {{ $labels.subject }} are rejected at its limits."
+          summary: "More than 5 % of the requests to {{ $labels.subject }} are rejected at its limits."
       - alert: SkeinDnsFailing
         expr: max by (job, code, subject) (skein_problem{code="dns-failing"})
         for: 5m
@@ -243,7 +243,8 @@ groups:
 
   - name: skein-other
     rules:
-      # Every code that has no alert above, including those of later releases.
+      # Every code that has no alert above, including those of later releases. Without a quorum, every agent has an
+      # error, for which SkeinNoLeader has already fired.
       - alert: SkeinProblem
         expr: |
           max by (job, code, subject) (skein_problem{
@@ -254,7 +255,9 @@ groups:
             code!~"rollout-reverted|service-certificate-missing|service-certificate-overdue|slow-fsync",
             code!~"spans-dropped|store-calls-failing|store-corrupt|store-diverged|store-full|store-stopped",
             code!~"task-failed|workers-saturated",
-          })
+          }) unless on (job, code, subject) (
+            skein_problem{severity="warning", code="node-error"} and on (job) skein_problem{subject="store", code="no-quorum"}
+          )
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -107,7 +107,7 @@ fn a_probe_that_fails_every_instance_is_reported() {
     mesh.wait_instances("api", 0);
     assert_has(&mesh.skein(&["services", "api"]).ok().stdout, "failed: ");
     assert_has(
-        &mesh.skein(&["doctor"]).exits(0).stdout,
+        &mesh.skein(&["doctor"]).exits(1).stdout,
         "no instance of api is healthy",
     );
 

@@ -4,6 +4,7 @@ mod can_stop;
 mod certificates;
 mod check;
 mod config;
+mod error_rate;
 mod facts;
 mod instances;
 mod links;

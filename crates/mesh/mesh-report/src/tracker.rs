@@ -8,12 +8,18 @@ use crate::problem::{Key, Problem, Severity};
 /// How long a problem lasts before it is an event. A restart or an election takes less.
 const RECORD_AFTER_MS: u64 = 15_000;
 
+/// How long the end of a problem is remembered.
+const ENDED_MS: u64 = 3_600_000;
+
 /// The open problems.
 #[derive(Debug, Default)]
 pub struct Tracker {
     problems: Vec<Problem>,
     /// Those whose beginning was an event, with their worst severity so far.
     recorded: BTreeMap<Key, Severity>,
+    /// When problems ended recently. One that returns may have lasted all along for another server,
+    /// but its event must follow that of its end.
+    ended: BTreeMap<Key, u64>,
 }
 
 impl Tracker {
@@ -31,7 +37,8 @@ impl Tracker {
                 continue;
             }
             if known < Some(problem.severity) {
-                let time_ms = known.map_or(problem.since_ms, |_| now_ms);
+                let earliest = self.ended.remove(&problem.key()).map_or(0, |it| it + 1);
+                let time_ms = known.map_or(problem.since_ms, |_| now_ms).max(earliest);
                 let event = event(problem.key(), &problem.message).with_severity(problem.severity);
                 let version = problem.change.as_ref().map(|it| it.version);
                 events.push(Event { version, ..event }.at(time_ms));
@@ -39,6 +46,10 @@ impl Tracker {
             let worst = known.unwrap_or_default().max(problem.severity);
             self.recorded.insert(problem.key(), worst);
         }
+        self.ended
+            .retain(|_, it| now_ms.saturating_sub(*it) < ENDED_MS);
+        self.ended
+            .extend(before.keys().map(|key| (key.clone(), now_ms)));
         events.extend(before.into_keys().map(|key| event(key, "ended").at(now_ms)));
         self.problems = problems;
         events
@@ -77,5 +88,6 @@ mod tests {
         assert_eq!(step(Some(Error), 30_000, 60_000), []);
         assert_eq!(step(None, 0, 65_000), [(Info, 65_000)]);
         assert_eq!(step(None, 0, 70_000), []);
+        assert_eq!(step(Some(Error), 30_000, 75_000), [(Error, 65_001)]);
     }
 }

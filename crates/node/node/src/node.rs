@@ -328,11 +328,7 @@ impl Node {
 
     fn views(&self, status: &StatusHandle, mesh: MeshService, problems: OpenProblems) -> Views {
         let proxy = self.data_plane.proxy.metrics();
-        let symptoms = Arc::new(SymptomsPart::new(
-            status.clone(),
-            proxy.clone(),
-            problems.clone(),
-        ));
+        let symptoms = Arc::new(SymptomsPart::new(status.clone(), proxy, problems.clone()));
         self.reporters.local().add_part(symptoms.clone());
         self.reporters.local().add_part(self.certificates_part());
         let sources = ViewSources {

@@ -1,6 +1,6 @@
 //! The check of certificates.
 
-use super::check::{Check, failure_if};
+use super::check::{Check, failure_if, name_nodes};
 use super::facts::Facts;
 use crate::problem::{Code, resource_subject};
 use crate::view::{Health, Outcome};
@@ -11,6 +11,9 @@ pub(super) fn check(facts: &Facts) -> Check {
     for row in rows.iter().filter(|row| row.health >= Health::Degraded) {
         let mut message = format!("{} {} is {}", row.kind, row.name, row.state);
         message.extend(row.last_error.iter().flat_map(|error| [": ", error]));
+        if row.kind == "file" {
+            message += &format!("; used by {}", name_nodes(&row.used_by));
+        }
         let remedy = match row.kind.as_str() {
             "managed" => "see `skein cert list`, fix the cause, and run `skein cert renew`",
             "node" => "check that the node can reach a server, which renews it",

@@ -173,7 +173,7 @@ pub(super) fn problems(checks: &[Check], facts: &Facts) -> Vec<Problem> {
 }
 
 fn problem(code: Code, subject: &str, found: &[&Found], facts: &Facts) -> Option<Problem> {
-    let worst = found.iter().min_by_key(|it| Reverse(it.severity()))?;
+    let worst = found.iter().min_by_key(|it| Reverse(it.finding.outcome))?;
     let mut nodes = Vec::from_iter(found.iter().flat_map(|it| &it.nodes).cloned());
     nodes.sort_unstable();
     nodes.dedup();

@@ -17,9 +17,10 @@ pub(super) fn check(facts: &Facts) -> Check {
             message += &format!(": {failure}");
         }
         let remedy = format!("check the application and its probe; see `skein services {name}`");
+        // Unlike other failures of applications, because scripts for 0.4 rely on the exit code.
         let found = check.add(
             Code::NoHealthyEndpoint,
-            Outcome::Warning,
+            Outcome::Failure,
             None,
             message,
             &remedy,

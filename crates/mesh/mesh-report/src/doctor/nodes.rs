@@ -95,6 +95,10 @@ fn add_error(check: &mut Check, node: &NodeFacts, error: String) {
         ErrorKind::Task => check.warn(Code::TaskFailed, node, error, remedy),
         ErrorKind::PortFiles => check.warn(Code::CertificateUnusable, node, error, remedy),
         ErrorKind::PortExpiry => check.advise(Outcome::Warning, Some(node), error, remedy),
+        // The problem `voter-unhealthy` quotes it.
+        ErrorKind::Other if node.voter_problem.is_some() => {
+            check.advise(Outcome::Warning, Some(node), error, remedy)
+        }
         ErrorKind::Other => check.warn(Code::NodeError, node, error, remedy),
     };
 }

@@ -1,5 +1,7 @@
 //! The problems for given facts.
 
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 
 use super::tests::healthy;
@@ -55,16 +57,61 @@ fn a_dead_cluster_is_one_error_on_any_number_of_nodes_and_the_doctor_only_warns(
 fn errors_count_from_a_share_and_until_enough_requests_have_succeeded() {
     let found = |counts: &[(u64, u64)]| listed(&with_flows(&[flow("api", counts)]));
     let failing = ["requests-failing VirtualHost/shop"];
-    assert_eq!(found(&[(50, 4); 4]), failing);
+    assert_eq!(found(&[(50, 4); 20]), failing);
     assert_eq!(
-        found(&[(20, 0), (50, 4), (50, 4)]),
+        found(&[(20, 0), (50, 8), (50, 8)]),
         failing,
         "a lucky interval"
     );
     assert_eq!(found(&[(3, 3), (50, 10)]), failing, "an unlucky instant");
-    assert_eq!(found(&[(50, 2); 4]), [""; 0]);
+    assert_eq!(found(&[(50, 2); 20]), [""; 0]);
+    assert_eq!(found(&[(25, 2); 4]), [""; 0], "within chance");
     assert_eq!(found(&[(1, 1), (1, 1)]), [""; 0]);
     assert_eq!(found(&[(5, 0), (50, 50), (50, 50)]), [""; 0]);
+}
+
+/// The problems in each of 200 surveys, in which `fails` decides each interval's five requests.
+fn over_time(flags: [&str; 2], mut fails: impl FnMut() -> bool) -> Vec<Vec<String>> {
+    let (mut counts, mut began) = (vec![(5, 0); 60], BTreeMap::new());
+    let survey = |index: usize| {
+        counts.rotate_right(1);
+        counts[0] = (5, (0..5).filter(|_| fails()).count() as u64);
+        let flags = vec![flags[index % 2].to_owned()];
+        let mut facts = with_flows(&[FlowErrors {
+            flags,
+            ..flow("api", &counts)
+        }]);
+        facts.began = std::mem::take(&mut began);
+        began.extend(examine(&facts).problems.iter().map(|it| (it.key(), 0)));
+        listed(&facts)
+    };
+    (0..200).map(survey).collect()
+}
+
+#[test]
+fn a_lasting_outage_keeps_one_code_and_background_errors_raise_none() {
+    let mut state = 1_u64;
+    let mut surveys = |flags, percent| {
+        let mut all = over_time(flags, || {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) % 100 < percent
+        });
+        all.drain(..60);
+        all.dedup();
+        all
+    };
+    assert_eq!(surveys([""; 2], 90), [["no-healthy-endpoint Cluster/api"]]);
+    assert_eq!(
+        surveys([""; 2], 30),
+        [["requests-failing VirtualHost/shop"]]
+    );
+    assert_eq!(
+        surveys(["UT", "UO"], 100),
+        [["cluster-overflow Cluster/api"]]
+    );
+    assert_eq!(surveys([""; 2], 3), [[""; 0]]);
 }
 
 #[test]
@@ -76,10 +123,11 @@ fn an_empty_cluster_is_a_problem_only_with_traffic() {
             healthy,
             ejected: 0,
         };
-        let symptoms = facts.nodes[0].symptoms.as_mut().unwrap();
-        symptoms
-            .clusters
-            .insert("default/service:web".into(), availability);
+        for symptoms in facts.nodes.iter_mut().flat_map(|it| &mut it.symptoms) {
+            symptoms
+                .clusters
+                .insert("default/service:web".into(), availability);
+        }
         listed(&facts)
     };
     let down = ["no-healthy-endpoint Service/web"];
@@ -92,7 +140,7 @@ fn an_empty_cluster_is_a_problem_only_with_traffic() {
 #[test]
 fn only_a_change_of_the_subject_just_before_is_named() {
     let named = |resource: &str, time_ms| {
-        let mut facts = with_flows(&[flow("api", &[(9, 9)])]);
+        let mut facts = with_flows(&[flow("api", &[(10, 10)])]);
         facts.time_ms = 9_000_000;
         facts.began.insert(
             ("no-healthy-endpoint".into(), "Cluster/api".into()),
@@ -116,7 +164,7 @@ fn only_a_change_of_the_subject_just_before_is_named() {
 
 #[test]
 fn the_subjects_of_a_code_are_bounded_and_a_shell_gets_no_odd_name() {
-    let flows = Vec::from_iter((0..200).map(|it| flow(&format!("$(x){it}"), &[(9, 9)])));
+    let flows = Vec::from_iter((0..200).map(|it| flow(&format!("$(x){it}"), &[(10, 10)])));
     let problems = examine(&with_flows(&flows)).problems;
     assert_eq!(problems.len(), check::SUBJECTS_MAX + 1);
     assert_eq!(problems[check::SUBJECTS_MAX].subject, OTHER_SUBJECTS);

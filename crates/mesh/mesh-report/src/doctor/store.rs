@@ -7,6 +7,8 @@ use crate::view::Outcome;
 
 /// The highest acceptable bucket for the 99th percentile of syncs. etcd recommends 10 ms.
 const FSYNC_WARNING_MS: u64 = 16;
+/// Up to this bucket a slow disk, such as many in clouds, only gets advice.
+const FSYNC_PROBLEM_MS: u64 = 512;
 /// With fewer syncs, the percentile is the slowest one, which gets a higher limit.
 const FSYNC_SAMPLES_MIN: u64 = 100;
 const SINGLE_FSYNC_WARNING_MS: u64 = 128;
@@ -48,15 +50,20 @@ pub(super) fn quorum(facts: &Facts) -> Check {
     }
     for node in facts.live_nodes() {
         if let Some(problem) = &node.voter_problem {
-            let message = format!("does not count as a voter: {problem}");
+            let mut message = format!("does not count as a voter: {problem}");
+            message.extend(node.error.iter().flat_map(|it| ["; ", it]));
             let remedy = "check the peer ports, its disk and its log; stop no other server";
-            check.add(
-                Code::VoterUnhealthy,
-                Outcome::Failure,
-                Some(node),
-                message,
-                remedy,
-            );
+            match node.has_store_stopped {
+                // That is the problem.
+                true => check.advise(Outcome::Failure, Some(node), message, remedy),
+                false => check.add(
+                    Code::VoterUnhealthy,
+                    Outcome::Failure,
+                    Some(node),
+                    message,
+                    remedy,
+                ),
+            };
         }
     }
     if facts.quota_percent >= 80 {
@@ -146,7 +153,10 @@ pub(super) fn fsync(facts: &Facts) -> Check {
             let outcome = failure_if(is_significant && p99 / 2 >= store.election_timeout_ms);
             let message = format!("the 99th percentile of log syncs is over {} ms", p99 / 2);
             let remedy = "put its data directory on an SSD that nothing else keeps busy";
-            check.add(Code::SlowFsync, outcome, Some(node), message, remedy);
+            match p99 > FSYNC_PROBLEM_MS || outcome == Outcome::Failure {
+                true => check.add(Code::SlowFsync, outcome, Some(node), message, remedy),
+                false => check.advise(outcome, Some(node), message, remedy),
+            };
         }
     }
     check.finish(match facts.servers().map(|it| it.2.fsync_p99_ms).max() {

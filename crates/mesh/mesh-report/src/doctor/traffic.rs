@@ -1,24 +1,22 @@
 //! The check of traffic and endpoints, for every protocol.
 //!
 //! Each node is judged by its own traffic, so an agent finds what the servers find for it. Errors
-//! are charged to a cluster that is down, and otherwise to the virtual host or listener.
+//! are charged to a cluster that is down, and otherwise to the virtual host or listener. An open
+//! problem keeps its code while the errors last, because a new code would restart its alert's timer.
 
 use std::collections::BTreeMap;
 
 use super::check::{Check, name_nodes};
+use super::error_rate::Series;
 use super::facts::Facts;
 use crate::merge::ERRORS_MIN;
 use crate::problem::{Code, resource_subject};
 use crate::report::{FlowErrors, Symptoms};
 use crate::view::Outcome;
 
-/// The share of errors from which traffic is failing.
-const ERRORS_PERCENT: u64 = 5;
-/// The share is taken over at least this many intervals and requests, if there were that many.
-const INTERVALS_MIN: usize = 4;
-const REQUESTS_MIN: u64 = 100;
-/// Traffic has recovered once this many errors were to be expected, and none came.
-const EXPECTED_ERRORS: u64 = 5;
+/// A cluster is down after this many errors in a row, and until fewer than this share fail.
+const DOWN_ERRORS: u64 = 10;
+const DOWN_PERCENT: u64 = 25;
 
 /// What one node sees.
 struct Seen {
@@ -33,7 +31,7 @@ pub(super) fn check(facts: &Facts) -> Check {
     let mut check = Check::new("traffic");
     let mut all: BTreeMap<(Code, String), (Seen, Vec<String>)> = BTreeMap::new();
     for (node, symptoms) in facts.symptoms() {
-        for seen in judge(symptoms) {
+        for seen in judge(symptoms, facts) {
             let key = (seen.code, resource_subject(&seen.resource));
             let nodes = &mut all.entry(key).or_insert((seen, Vec::new())).1;
             nodes.push(node.name.clone());
@@ -76,7 +74,7 @@ pub(super) fn check(facts: &Facts) -> Check {
     })
 }
 
-fn judge(symptoms: &Symptoms) -> Vec<Seen> {
+fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
     let mut by_cluster: BTreeMap<&str, Vec<&FlowErrors>> = BTreeMap::new();
     by_cluster.extend(symptoms.clusters.keys().map(|it| (it.as_str(), Vec::new())));
     let mut by_entry: BTreeMap<&str, Vec<&FlowErrors>> = BTreeMap::new();
@@ -88,7 +86,7 @@ fn judge(symptoms: &Symptoms) -> Vec<Seen> {
     }
     let mut all = Vec::new();
     for (cluster, flows) in by_cluster {
-        let seen = judge_cluster(cluster, &flows, symptoms);
+        let seen = judge_cluster(cluster, &flows, symptoms, facts);
         if seen
             .as_ref()
             .is_none_or(|it| it.code == Code::EndpointsDown)
@@ -100,7 +98,9 @@ fn judge(symptoms: &Symptoms) -> Vec<Seen> {
         all.extend(seen);
     }
     for (entry, flows) in by_entry {
-        let Some(percent) = failing_percent(&sum(&flows)) else {
+        let codes = [Code::RequestsFailing, Code::FiltersFailing];
+        let open = codes.into_iter().find(|it| is_open(facts, *it, entry));
+        let Some(percent) = Series::sum(&flows).failing_percent(open.is_some()) else {
             continue;
         };
         let latest = latest(&flows);
@@ -109,11 +109,10 @@ fn judge(symptoms: &Symptoms) -> Vec<Seen> {
         let mut cause = format!("{percent} % of the requests fail");
         cause.extend(cluster.iter().map(|it| format!(", the latest at {it}")));
         all.push(Seen {
-            code: if has_flag(latest, "FF") {
-                Code::FiltersFailing
-            } else {
-                Code::RequestsFailing
-            },
+            code: open.unwrap_or_else(|| match has_flag(latest, "FF") {
+                true => Code::FiltersFailing,
+                false => Code::RequestsFailing,
+            }),
             resource: entry.to_owned(),
             cause: explained(cause, latest),
             related: Vec::from_iter(cluster),
@@ -122,16 +121,37 @@ fn judge(symptoms: &Symptoms) -> Vec<Seen> {
     all
 }
 
-fn judge_cluster(cluster: &str, flows: &[&FlowErrors], symptoms: &Symptoms) -> Option<Seen> {
-    let (counts, latest) = (sum(flows), latest(flows));
+fn is_open(facts: &Facts, code: Code, resource: &str) -> bool {
+    (facts.began).contains_key(&(code.as_str().to_owned(), resource_subject(resource)))
+}
+
+fn judge_cluster(
+    cluster: &str,
+    flows: &[&FlowErrors],
+    symptoms: &Symptoms,
+    facts: &Facts,
+) -> Option<Seen> {
+    let (resource, series, latest) = (
+        format!("Cluster/{cluster}"),
+        Series::sum(flows),
+        latest(flows),
+    );
     let endpoints = symptoms
         .clusters
         .get(cluster)
         .map(|it| (it.endpoints, it.healthy));
-    let overflow = failing_percent(&counts).filter(|_| has_flag(latest, "UO"));
-    // A filter that fails after the route has chosen its cluster says nothing about that cluster.
-    let is_down = all_fail(&counts) && !has_flag(latest, "FF");
-    let (code, cause) = match (endpoints, overflow) {
+    let [was_down, overflowed] =
+        [Code::NoHealthyEndpoint, Code::ClusterOverflow].map(|it| is_open(facts, it, &resource));
+    // A filter that fails after the route has chosen its cluster shows nothing about that cluster.
+    let in_a_row = if has_flag(latest, "FF") {
+        0
+    } else {
+        series.consecutive_errors()
+    };
+    let share = |percent| format!("{percent} % of the requests fail");
+    let percent = series.failing_percent(was_down || overflowed);
+    let percent = percent.or_else(|| (in_a_row >= DOWN_ERRORS).then_some(100));
+    let (code, cause) = match (endpoints, percent) {
         (Some((1, 0)), _) => (
             Code::NoHealthyEndpoint,
             "its only endpoint is down".to_owned(),
@@ -141,12 +161,16 @@ fn judge_cluster(cluster: &str, flows: &[&FlowErrors], symptoms: &Symptoms) -> O
             format!("all {all} endpoints are down"),
         ),
         // A Service may be scaled to zero, which matters only once it gets requests.
-        (Some((0, _)), _) if is_down => (Code::NoHealthyEndpoint, "it has no endpoints".to_owned()),
-        (_, Some(percent)) => (
-            Code::ClusterOverflow,
-            format!("{percent} % of the requests fail"),
-        ),
-        _ if is_down => (Code::NoHealthyEndpoint, "every request fails".to_owned()),
+        (Some((0, _)), _) if in_a_row >= ERRORS_MIN => {
+            (Code::NoHealthyEndpoint, "it has no endpoints".to_owned())
+        }
+        (_, Some(percent)) if !was_down && (overflowed || has_flag(latest, "UO")) => {
+            (Code::ClusterOverflow, share(percent))
+        }
+        _ if in_a_row >= DOWN_ERRORS => (Code::NoHealthyEndpoint, "every request fails".to_owned()),
+        (_, Some(percent @ DOWN_PERCENT..)) if was_down => {
+            (Code::NoHealthyEndpoint, share(percent))
+        }
         (Some((all, healthy)), _) if healthy < all => {
             let verb = if all - healthy == 1 { "is" } else { "are" };
             (
@@ -158,56 +182,15 @@ fn judge_cluster(cluster: &str, flows: &[&FlowErrors], symptoms: &Symptoms) -> O
     };
     Some(Seen {
         code,
-        resource: format!("Cluster/{cluster}"),
+        resource,
         cause: explained(cause, latest.filter(|_| code != Code::EndpointsDown)),
         related: Vec::from_iter(flows.iter().map(|it| it.entry.clone())),
     })
 }
 
-/// The requests and errors of all `flows` in each interval, newest first.
-fn sum(flows: &[&FlowErrors]) -> Vec<(u64, u64)> {
-    let intervals = flows.iter().map(|it| it.counts.len()).max().unwrap_or(0);
-    let at = |index| {
-        flows
-            .iter()
-            .filter_map(|it| it.counts.get(index))
-            .fold((0, 0), add)
-    };
-    (0..intervals).map(at).collect()
-}
-
-fn add(sum: (u64, u64), count: &(u64, u64)) -> (u64, u64) {
-    (sum.0.saturating_add(count.0), sum.1.saturating_add(count.1))
-}
-
-/// Whether the latest requests, at least a few, have all failed.
-fn all_fail(counts: &[(u64, u64)]) -> bool {
-    let failed = counts
-        .iter()
-        .take_while(|(requests, errors)| errors >= requests);
-    // The newest interval may be an instant, in which only a minority has happened to fail.
-    failed.clone().count() >= counts.len().min(2) && failed.fold((0, 0), add).1 >= ERRORS_MIN
-}
-
-/// The share of errors before the latest one, unless it is small or the traffic has recovered.
-fn failing_percent(counts: &[(u64, u64)]) -> Option<u64> {
-    let (clean, earlier) = counts.split_at(counts.iter().position(|it| it.1 > 0)?);
-    let (mut requests, mut errors) = (0, 0);
-    for (index, count) in earlier.iter().enumerate() {
-        if index >= INTERVALS_MIN && requests >= REQUESTS_MIN {
-            break;
-        }
-        (requests, errors) = add((requests, errors), count);
-    }
-    let percent = errors.saturating_mul(100) / requests.max(errors);
-    let expected = clean.iter().fold((0, 0), add).0.saturating_mul(percent) / 100;
-    (errors >= ERRORS_MIN && percent >= ERRORS_PERCENT && expected < EXPECTED_ERRORS)
-        .then_some(percent)
-}
-
 /// The flow with the most errors in the newest interval that has any.
 fn latest<'a>(flows: &[&'a FlowErrors]) -> Option<&'a FlowErrors> {
-    let index = sum(flows).iter().position(|it| it.1 > 0)?;
+    let index = Series::sum(flows).latest_error()?;
     flows
         .iter()
         .copied()

@@ -56,7 +56,7 @@ impl ReportPart for SymptomsPart {
             let start = samples
                 .iter()
                 .rfind(|it| now.saturating_duration_since(it.0) >= window);
-            let start = start.or(samples.front()).map_or(totals, |it| it.1);
+            let start = start.or_else(|| samples.front()).map_or(totals, |it| it.1);
             counter(&totals).saturating_sub(counter(&start))
         };
         let busy_window = 5 * MINUTE;

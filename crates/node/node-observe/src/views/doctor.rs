@@ -46,7 +46,13 @@ impl Examiner {
         let is_fresh = parameters.choice("fresh", &[("true", true), ("false", false)])?;
         let (reporters, arrived) = (sources.reporters.including_unseen(), Instant::now());
         let vitals = Box::pin(fetch_vitals(&reporters));
-        let checkups = Box::pin(fetch_checkups(&reporters, sources, context, usize::MAX));
+        let checkups = Box::pin(fetch_checkups(
+            &reporters,
+            sources,
+            context,
+            usize::MAX,
+            rand::random(),
+        ));
         if stopping.is_some() || is_fresh == Some(true) {
             let load = async {
                 let started = Instant::now();

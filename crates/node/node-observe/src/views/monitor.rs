@@ -32,6 +32,8 @@ const DOMAINS_LIFETIME: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct Monitor {
     until_dial: u32,
+    /// Selects the paths to dial. It is kept while one is blocked, so that the problem stays open.
+    rotation: u16,
     /// With the version and the time at which they were found.
     uncovered_domains: Option<(ConfigRevision, Instant, Vec<String>)>,
 }
@@ -49,7 +51,13 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
         let dialed_max = if dials { DIALED_NODES_MAX } else { 0 };
         let (vitals, checkups, xds) = tokio::join!(
             Box::pin(fetch_vitals(&reporters)),
-            Box::pin(fetch_checkups(&reporters, &sources, &context, dialed_max)),
+            Box::pin(fetch_checkups(
+                &reporters,
+                &sources,
+                &context,
+                dialed_max,
+                monitor.rotation
+            )),
             Box::pin(sources.reporters.xds()),
         );
         let (vitals, origin) = (Arc::new(vitals), context.origin_of(&xds));
@@ -74,6 +82,9 @@ pub(super) async fn run(sources: Arc<ViewSources>, events: EventLog) {
                     .checked_sub(1)
                     .unwrap_or(SURVEYS_PER_DIAL),
             };
+            if monitor.until_dial > 0 {
+                monitor.rotation = rand::random();
+            }
             for event in sources.problems.update(problems, facts.time_ms) {
                 log(&event);
                 // A problem that ends on an agent may go on elsewhere.

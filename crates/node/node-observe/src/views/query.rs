@@ -84,7 +84,7 @@ impl Views {
 
     /// The task that keeps the list of problems current. It never returns.
     pub fn monitor(&self, events: EventLog) -> impl Future<Output = ()> + use<> {
-        monitor::run(Arc::clone(&self.0.sources), events)
+        Box::pin(monitor::run(Arc::clone(&self.0.sources), events))
     }
 
     /// Lets failing store calls become a problem.

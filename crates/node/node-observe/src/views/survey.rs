@@ -44,19 +44,20 @@ pub(super) struct Vitals {
     pub(super) reports: Fetched,
 }
 
-/// Only `dialed_max` nodes dial each other, and servers come first.
+/// Only `dialed_max` nodes dial each other, and servers come first. `rotation` selects the paths.
 pub(super) async fn fetch_checkups(
     reporters: &Reporters,
     sources: &ViewSources,
     context: &Arc<Context>,
     dialed_max: usize,
+    rotation: u16,
 ) -> Arc<Fetched> {
     let (context, services) = (Arc::clone(context), sources.services.clone());
     let plan = blocking::run(move || {
         let mut nodes = known_nodes(&context, &services);
         nodes.sort_by_key(|it| (it.role == NodeRole::Agent, !it.has_instances));
         nodes.truncate(dialed_max);
-        plan_dials(&nodes, rand::random::<u16>().into())
+        plan_dials(&nodes, rotation.into())
     });
     Arc::new(reporters.checkups(plan.await).await)
 }
