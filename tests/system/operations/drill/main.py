@@ -133,7 +133,9 @@ class Drill:
         with self.judge.expecting(f"{SLOW_ALERT} fires after its whole `for` time, which never restarts"):
             seconds = max(start + SLOW_ALERT_SECONDS - time.monotonic(), 0) + self.judge.patience
             until("it fires", lambda: any(SLOW_ALERT in it for it in self.fired(self.shipped, start)), seconds)
-            restarts = self.shipped.query(f'changes(ALERTS_FOR_STATE{{alertname="{SLOW_ALERT}"}}{since(start)})')
+            # A server that crashes twice quarantines its config for a while, which has the same alert.
+            labels = f'alertname="{SLOW_ALERT}", subject=~"Listener/.*|"'
+            restarts = self.shipped.query(f"changes(ALERTS_FOR_STATE{{{labels}}}{since(start)})")
             check_equal("the restarts of each such alert", [it["value"][1] for it in restarts], ["0"])
 
     def wait_until_quiet(self, *servers: Prometheus) -> None:
