@@ -29,6 +29,14 @@ impl ConnectBackoffs {
         Some(*until - now)
     }
 
+    /// The number of endpoints that some worker has failed to reach since `start`, and not reached
+    /// afterwards.
+    pub(crate) fn unreached_since(&self, start: Instant) -> usize {
+        let backoffs = self.lock();
+        let recent = backoffs.iter().filter(|(_, until)| *until > start);
+        BTreeSet::from_iter(recent.map(|(address, _)| address)).len()
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(SocketAddr, Instant)>> {
         self.0.lock()
     }
@@ -117,6 +125,8 @@ mod tests {
             shared.remaining(address, Instant::now() + 2 * BACKOFF),
             None
         );
+        assert_eq!(shared.unreached_since(before), 1);
+        assert_eq!(shared.unreached_since(Instant::now() + 2 * BACKOFF), 0);
         one.record(true);
         assert!(is_in_backoff(address));
         drop(other);

@@ -145,7 +145,7 @@ impl ProxyMetrics {
     }
 
     /// A copy, so that a report does not hold the lock that applying a config needs.
-    fn clusters(&self, keys: &[String]) -> SharedClusters {
+    pub(super) fn clusters(&self, keys: &[String]) -> SharedClusters {
         let all = self.sources().clusters.clone();
         if keys.is_empty() {
             return all;

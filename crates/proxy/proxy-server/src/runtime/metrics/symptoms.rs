@@ -1,14 +1,18 @@
 //! The proxy's part of a node's symptoms.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use mesh_health::Reports;
 use mesh_report::report::{FailureQuery, FlowErrors, Health, ReportRequest, Symptoms};
+use tokio::time::Instant;
 
 use super::ProxyMetrics;
 
 /// The most clusters and certificates that are listed.
 const LISTED_MAX: usize = 200;
+/// How long a failed connect counts against an endpoint that has not been reached since.
+const UNREACHED_TIME: Duration = Duration::from_secs(15);
 
 impl ProxyMetrics {
     /// The symptoms of traffic, endpoints and certificates, given the flows with recent errors.
@@ -18,13 +22,25 @@ impl ProxyMetrics {
             notable_only: true,
             ..ReportRequest::default()
         };
-        // Retries hide an unchecked endpoint that refuses connections.
+        // An unchecked endpoint that refuses connections is not available.
         for (cluster, endpoints) in self.endpoints(&notable, &Reports::default()) {
             let avoided = endpoints.iter().filter(|it| {
                 it.is_backing_off && it.health == Health::Unknown && it.ejection.is_none()
             });
             if let Some(it) = clusters.get_mut(&cluster) {
                 it.healthy = it.healthy.saturating_sub(avoided.count() as u32);
+            }
+        }
+        // Retries hide one such endpoint among several, and its back-off is over between requests.
+        let now = Instant::now();
+        for (key, shared) in &self.clusters(&[]) {
+            let start = now.checked_sub(UNREACHED_TIME).unwrap_or(now);
+            let unreached = shared.connect_backoffs.unreached_since(start) as u32;
+            if let Some(it) = clusters
+                .get_mut(&**key)
+                .filter(|it| unreached < it.endpoints)
+            {
+                it.healthy = it.healthy.min(it.endpoints - unreached);
             }
         }
         let used = BTreeSet::from_iter(flows.iter().filter_map(|it| it.cluster.as_deref()));
