@@ -55,7 +55,6 @@ def applications(bed: Testbed) -> Batch:
         dead("a gRPC backend dies", "cart"),
         dead("a TCP backend dies", "postgres"),
         dead("a UDP backend dies", "syslog"),
-        dead("a Service's only instance dies", "web", "Service/web"),
         flaky("a third of the HTTP responses are 500", "search"),
         flaky("a third of the gRPC calls fail", "orders"),
         Incident("one of two backends dies", "endpoints-down", "Cluster/pair", faults.killed(backends["replica"])),
@@ -91,6 +90,13 @@ def taken_port(bed: Testbed) -> Batch:
     fault = faults.port_taken(bed.n1, "late")
     incident = Incident("a Listener's port is taken", "config-rejected", "Listener/late", fault)
     return Batch("a taken port", [incident], bed.mesh.servers)
+
+
+def dead_service(bed: Testbed) -> Batch:
+    """Apart from the other applications, because it is the one whose failure already failed the doctor in 0.4."""
+    fault = faults.killed(bed.backends["web"])
+    incident = Incident("a Service's only instance dies", "no-healthy-endpoint", "Service/web", fault)
+    return Batch("a dead Service", [incident], bed.mesh.servers)
 
 
 def machines(bed: Testbed) -> Batch:

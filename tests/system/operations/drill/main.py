@@ -74,6 +74,9 @@ class Drill:
             with judge.expecting("every server can stop while applications fail"):
                 for node in bed.mesh.servers:
                     bed.n1.skein("doctor", f"--can-stop={node.name}", "--timeout=30s")
+        with judge.during(incidents.dead_service(bed)), judge.expecting("doctor exits with 1 for it, as in 0.4"):
+            done = bed.n1.host.attempt(bed.n1.program, "doctor", "--timeout=30s", *bed.n1.connection_flags())
+            check_equal("the exit code", done.returncode, 1)
 
     def check_routine_work(self) -> None:
         bed, judge = self.bed, self.judge
