@@ -117,7 +117,7 @@ fn details(problem: &Problem) -> Vec<String> {
         for (separator, text) in [(", by ", &change.author), (": ", &change.message)] {
             line.extend([separator, text].into_iter().filter(|_| !text.is_empty()));
         }
-        lines.push(line);
+        lines.push(format!("{line} (`skein config show {}`)", change.version));
     }
     lines.push(format!("next: {}", problem.command));
     lines
@@ -169,7 +169,7 @@ ok    quorum  1 of 3 voters may fail
 WARN  nodes   n4: is down
               remedy: start it
               problem: node-down, since 1970-01-01 00:00:09 UTC
-              change: version 7, 7s earlier, by ci
+              change: version 7, 7s earlier, by ci (`skein config show 7`)
               next: skein status
 ";
         assert_eq!(text, expected);
