@@ -27,7 +27,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The newest versions in which a queued command looks for an urgent change.
 const VERSIONS_MAX: u32 = 100;
 
-/// Calls `send` once no roll-out is active, and the commands that queued earlier have had their turn.
+/// Calls `send` once no roll-out is active, and the commands that queued earlier have finished.
 pub async fn in_order<T>(
     session: &Session,
     output: &mut Output<'_>,
