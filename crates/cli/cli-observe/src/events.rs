@@ -21,7 +21,7 @@ const FOLLOW_LIMIT: u32 = 5_000;
 /// The most reporting nodes that a line names.
 const NODES_MAX: usize = 3;
 
-/// Show problems, elections, nodes, config changes, endpoints and certificates on one timeline
+/// Show problems, elections, nodes, config, endpoints and certificates on one timeline
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Times are in UTC, and the newest event is last. Config versions and roll-outs come from the store.
