@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Mesh, Upstream, get, real_timeouts, until, until_some};
+use crate::harness::{Mesh, Node, Upstream, get, real_timeouts, until, until_some};
 
 /// The events whose subject and message contain these texts.
 fn events(mesh: &Mesh, subject: &str, message: &str) -> Vec<Value> {
@@ -44,6 +44,10 @@ fn events_and_doctor_follow_a_change_a_dead_endpoint_and_a_dead_leader() {
     mesh.try_apply(&config, &["--wait", "-m", "first"]).ok();
     assert_eq!(wait_for_event(&mesh, "version 1", "first", 0)["version"], 1);
 
+    until("the new leader has confirmed every voter's health", || {
+        let mut statuses = mesh.nodes.iter().map(Node::status);
+        statuses.all(|it| it.is_some_and(|it| it["failure_tolerance"] == 1))
+    });
     let doctor = mesh.skein(&["doctor", "-o", "json"]).json();
     for check in [
         "quorum", "nodes", "config", "versions", "clocks", "logs", "backups",

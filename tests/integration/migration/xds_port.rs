@@ -220,13 +220,18 @@ fn a_nack_reverts_its_rollout_and_an_old_one_blocks_no_other() {
     assert_eq!(nack["config_revision"], *served);
     assert!(client["config_revision"].as_u64() < served.as_u64());
     let node = &mesh.nodes[0];
+    let overview = || {
+        get(node.address(9901), "localhost", "/ui/api/overview")
+            .unwrap()
+            .body
+    };
+    let rejected = format!("the route update of config revision {served}");
+    until("a survey has seen it", || overview().contains(&rejected));
     for text in [
         mesh.skein(&["status"]).ok().stdout,
         mesh.skein(&["xds", "clients"]).ok().stdout,
         mesh.skein(&["doctor"]).exits(1).stdout,
-        get(node.address(9901), "localhost", "/ui/api/overview")
-            .unwrap()
-            .body,
+        overview(),
     ] {
         assert!(text.contains("edge rejected the route update"), "{text}");
         assert!(!text.contains('\x1b'));
