@@ -36,7 +36,7 @@ pub(crate) async fn run(
             Ok((node, startup)) => {
                 let exit = match Agent::of(&node) {
                     Some(agent) => agent.run(&node, startup, signal.as_mut()).await,
-                    None => control_plane::run(&node, startup, signal.as_mut()).await?,
+                    None => Box::pin(control_plane::run(&node, startup, signal.as_mut())).await?,
                 };
                 let rejoin = match exit {
                     Exit::Stopped => return Ok(()),
