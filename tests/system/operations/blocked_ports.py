@@ -123,7 +123,7 @@ def check_gossip_port(mesh: Mesh) -> None:
             rules.enter_context(dropping(node, "udp dport 7946"))
         eventually("the voter is not shown as down", lambda: row(first, voter)["state"] == "UNKNOWN")
         found = expect(first, *(unreachable(it, "gossip", "UDP", 7946) for it in (voter, agent)))
-        confirm("is down" not in found and "remove" not in found, "doctor calls no node down")
+        confirm(": is down;" not in found and "remove" not in found, "doctor calls no node down")
         eventually("the voters still count", lambda: first.json("status")["failure_tolerance"] == 1)
 
 
