@@ -113,7 +113,7 @@ impl SymptomsPart {
             busy_ms: busy.iter().sum::<u64>() / busy.len().max(1) as u64,
             lost_log_lines: self.proxy.lost_log_lines() + telemetry::dropped_log_lines(),
             lost_spans: self.proxy.lost_spans(),
-            // The first leader that a node sees is no change.
+            // The first leader that a node sees does not count as a change.
             leader_changes: store.map_or(0, |it| it.counters().leader_changes.saturating_sub(1)),
             repairs: store.map_or(0, |it| it.integrity().borrow().repairs),
             calls,
