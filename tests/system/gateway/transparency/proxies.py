@@ -153,7 +153,7 @@ class Direct(Proxy):
 
     label, protocols = "direct", ("h1", "grpc", "tcp")
 
-    def _launch(self) -> None:
+    def start(self) -> None:
         it = self.applications
         self.ports = {"h1": it.http, "limited": it.http, "grpc": it.grpc, "tcp": it.tcp}
 
