@@ -53,7 +53,7 @@ class Testbed:
 
     def run(self) -> Outcomes:
         with ThreadPoolExecutor(3) as pool:
-            list(pool.map(Proxy.start, itertools.chain(*self.proxies.values())))
+            list(pool.map(lambda it: it.start(), itertools.chain(*self.proxies.values())))
         asyncio.run(self._run_groups())
         return self.outcomes
 
