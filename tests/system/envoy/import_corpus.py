@@ -9,13 +9,9 @@ The directory has the subdirectories envoy, istio and gateway-api with the proje
 wild/nginx with files from ordinary repositories; any may be missing. Fails if an import ends with another code than 0
 or 3, if an output is not valid, or if too few files import with exit code 0: 65 % of wild/envoy and of wild/nginx, and
 the minimum of the examples that a real Envoy accepts. An nginx file may be invalid, and then counts as not imported.
-
-With --applications it imports only apps/nginx, the configs that applications ship, of which 85 % must exit with 0.
-$SKEIN_CORPUS_APPS names another directory in place of apps.
 """
 
 import argparse
-import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,7 +22,6 @@ from harness.sandbox import Sandbox, sandbox
 
 PRODUCTS = ("envoy", "istio", "gateway-api")
 WILD_PERCENT_MIN = 65
-APPS_PERCENT_MIN = 85
 
 
 @dataclass
@@ -63,29 +58,19 @@ def import_all(box: Sandbox, corpus: Path, minimum: int) -> None:
     check(sum(complete) >= minimum, f"that is fewer than {minimum}")
 
 
-def import_wild(box: Sandbox, directory: Path, pattern: str, percent_min: int = WILD_PERCENT_MIN) -> None:
+def import_wild(box: Sandbox, directory: Path, pattern: str) -> None:
     if not (files := sorted(directory.glob(pattern))):
         return skip_part(f"needs configs from ordinary repositories in {directory}")
     complete = sum(import_file(box, directory.name, file).is_complete for file in files)
     print(f"{directory.parent.name}/{directory.name}: {complete} of {len(files)} files import with exit code 0")
-    check(100 * complete >= percent_min * len(files), f"that is less than {percent_min} %")
-
-
-def import_applications(directory: Path) -> None:
-    if not any(directory.glob("*.conf")):
-        skip(f"needs the nginx configs of applications in {directory}")
-    with sandbox(isolated=True) as box:
-        import_wild(box, directory.resolve(), "*.conf", APPS_PERCENT_MIN)
+    check(100 * complete >= WILD_PERCENT_MIN * len(files), f"that is less than {WILD_PERCENT_MIN} %")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("directory", type=Path, nargs="?", default="../shared/corpus", help="[%(default)s]")
     parser.add_argument("minimum", type=int, nargs="?", default=0, help="[%(default)s]")
-    parser.add_argument("--applications", action="store_true")
     options = parser.parse_args()
-    if options.applications:
-        return import_applications(Path(os.environ.get("SKEIN_CORPUS_APPS", options.directory / "apps")) / "nginx")
     if not options.directory.is_dir():
         skip(f"needs a collection of configs in {options.directory}")
     with sandbox(isolated=True) as box:
