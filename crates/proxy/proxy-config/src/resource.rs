@@ -37,7 +37,7 @@ pub use crate::policy::buffering::BufferingSpec;
 pub use crate::policy::connections::{ConnectionKeepaliveSpec, ConnectionsSpec, TcpKeepaliveSpec};
 pub use crate::policy::direct_response::RespondSpec;
 pub use crate::policy::error_pages::{ErrorFileSpec, ErrorPageSpec};
-pub use crate::policy::files::{CandidateSpec, FilesSpec};
+pub use crate::policy::files::{CandidateSpec, FilesSpec, MaintenanceSpec};
 pub use crate::policy::grant::GrantSpec;
 pub use crate::policy::hash::{CookieName, CookieSpec, HashSpec, SameSite};
 pub use crate::policy::headers::{HeaderEditsSpec, HeadersSpec};

@@ -44,8 +44,12 @@ pub(crate) fn translate(
         upgrades,
         headers: [_, own_headers],
         error_pages,
+        maintenance,
         telemetry,
     } = route;
+    if maintenance.is_some() {
+        cx.differs(at.field("maintenance"), "Envoy ignores the file");
+    }
     if error_pages.iter().any(|it| !it.entries().is_empty()) {
         cx.differs(at.field("error_pages"), "Envoy sends the original bodies");
     }

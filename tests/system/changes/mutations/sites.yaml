@@ -179,7 +179,7 @@ external-authorization:
           to: app
         - match: { path: /page }
           filters:
-            - ext_authz: { protocol: forward_auth, cluster: authz, path: /auth, sign_in: { url: /start, return_parameter: back, follow_location: true } }
+            - ext_authz: { protocol: forward_auth, cluster: authz, path: /auth, sign_in: { url: /start, return_parameter: back, absolute_return: true, follow_location: true } }
           to: app
         - match: { path: /grpc }
           filters:
@@ -268,6 +268,13 @@ candidates:
             builtin_types: false
             default_type: text/plain
   requests: [{ path: /app.js }, { path: /about }]
+
+maintenance:
+  config:
+    VirtualHost/site:
+      <<: *site
+      routes: [{ to: app, maintenance: { root: $root, path: /error.html, status: 200 } }]
+  requests: [{}]
 
 errors:
   config:

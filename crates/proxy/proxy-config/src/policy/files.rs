@@ -244,6 +244,58 @@ impl FilesSpec {
     }
 }
 
+/// A page of at most 1 MiB, which takes effect on each node that has the file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MaintenanceSpec {
+    /// A directory at or below a `--files-root`.
+    pub root: String,
+    /// The file's path below `root`.
+    pub path: String,
+    /// The status for GET and HEAD: 200 or 503. Other methods get a 503.
+    ///
+    /// Default: `503`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+}
+
+impl MaintenanceSpec {
+    pub(crate) fn validate(spec: Option<&Self>, at: Validator<'_>) {
+        let Some(Self { root, path, status }) = spec else {
+            return;
+        };
+        validate_root(root, at.field("root"));
+        validate_file(path, at.field("path"));
+        at.field("status").reject_if(
+            !matches!(status, None | Some(200 | 503)),
+            "invalid status; write 200 or 503",
+        );
+    }
+
+    pub(crate) fn compile(&self, namespace: &Arc<str>) -> Box<Maintenance> {
+        Box::new(Maintenance {
+            file: Arc::new(Files::single(namespace, &self.root, &self.path)),
+            is_success: self.status == Some(200),
+        })
+    }
+}
+
+/// The compiled form of [`MaintenanceSpec`].
+#[derive(Debug)]
+pub struct Maintenance {
+    /// The page is the `fallback` of these settings.
+    pub file: Arc<Files>,
+    /// GET and HEAD get a 200.
+    pub is_success: bool,
+}
+
+impl fmt::Display for Maintenance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (root, path) = (&self.file.root, self.file.fallback().unwrap_or_default());
+        write!(f, "maintenance: {root}{path}, while that file exists")
+    }
+}
+
 pub(super) fn validate_root(root: &str, at: Validator<'_>) {
     at.reject_if(
         !is_path(root.strip_suffix('/').unwrap_or(root)),
@@ -319,7 +371,7 @@ impl Candidate {
 }
 
 /// How a route finds the file for a path.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     /// That of the resource, which a node may confine to its own directory.
     pub namespace: Arc<str>,

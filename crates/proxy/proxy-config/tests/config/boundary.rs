@@ -99,7 +99,7 @@ const UNCHECKED: &[(&str, &str)] = &[
         "the machine's administrator consents, with --files-root or on `skein run`",
         "FilesSpec.root FilesSpec.extensions FilesSpec.fallback FilesSpec.index CandidateSpec.file
         ErrorFileSpec.path ErrorFileSpec.root Settings.env Settings.files Settings.unchecked
-        OverrideSpec.env OverrideSpec.files",
+        OverrideSpec.env OverrideSpec.files MaintenanceSpec.path MaintenanceSpec.root",
     ),
     (
         "a file of CA certificates is public, and is never sent",

@@ -22,7 +22,7 @@ pub(super) fn redirect(
     }
     let location = match denial.get(Token::Location) {
         Some(own) if page.follows_location && !own.is_empty() => own.to_http(),
-        _ => with_return_page(page.location_prefix.as_deref()?, request)?,
+        _ => with_return_page(page, request)?,
     };
     let mut reply = Reply::new(StatusCode::FOUND);
     let headers = &mut reply.headers;
@@ -37,9 +37,10 @@ pub(super) fn redirect(
     Some(reply)
 }
 
-fn with_return_page(prefix: &str, request: &dyn Request) -> Option<HeaderValue> {
+fn with_return_page(page: &SignIn, request: &dyn Request) -> Option<HeaderValue> {
+    let prefix = page.location_prefix.as_deref()?;
     let (path, query) = (request.forwarded_path(), request.query());
-    let back = match prefix.starts_with('/') {
+    let back = match prefix.starts_with('/') && !page.returns_absolute {
         // To a browser, `//other.test` and `/\other.test` are other sites.
         true => format!("/{}{query}", path.trim_start_matches(['/', '\\'])),
         false => format!("{}://{}{path}{query}", request.scheme(), request.host()),

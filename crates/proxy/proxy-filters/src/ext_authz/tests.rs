@@ -284,6 +284,12 @@ async fn a_401_redirects_a_browser_to_the_sign_in_page() {
         ),
         (here, get("//other.test"), 401, Some("/in?rd=/other.test")),
         (
+            "url: /in, absolute_return: true",
+            get("/a"),
+            401,
+            Some("/in?rd=http%3A//example.com/a"),
+        ),
+        (
             there,
             get("/a"),
             401,

@@ -85,6 +85,7 @@ impl ExplainedRoute {
             mirror,
             headers: [host_headers, route_headers],
             error_pages: [host_pages, route_pages],
+            maintenance,
             telemetry,
             filters: _,
         } = route;
@@ -99,6 +100,12 @@ impl ExplainedRoute {
             buffering,
         } = **limits;
         let to = action.split();
+        let mut error_pages = error_page_lines([
+            ("route", route_pages),
+            ("virtual host", host_pages),
+            ("listener", &http.error_pages),
+        ]);
+        error_pages.extend(maintenance.iter().map(ToString::to_string));
         Self {
             route: Some(*index),
             timeout: to.and(timeout).map(Time),
@@ -116,11 +123,7 @@ impl ExplainedRoute {
                 ("virtual host", host_headers),
                 ("route", route_headers),
             ]),
-            error_pages: error_page_lines([
-                ("route", route_pages),
-                ("virtual host", host_pages),
-                ("listener", &http.error_pages),
-            ]),
+            error_pages,
             telemetry: telemetry_lines(telemetry),
             mirror: mirror.iter().map(ToString::to_string).collect(),
             targets: to.map_or_else(Vec::new, |to| explain_targets(to, Some(request), live)),

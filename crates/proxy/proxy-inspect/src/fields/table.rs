@@ -165,7 +165,8 @@ const CLASSIFIED: &[(Class, &str)] = &[
         Class::Traffic(Traffic::ErrorResponses),
         "Listener: error_pages
         VirtualHost: error_pages
-        RouteSpec: error_pages
+        RouteSpec: error_pages maintenance
+        MaintenanceSpec: root path status
         ErrorPageSpec: statuses upstream html file json
         ErrorFileSpec: root path",
     ),
@@ -274,7 +275,7 @@ const CLASSIFIED: &[(Class, &str)] = &[
             keep_claims endpoints provider_logout
         OidcEndpointsSpec: authorization userinfo revocation end_session
         ExtAuthzSpec: sign_in
-        SignInSpec: url follow_location return_parameter",
+        SignInSpec: url follow_location return_parameter absolute_return",
     ),
     (
         Class::Traffic(Traffic::CertificateOrders),

@@ -40,6 +40,8 @@ struct Cache {
     /// By the address of the route's settings, and the request.
     entries: HashMap<(usize, FileRequest), Entry>,
     bytes: usize,
+    /// The maintenance pages that do not exist, by the address of their settings.
+    absent: HashMap<usize, Arc<Files>>,
 }
 
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl WorkerFiles {
             let mut cache = self.cache.borrow_mut();
             if cache.expires <= Some(now) {
                 cache.entries.clear();
+                cache.absent.clear();
                 (cache.expires, cache.bytes) = (Some(now + VALIDITY), 0);
             }
             if let Some(entry) = cache.entries.get(&key) {
@@ -112,6 +115,30 @@ impl WorkerFiles {
             tracing::warn!(root = %files.root, path, %error, "failed to read an error page");
         }
         None
+    }
+
+    /// The `fallback` of `files` as a maintenance page. It is empty if the file exists but cannot
+    /// be sent. As in nginx, a file that cannot be looked up counts as absent.
+    pub(crate) async fn read_maintenance_page(
+        &self,
+        files: &Arc<Files>,
+        now: Instant,
+    ) -> Option<(Bytes, HeaderValue)> {
+        let key = Arc::as_ptr(files).addr();
+        let is_known = |cache: &Cache| cache.expires > Some(now) && cache.absent.contains_key(&key);
+        if is_known(&self.cache.borrow()) {
+            return None;
+        }
+        match timeout(PAGE_TIMEOUT, self.read_fallback(files, now)).await {
+            Ok(Ok(Some(page))) => Some(page),
+            Ok(Ok(None) | Err(FileError::Changed)) => {
+                Some((Bytes::new(), HeaderValue::from_static("text/plain")))
+            }
+            _ => {
+                self.cache.borrow_mut().absent.insert(key, files.clone());
+                None
+            }
+        }
     }
 
     /// `None` if it is too large.

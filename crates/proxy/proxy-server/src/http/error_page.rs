@@ -47,6 +47,9 @@ pub(super) async fn replace_routed(
     context: &RequestContext<'_>,
     reply: &mut LocalReply,
 ) {
+    if reply.details == LocalReply::MAINTENANCE {
+        return;
+    }
     if let Action::Respond(respond) = &context.route.action
         && !respond.body.is_empty()
         && respond.body[..] == reply.body[..]

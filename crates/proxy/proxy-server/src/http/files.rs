@@ -13,10 +13,10 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use http::header;
-use http_head::HeaderList;
+use http::{HeaderValue, Method, StatusCode, header};
+use http_head::{HeaderList, Token};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
-use proxy_config::compiled::{Files, Via};
+use proxy_config::compiled::{Files, Maintenance, Via};
 use proxy_config::filter::compress::Encoding;
 use proxy_filters::{choose_encoding, list_items};
 use smallvec::SmallVec;
@@ -97,6 +97,43 @@ pub(super) async fn serve<W: ResponseWriter>(
         outcome.map(Some)
     })
     .await
+}
+
+/// The reply in place of the route's, while its maintenance page exists.
+#[inline]
+pub(super) async fn maintenance_reply(context: &mut RequestContext<'_>) -> Option<Box<LocalReply>> {
+    let route = context.route;
+    let page = route.maintenance.as_deref()?;
+    context.was_delayed = true;
+    // Boxed, to keep the future of every other request small.
+    Box::pin(page_reply(page, context)).await
+}
+
+async fn page_reply(page: &Maintenance, context: &RequestContext<'_>) -> Option<Box<LocalReply>> {
+    let files = &context.worker().files;
+    let reading = files.read_maintenance_page(&page.file, context.started);
+    let (content, content_type) = reading.await?;
+    let is_read = matches!(context.received.method, Method::GET | Method::HEAD);
+    let mut reply = LocalReply::new(match page.is_success && is_read && !content.is_empty() {
+        true => StatusCode::OK,
+        false => StatusCode::SERVICE_UNAVAILABLE,
+    });
+    // For a gRPC call, the body would become a header.
+    if !context.is_grpc {
+        reply.body = content;
+    }
+    reply.details = LocalReply::MAINTENANCE.into();
+    reply.headers.insert(Token::ContentType, content_type);
+    reply.set_framing();
+    Some(reply)
+}
+
+/// Overrides the route's header edits, which would let clients keep a maintenance page as a script.
+pub(super) fn keep_maintenance_uncached(reply: &mut LocalReply) {
+    if reply.details == LocalReply::MAINTENANCE {
+        let value = HeaderValue::from_static("no-store");
+        reply.headers.insert(Token::CacheControl, value);
+    }
 }
 
 async fn find(

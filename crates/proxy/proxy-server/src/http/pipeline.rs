@@ -202,6 +202,9 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
     body: &mut B,
     record: &mut RequestRecord<'_>,
 ) -> Outcome {
+    if let Some(reply) = files::maintenance_reply(context).await {
+        return Outcome::Reply(reply);
+    }
     let upgrade = match upgrade::negotiate(context.received, context.route) {
         Ok(upgrade) => upgrade,
         Err(reason) => return reason.into(),
@@ -376,7 +379,10 @@ async fn filter_local_reply(
         reply.add_standard_headers(&context.request_id, context.worker().clock().date());
         record.grpc_status = (context.is_grpc).then(|| reply.convert_to_grpc(context.received));
         match filters.on_local_reply(context, reply, status, timer).await {
-            Ok(()) => return drop(context.sample(status.as_u16(), None)),
+            Ok(()) => {
+                files::keep_maintenance_uncached(reply);
+                return drop(context.sample(status.as_u16(), None));
+            }
             Err(replacement) => *reply = replacement,
         }
     }

@@ -41,6 +41,9 @@ pub(crate) struct LocalReply {
 }
 
 impl LocalReply {
+    /// The `details` of a maintenance page.
+    pub(crate) const MAINTENANCE: &str = "the route's maintenance page exists";
+
     /// A reply without headers or body. It is boxed to keep results and futures small.
     pub(crate) fn new(status: StatusCode) -> Box<Self> {
         Box::new(Self {

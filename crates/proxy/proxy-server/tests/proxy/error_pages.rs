@@ -7,7 +7,7 @@ use std::fs;
 use proxy_server::ProxyOptions;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::eventually;
+use testkit::{eventually, until};
 
 use crate::harness::{Backend, Client, Response, TestProxy, fresh_address, status};
 
@@ -38,6 +38,11 @@ routes:
   - match: {path_prefix: /file}
     to: app
     error_pages: [{statuses: [5xx], upstream: true, file: {root: ROOT, path: /50x.html}}]
+  - {match: {path: /down}, respond: {status: 204}, maintenance: {root: ROOT, path: /down.html}}
+  - match: {path: /down/200}
+    to: app
+    headers: {response: {set: {cache-control: max-age=9}}}
+    maintenance: {root: ROOT, path: /down.html, status: 200}
   - match: {path_prefix: /app}
     to: app
     headers: {response: {set: {x-edited: done}}}
@@ -72,6 +77,34 @@ async fn ask(client: &mut Client, request: &str, headers: &str) -> Response {
         .send(&format!("{request} HTTP/1.1\r\nhost: a\r\n{headers}\r\n"))
         .await;
     client.response().await
+}
+
+#[tokio::test]
+async fn a_maintenance_page_replaces_every_response_while_it_exists() {
+    let (proxy, _backend, root) = start().await;
+    let (proxy, page) = (&proxy, root.path().join("down.html"));
+    let becomes = |path: &'static str, text: &'static str| {
+        until(text, move || async move {
+            (proxy.get(path).await.text() == text).then_some(())
+        })
+    };
+    assert_eq!(proxy.get("/down").await.status, 204);
+    assert_eq!(proxy.get("/down/200").await.text(), "original");
+    fs::write(&page, "later").unwrap();
+    becomes("/down", "later").await;
+    becomes("/down/200", "later").await;
+    for (request, status) in [
+        ("GET /down", 503),
+        ("GET /down/200", 200),
+        ("POST /down/200", 503),
+    ] {
+        let response = ask(&mut proxy.connect().await, request, "").await;
+        assert_eq!((response.status, response.text()), (status, "later"));
+        assert!(response.header("content-type")[0].starts_with("text/html"));
+        assert_eq!(response.header("cache-control"), ["no-store"]);
+    }
+    fs::remove_file(page).unwrap();
+    becomes("/down/200", "original").await;
 }
 
 #[tokio::test]

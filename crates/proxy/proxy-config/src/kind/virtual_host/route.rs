@@ -22,7 +22,7 @@ use crate::policy::access_log::selection::LogSelection;
 use crate::policy::buffering::BufferingSpec;
 use crate::policy::direct_response::RespondSpec;
 use crate::policy::error_pages::ErrorPageSpec;
-use crate::policy::files::FilesSpec;
+use crate::policy::files::{FilesSpec, MaintenanceSpec};
 use crate::policy::hash::HashSpec;
 use crate::policy::headers::HeadersSpec;
 use crate::policy::redirect::RedirectSpec;
@@ -179,6 +179,12 @@ pub struct RouteSpec {
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     #[schemars(extend("x-since" = "0.3"))]
     pub error_pages: Box<[ErrorPageSpec]>,
+    /// While this file exists, every request gets it, before any filter runs.
+    ///
+    /// Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("x-since" = "0.5"))]
+    pub maintenance: Option<Box<MaintenanceSpec>>,
     /// Which requests go to which access logs of Defaults.
     ///
     /// Default: the virtual host's.
@@ -218,6 +224,7 @@ impl RouteSpec {
             subset,
             headers,
             error_pages,
+            maintenance,
             access_log,
             tracing: _,
         } = self;
@@ -256,6 +263,7 @@ impl RouteSpec {
         headers.validate(at.field("headers"));
         BufferingSpec::validate(buffering.as_deref(), at.field("buffering"));
         ErrorPageSpec::validate_all(error_pages, at.field("error_pages"));
+        MaintenanceSpec::validate(maintenance.as_deref(), at.field("maintenance"));
         if let Some(selection) = access_log {
             selection.validate(at.field("access_log"));
         }
@@ -300,6 +308,7 @@ impl RouteSpec {
             subset,
             headers,
             error_pages: _,
+            maintenance: _,
             access_log: _,
             tracing: _,
         } = self;

@@ -96,6 +96,7 @@ impl<'a> RouteCompiler<'a> {
             subset,
             headers,
             error_pages,
+            maintenance,
             access_log,
             tracing,
         } = spec;
@@ -141,6 +142,7 @@ impl<'a> RouteCompiler<'a> {
             headers: self.headers(headers)?,
             telemetry: self.host_telemetry.with(access_log.as_deref(), *tracing),
             error_pages: [self.host_pages.clone(), own_pages],
+            maintenance: maintenance.as_ref().map(|it| it.compile(namespace)),
             filters: self.filters(&key, filters, skip_filters)?,
         })
     }

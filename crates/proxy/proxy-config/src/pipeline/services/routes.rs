@@ -92,6 +92,7 @@ fn unlimited_route(virtual_host: &ResourceName, to: Split) -> Route {
         headers: Default::default(),
         telemetry: Default::default(),
         error_pages: Default::default(),
+        maintenance: None,
         filters: Arc::default(),
     }
 }

@@ -45,6 +45,12 @@ fn served(config: &CompiledConfig) -> BTreeMap<String, Arc<Files>> {
             for files in pages.chain(route.action.files()) {
                 add(files, format!("VirtualHost/{}", route.virtual_host));
             }
+            // Only the root must exist.
+            if let Some(page) = &route.maintenance {
+                let mut root = Files::clone(&page.file);
+                root.candidates.clear();
+                add(&root.into(), format!("VirtualHost/{}", route.virtual_host));
+            }
         }
     }
     for listener in config.listeners.values() {

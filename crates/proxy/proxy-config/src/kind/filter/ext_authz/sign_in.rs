@@ -32,6 +32,12 @@ pub struct SignInSpec {
     /// Default: `rd`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub return_parameter: Option<String>,
+    /// Passes the request's whole URL even if `url` is a path.
+    ///
+    /// Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-since" = "0.5"))]
+    pub absolute_return: bool,
 }
 
 impl SignInSpec {
@@ -67,6 +73,7 @@ impl SignInSpec {
         SignIn {
             location_prefix: self.url.as_ref().map(prefix),
             follows_location: self.follow_location,
+            returns_absolute: self.absolute_return,
         }
     }
 }
@@ -78,6 +85,8 @@ pub struct SignIn {
     pub location_prefix: Option<Box<str>>,
     /// Whether the service's own `Location` takes precedence.
     pub follows_location: bool,
+    /// Whether a sign-in page on the same host also gets the scheme and host to return to.
+    pub returns_absolute: bool,
 }
 
 /// An absolute URL, or a path with an optional query.

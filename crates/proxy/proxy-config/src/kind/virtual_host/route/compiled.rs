@@ -7,6 +7,7 @@ use crate::kind::virtual_host::action::Action;
 use crate::kind::virtual_host::limits::RouteLimits;
 use crate::kind::virtual_host::mirror::Mirror;
 use crate::policy::error_pages::ErrorPages;
+use crate::policy::files::Maintenance;
 use crate::policy::hash::HashPolicy;
 use crate::policy::headers::HeaderChanges;
 use crate::policy::retry::compiled::RetryPolicy;
@@ -42,6 +43,8 @@ pub struct Route {
     pub headers: [Arc<HeaderChanges>; 2],
     /// The error pages of the virtual host, then those of the route.
     pub error_pages: [ErrorPages; 2],
+    /// The page that replaces every response while its file exists.
+    pub maintenance: Option<Box<Maintenance>>,
     /// Its access logging and trace sampling, with what it inherits from the virtual host.
     pub telemetry: Telemetry,
     /// The filters of the virtual host and the route.

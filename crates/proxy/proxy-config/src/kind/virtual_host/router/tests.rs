@@ -44,6 +44,7 @@ fn host(host_name: &str, domains: &[&str], conditions: Vec<Conditions>) -> Arc<V
                 headers: Default::default(),
                 telemetry: Default::default(),
                 error_pages: Default::default(),
+                maintenance: None,
                 filters: Arc::default(),
             }),
         )
