@@ -85,3 +85,24 @@ pub fn convert_nginx(
         findings,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_work_for_a_redirect_map_is_linear() {
+        let [one, two, three] = [200, 400, 600].map(|count| {
+            let entries = String::from_iter((100..100 + count).map(|it| format!("/{it} /a{it};")));
+            let text = format!("map $uri $a {{ {entries} }} server {{ return 301 $a; }}");
+            let inputs = [("a.conf", text.as_str())];
+            let (loader, mut main) = Loader::load(&inputs, Environment::default()).unwrap();
+            directives::check(&mut main).unwrap();
+            let options = Options::default();
+            let mut cx = Context::new(&loader, &options);
+            http::convert(main.get("http").unwrap(), &mut cx).unwrap();
+            cx.work
+        });
+        assert_eq!(three - two, two - one);
+    }
+}

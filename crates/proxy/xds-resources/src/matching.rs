@@ -29,7 +29,8 @@ pub(crate) fn require_any_client(conditions: &Conditions) -> Result<(), Refusal>
 /// A `RouteMatch` for at least the requests that meet conditions which Envoy cannot express.
 pub(crate) fn wider_route_match(conditions: &Conditions) -> Value {
     let path = route_path(&conditions.path).unwrap_or_else(|_| json!({"prefix": "/"}));
-    let headers = header_matchers(conditions).unwrap_or_default();
+    let plain = (conditions.headers.iter()).filter_map(|it| header_matcher(it).ok());
+    let headers = header_matchers(conditions).unwrap_or_else(|_| plain.collect());
     merged(path, json!({"headers": headers}))
 }
 

@@ -106,8 +106,7 @@ def copied_values(it: Difference, finding: Finding) -> bool:
 
 
 def default_forwarded_header(it: Difference, finding: Finding) -> bool:
-    is_default = it.header == "x-forwarded-proto" or CAUSES["appended-peer"](it)
-    return it.aspect == "upstream header" and is_default and not finding.sets(it.header)
+    return it.aspect == "upstream header" and CAUSES["appended-peer"](it) and not finding.sets(it.header)
 
 
 def intercepted_header(it: Difference, _: Finding) -> object:
@@ -149,16 +148,20 @@ def lost_fallback(it: Difference, finding: Finding) -> bool:
     return it.aspect == "status" and it.skein.status == 404 and is_fallback
 
 
+def maintenance_page(it: Difference, _: Finding) -> bool:
+    is_uncached = (it.header, it.found) == ("cache-control", ["no-store"])
+    return is_uncached or (statuses(it) == (405, 503) and not is_read(it))
+
+
 def other_location(it: Difference, _: Finding) -> bool:
     return it.aspect in ("body", "header") and (it.skein.status >= 400 or it.skein.status == 301)
 
 
 def checked_url(url: object) -> str:
-    return re.sub("/+", "/", without_dot_segments(re.sub(r"(?<=/start\?rd=)https?://[^/]+", "", str(url))))
+    return re.sub("/+", "/", without_dot_segments(str(url)))
 
 
 def redirect_authority(pattern: str) -> Covers:
-    # A redirect to sign in also loses the origin of the page to return to.
     def without(url: object, it: Difference) -> str:
         return re.sub(pattern, "", checked_url(url) if it.skein.check else str(url), count=1)
 
@@ -230,10 +233,15 @@ ENTRIES: dict[str, Covers] = {
     "X-Forwarded-Proto even if they are not set": default_forwarded_header,
     "$http_x_forwarded_for also lists the peer": cause("appended-peer"),
     "unless a trusted proxy sent this header": added("x-forwarded-proto"),
+    "unless the peer is in `trusted_proxies`": added("x-forwarded-proto"),
+    "X-Forwarded-Proto that is not `https`": lambda it, _: it.header == "x-forwarded-proto" and it.expected != "https",
     "$http_x_forwarded_proto is the scheme": lambda it, at: added(at.words[1].lower())(it, at),
     "an X-Forwarded-Proto other than": lambda it, _: it.skein.status == 400 and it.request.header("x-forwarded-proto"),
     "in x-envoy-original-path": added("x-envoy-original-path"),
     "an underscore in their name are forwarded": added("x_user"),
+    "this name with underscores is removed": lambda it, at: (
+        (it.aspect, it.header, it.found) == ("upstream header", at.words[1].lower().replace("-", "_"), None)
+    ),
     "the query is forwarded": lambda it, _: it.aspect == "upstream query" and not it.expected,
     "the cookie loses its Domain": lambda it, _: it.header == "set-cookie" and differs_in(r"; Domain=[\w.]+", it),
     # Forward auth
@@ -254,9 +262,6 @@ ENTRIES: dict[str, Covers] = {
     ),
     "under the service's name": lambda it, _: it.header == "remote-user" and it.found in ("ann", None),
     "other requests get the 401": lambda it, _: it.skein.check and statuses(it) == (302, 401) and not is_read(it),
-    "the page to return to is a path": lambda it, _: (
-        it.aspect == "location" and it.skein.check and differs_in(r"(?<=rd=)https?://[^/]+", it)
-    ),
     "with a body gets a 413 here": lambda it, _: it.skein.status == 413 and it.request.body_bytes,
     # Files
     "serve no hidden files": cause("hidden-file"),
@@ -273,6 +278,10 @@ ENTRIES: dict[str, Covers] = {
     ),
     "no further fallback is tried": lost_fallback,
     "final slash is added to the client's path": lambda it, _: it.aspect == "location" and it.nginx.status == 301,
+    "final slash merges them": lambda it, _: (
+        it.aspect == "location" and it.nginx.status == 301 and respelled(it, _) and "//" in it.request.target
+    ),
+    "the maintenance page has": maintenance_page,
     "the other location's headers and page": other_location,
     "no charset is added to the upstream's": lambda it, _: it.aspect == "charset" and it.nginx.forwarded,
     # Error pages

@@ -37,6 +37,7 @@ FAVORED = {
     "query": r"(\(|map )\$request_uri|\? break",
     "upgrade": "http_upgrade",
     "chunked body": "client_max_body_size|request_buffering",
+    "balancer": "proxy_pass",
     "forged header": "X-Forwarded|auth_request_set",
 }
 FORGED = ["x-forwarded-for: 10.0.0.1", "x-forwarded-for: unknown", "x-real-ip: 127.0.1.5", "x-forwarded-proto: https"]
@@ -74,6 +75,13 @@ def derive(random: Random, config: Config) -> list[Request]:
     return requests
 
 
+def behind_balancer(random: Random, plain: Request) -> dict[str, object]:
+    """The request as a balancer or CDN that ends TLS forwards it. The config may or may not trust that peer."""
+    added = {"x-forwarded-for": random.choice(ADDRESSES), "x-forwarded-proto": random.choice(["https"] * 3 + ["http"])}
+    kept = [it for it in plain.headers if it.partition(":")[0] not in added]
+    return {"headers": (*kept, *(f"{name}: {value}" for name, value in added.items()))}
+
+
 def vary(random: Random, plain: Request, paths: list[str], favored: list[str]) -> Request:
     pick, (path, mark, query) = random.choice, plain.target.partition("?")
     host, *others = plain.headers
@@ -97,6 +105,7 @@ def vary(random: Random, plain: Request, paths: list[str], favored: list[str]) -
         "parameters": {"target": f"{path}?{pick(QUERIES)}"},
         "method": {"method": pick(["HEAD", "HEAD", "POST", "OPTIONS", "PROPFIND", "TRACE", plain.method.lower()])},
         "forged header": adding(pick(FORGED)),
+        "balancer": behind_balancer(random, plain),
         "repeated header": adding(f"{repeated}: {pick(HEADERS[repeated][1])}"),
         "host": {
             "headers": (

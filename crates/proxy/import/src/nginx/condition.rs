@@ -253,6 +253,15 @@ enum Step {
     Known(bool),
     Passed(Test, Region),
     Failed(Test),
+    /// Stands for the failed tests of this many entries at the start of the named list.
+    Skipped(String, usize),
+}
+
+/// A run's place in a list of tests.
+pub(super) struct List {
+    /// The position of its first step.
+    start: usize,
+    pub(super) skipped: usize,
 }
 
 /// A depth-first search. Each run repeats the tests of the previous one up to the last that was
@@ -285,10 +294,43 @@ impl Search {
         self.position += 1;
         match &self.steps[self.position - 1] {
             Step::Known(outcome) => *outcome,
-            Step::Failed(_) => false,
+            Step::Failed(_) | Step::Skipped(..) => false,
             Step::Passed(_, region) => {
                 self.region = region.clone();
                 true
+            }
+        }
+    }
+
+    /// Starts on a list of tests, of which the first that passes decides. A run need not repeat
+    /// those that [`Self::skip`] has dropped, which would take quadratic time.
+    pub(super) fn enter_list(&mut self, name: &str) -> List {
+        let skipped = |steps: &[Step]| {
+            let count = steps.iter().rev().find_map(|step| match step {
+                Step::Skipped(list, count) if list == name => Some(*count),
+                _ => None,
+            });
+            count.unwrap_or(0)
+        };
+        if !self.is_repeating() {
+            let count = skipped(&self.steps);
+            self.steps.push(Step::Skipped(name.to_owned(), count));
+        }
+        self.position += 1;
+        List {
+            start: self.position,
+            skipped: skipped(&self.steps[..self.position]),
+        }
+    }
+
+    /// Drops the tests of the first `count` entries, if they fail in all remaining runs.
+    pub(super) fn skip(&mut self, list: &List, count: usize) {
+        let is_final = |step: &Step| !matches!(step, Step::Passed(..));
+        if !self.is_repeating() && self.steps[list.start..].iter().all(is_final) {
+            self.steps.truncate(list.start);
+            self.position = list.start;
+            if let Some(Step::Skipped(_, skipped)) = self.steps.last_mut() {
+                *skipped = count;
             }
         }
     }

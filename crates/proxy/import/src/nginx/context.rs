@@ -20,6 +20,8 @@ use crate::output::Output;
 /// Bounds the work, because each independent `if` doubles the routes. A unit is about one
 /// comparison, or one byte that is produced.
 const WORK_MAX: usize = 60_000_000;
+/// What each value of a `map` adds to that, for its routes on a few ports.
+const WORK_PER_VALUE: usize = 8000;
 
 type Groups<'a> = Result<Rc<[Group<'a>]>, String>;
 
@@ -38,9 +40,11 @@ pub(super) struct Context<'a> {
     /// The first server that uses each limit zone, with its burst.
     pub(super) zones: HashMap<&'a str, (&'a Location, u64)>,
     pub(super) grading: Grading<'a>,
+    /// The number of groups in `tables`.
+    pub(super) table_values: usize,
     tables: HashMap<*const Directive, Groups<'a>>,
     regexes: HashMap<(String, bool), Result<Rc<Regex>, String>>,
-    work: usize,
+    pub(super) work: usize,
 }
 
 impl<'a> Context<'a> {
@@ -56,6 +60,7 @@ impl<'a> Context<'a> {
             internal: HashMap::new(),
             zones: HashMap::new(),
             grading: Grading::default(),
+            table_values: 0,
             tables: HashMap::new(),
             regexes: HashMap::new(),
             work: 0,
@@ -73,7 +78,7 @@ impl<'a> Context<'a> {
 
     pub(super) fn spend(&mut self, work: usize) -> Result<(), String> {
         self.work += work;
-        match self.work > WORK_MAX {
+        match self.work > WORK_MAX + WORK_PER_VALUE * self.table_values {
             true => Err("the locations and conditions have too many combinations".to_owned()),
             false => Ok(()),
         }
@@ -81,9 +86,12 @@ impl<'a> Context<'a> {
 
     pub(super) fn groups(&mut self, table: &'a Directive) -> Groups<'a> {
         let entry = self.tables.entry(std::ptr::from_ref(table));
-        entry
-            .or_insert_with(|| tables::groups(table).map(Rc::from))
-            .clone()
+        let read = || {
+            let groups = tables::groups(table)?;
+            self.table_values += groups.len();
+            Ok(Rc::from(groups))
+        };
+        entry.or_insert_with(read).clone()
     }
 
     pub(super) fn regex(&mut self, source: &str, ignores_case: bool) -> Result<Rc<Regex>, String> {

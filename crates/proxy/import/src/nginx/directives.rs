@@ -172,7 +172,7 @@ const TABLE: &[(Treatment, &str)] = &[
     (
         Differs(
             Behavior,
-            "routes match with slashes merged, and the path is forwarded as it was sent",
+            "routes match with slashes merged, and the path is forwarded as it was sent; the redirect that adds a directory's final slash merges them",
         ),
         "merge_slashes",
     ),

@@ -23,7 +23,7 @@ const HARMLESS: [&str; 5] = [
     "pragma",
 ];
 
-/// A token (RFC 9110, 11.2) and a further value. Unlike `parts`, this can be sent to Envoy.
+/// A token (RFC 9110, 11.2) and a further value. Envoy, which cannot test `parts`, refuses only these.
 const TWO_CREDENTIALS: &str = "(?:[^ ,]+ )?[^ ,=]*=*, .*";
 
 /// The values of `X-Forwarded-Proto` that routes pass on.
@@ -173,7 +173,10 @@ impl<'a> Grading<'a> {
             ),
             (json!({"methods": ["TRACE"]}), 405),
             (
-                json!({"headers": [{"name": "authorization", "regex": TWO_CREDENTIALS}]}),
+                json!({
+                    "headers": [{"name": "authorization", "regex": TWO_CREDENTIALS}],
+                    "parts": [{"name": "authorization", "repeated": true}],
+                }),
                 400,
             ),
         ];

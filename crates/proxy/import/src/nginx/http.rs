@@ -14,7 +14,8 @@ use super::syntax::Directive;
 use crate::finding::Impact::{Behavior, Routing, Security};
 use crate::value::{unique, without_defaults};
 
-/// The most combinations of locations and conditions in one server.
+/// The most combinations of locations and conditions in one server, besides one for each value of
+/// a `map`.
 const RUNS_MAX: usize = 5000;
 /// So many conditions on one route show early that there will be more combinations.
 const CONDITIONS_MAX: usize = 24;
@@ -174,7 +175,9 @@ fn domains(
 
 fn routes<'a>(site: &Site<'_, 'a>, cx: &mut Context<'a>) -> Result<Vec<Value>, String> {
     let (mut search, mut routes) = (Search::new(), Vec::<(Region, Value)>::new());
-    for _ in 0..RUNS_MAX {
+    let mut runs = 0;
+    while runs < RUNS_MAX + cx.table_values {
+        runs += 1;
         let route = without_defaults(Request::run(site, &mut search, cx));
         cx.spend(1000 + 4 * route.to_string().len())?;
         if search.region.others.len() > CONDITIONS_MAX {
@@ -304,6 +307,10 @@ fn host(domains: &[String], mut routes: Vec<Value>) -> Value {
         }
         route["headers"] = without_defaults(route["headers"].take());
         *route = without_defaults(route.take());
+        // Without the field, Skein allows every upgrade.
+        if route["to"].is_string() && route["upgrades"].is_null() {
+            route["upgrades"] = json!([]);
+        }
     }
     json!({
         "kind": "VirtualHost", "name": null, "listeners": null, "domains": domains,

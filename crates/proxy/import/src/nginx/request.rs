@@ -81,6 +81,7 @@ struct State<'a> {
     if_missing: Option<&'a Directive>,
     /// The file that `index` has redirected to.
     index: Option<files::index::Index>,
+    maintenance: files::maintenance::Maintenance<'a>,
 }
 
 /// How the directives of the rewrite module ended.
@@ -127,6 +128,7 @@ impl<'s, 'a> Request<'s, 'a> {
             keeps_prefix: false,
             if_missing: None,
             index: None,
+            maintenance: files::maintenance::Maintenance::default(),
         };
         let mut request = Self {
             site,
@@ -135,7 +137,7 @@ impl<'s, 'a> Request<'s, 'a> {
             at: site.server,
             state,
         };
-        let route = request.enter_server().unwrap_or_else(|reason| {
+        let mut route = request.enter_server().unwrap_or_else(|reason| {
             let protects = ["auth_", "limit_", "ssl_", "allow", "deny"]
                 .iter()
                 .any(|it| request.at.name.starts_with(it));
@@ -145,6 +147,7 @@ impl<'s, 'a> Request<'s, 'a> {
             );
             respond(503)
         });
+        route["maintenance"] = request.state.maintenance.page.take();
         request.cx.grading.end_run(&request.search.region, &route);
         route
     }

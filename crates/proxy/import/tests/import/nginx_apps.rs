@@ -73,6 +73,46 @@ fn headers_are_set_behind_a_trusted_proxy() {
 }
 
 #[test]
+fn a_balancers_scheme_is_passed_on_but_no_upgrade() {
+    let parts = [
+        "set:{x-forwarded-proto:https}",
+        "`trusted_proxies`",
+        "upgrades:[]",
+    ];
+    assert_import(&proxy(""), true, &parts);
+}
+
+#[test]
+fn a_file_test_is_converted_only_as_a_public_maintenance_page() {
+    let (page, rewrite) = ("path:/down.html", "rewrite ^(.*)$ /down.html");
+    for (settings, action, is_complete, part) in [
+        ("error_page 503 @down;", "return 503", true, page),
+        ("", &format!("{rewrite} last"), true, "status:200"),
+        ("", &format!("{rewrite} break"), true, "status:200"),
+        ("", "return 503", false, "responds with that file"),
+        (
+            "",
+            "rewrite ^ /a.html last",
+            false,
+            "responds with that file",
+        ),
+        (
+            "error_page 503 @down; deny 10.0.0.1;",
+            "return 503",
+            false,
+            "public",
+        ),
+    ] {
+        let text = format!(
+            "server {{ root /srv; {settings} if (-f $document_root/down.html) {{ {action}; }}
+            location @down {{ {rewrite} break; }} location @app {{ proxy_pass http://app:1; }}
+            location / {{ try_files $uri/index.html $uri @app; }} }}"
+        );
+        assert_import(&text, is_complete, &[part]);
+    }
+}
+
+#[test]
 fn a_map_of_the_missing_header_is_a_default() {
     let text = proxy("map $upstream_http_x_a $a { '' b; } add_header X-A $a;");
     assert_import(&text, true, &["add_if_absent:{x-a:b}"]);
@@ -120,6 +160,11 @@ fn each_way_to_name_the_sign_in_page_is_converted() {
             "set_escape_uri $to $request_uri;
             if ($portal = '') { set $portal http://$http_host/in?rd=$to; } return 302 $portal;",
             &[follows, "url:/in"],
+        ),
+        (
+            "= @in",
+            "return 302 /in?rd=$scheme://$host$request_uri;",
+            &["url:/in", "absolute_return:true"],
         ),
     ] {
         let text = format!(

@@ -74,7 +74,7 @@ fn conditions_read_the_request_as_nginx_does() {
 fn an_approximation_is_graded_by_what_it_decides() {
     for (action, decides) in [("return 403;", true), ("expires 1h;", false)] {
         let text = format!("location / {{ if ($http_x_a = 1) {{ {action} }} return 200; }}");
-        assert_eq!(convert(&text).yaml.contains("repeated: true"), decides);
+        assert_eq!(convert(&text).yaml.contains("x-a, repeated: true"), decides);
         let text = format!("server {{ underscores_in_headers on; {text} }}");
         assert_eq!(is_blocked(&convert(&text)), decides);
     }
@@ -104,6 +104,28 @@ fn a_list_needs_no_route_for_each_entry() {
         ],
     );
     assert!(conversion.yaml.matches("respond:").count() < 30);
+}
+
+#[test]
+fn a_long_redirect_map_keeps_every_entry() {
+    let entries = String::from_iter((0..300).map(|it| format!("/{it} /new/{it};")));
+    let text = format!(
+        "map $uri $new {{ {entries} }}
+        server {{ if ($new) {{ return 301 $new; }} location / {{ return 200; }} }}"
+    );
+    let cases = [
+        ("/0", "", 301),
+        ("/123", "", 301),
+        ("/99", "", 301),
+        ("/300", "", 200),
+    ];
+    assert_eq!(check(&text, &cases).yaml.matches("/new/").count(), 300);
+}
+
+#[test]
+fn one_authorization_header_may_list_two_credentials() {
+    let headers = "headers: { authorization: 'Basic dTpw, Bearer abc' }";
+    check("location / { return 200; }", &[("/", headers, 200)]);
 }
 
 proptest! {

@@ -157,6 +157,10 @@ impl Request<'_, '_> {
         }
         for header in scope.all(&pass.name.replace("pass", "set_header")) {
             let name = header.arg(0).to_ascii_lowercase();
+            if name.contains('-') && self.reads_underscores() {
+                let text = "a client's header that has this name with underscores is removed";
+                self.cx.report(header, Behavior, text);
+            }
             let value = route["headers"]["request"]["set"][&name]
                 .as_str()
                 .unwrap_or_default();

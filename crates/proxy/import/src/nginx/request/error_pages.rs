@@ -32,12 +32,19 @@ fn has_filter(filters: &[Value], kind: &str) -> bool {
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn page_for(&self, status: u64) -> Option<&'a Directive> {
+        if status == 503 && self.reserves_503() {
+            return None;
+        }
         let mut pages = self.state.scope.all("error_page").into_iter();
         pages.find(|it| !self.state.is_error_page && statuses(it).any(|it| it == status))
     }
 
     /// `status` replaces that of a fixed text.
-    fn follow(&mut self, page: &'a Directive, status: Option<u16>) -> Result<Value, String> {
+    pub(super) fn follow(
+        &mut self,
+        page: &'a Directive,
+        status: Option<u16>,
+    ) -> Result<Value, String> {
         self.at = page;
         self.detour(|request| {
             (request.state.is_error_page, request.state.index) = (true, None);

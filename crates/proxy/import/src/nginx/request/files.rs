@@ -1,6 +1,7 @@
 //! Static files: `root`, `alias`, `index` and `try_files`.
 
 pub(super) mod index;
+pub(super) mod maintenance;
 pub(super) mod merge;
 pub(super) mod types;
 

@@ -159,10 +159,24 @@ impl<'a> Request<'_, 'a> {
         let page = self.page_for(401)?;
         let mut location = |named: &str| self.detour(|it| it.sign_in_location(page, named));
         let follows = location(SERVICE_LOCATION)? == SERVICE_LOCATION;
-        let own = location("").and_then(|it| sign_in_page(&it, self.site.socket.scheme()));
+        let (written, origin) = (
+            location(""),
+            format!("{}://%REQ(:authority)%", self.site.socket.scheme()),
+        );
+        let own = written.as_ref().and_then(|it| sign_in_page(it, &origin));
+        let is_absolute = |it: &Value| it["absolute_return"] == true;
+        if own.as_ref().is_some_and(is_absolute)
+            && written.is_some_and(|it| !it.ends_with(&format!("={origin}%REQ(:path)%")))
+        {
+            self.cx.report(
+                page,
+                Behavior,
+                "the page to return to has the request's own scheme and host",
+            );
+        }
         let mut spec = own.or_else(|| follows.then(|| json!({})))?;
         spec["follow_location"] = json!(follows);
-        self.cx.report(page, Behavior, "a GET, a HEAD or a browser's form gets a 302 to the sign-in page with the protected location's headers, and other requests get the 401; on the same host, the page to return to is a path");
+        self.cx.report(page, Behavior, "a GET, a HEAD or a browser's form gets a 302 to the sign-in page with the protected location's headers, and other requests get the 401");
         Some(without_defaults(spec))
     }
 
@@ -195,7 +209,9 @@ impl<'a> Request<'_, 'a> {
             let path = path
                 .as_text()
                 .filter(|it| it.ends_with("/oauth2/sign_in") || it.ends_with("/oauth2/start"))?;
-            return Some(format!("{path}?rd=%REQ(:path)%"));
+            let named = route["headers"]["request"]["set"]["x-auth-request-redirect"].as_str();
+            let back = named.filter(|it| it.ends_with("%REQ(:path)%"));
+            return Some(format!("{path}?rd={}", back.unwrap_or("%REQ(:path)%")));
         }
         let places = [
             "/headers/response/set/location",
@@ -207,11 +223,11 @@ impl<'a> Request<'_, 'a> {
 }
 
 /// The fields for a `Location` that ends with a parameter such as `rd=$request_uri`.
-fn sign_in_page(location: &str, scheme: &str) -> Option<Value> {
-    let origin = format!("{scheme}://%REQ(:authority)%");
-    let location = location.strip_prefix(&origin).unwrap_or(location);
+fn sign_in_page(location: &str, origin: &str) -> Option<Value> {
+    let location = location.strip_prefix(origin).unwrap_or(location);
     let (url, last) = location.rsplit_once(['?', '&'])?;
     let (parameter, value) = last.split_once('=')?;
+    let is_absolute = url.starts_with('/') && value.contains("://");
     (value.ends_with("%REQ(:path)%") && !url.contains('%'))
-        .then(|| json!({"url": url, "return_parameter": parameter}))
+        .then(|| json!({"url": url, "return_parameter": parameter, "absolute_return": is_absolute}))
 }

@@ -1,9 +1,12 @@
 //! `proxy_set_header`, `add_header`, `expires` and their relatives.
 
+use std::rc::Rc;
+
 use serde_json::{Value, json};
 
 use super::{Request, UNTRUSTED_PROTO};
 use crate::finding::Impact::{Behavior, Routing, Telemetry};
+use crate::nginx::condition::Test;
 use crate::nginx::grading::{Approximation, SCHEMES};
 use crate::nginx::syntax::{Directive, parse_time, pieces};
 use crate::nginx::template::{Part, Template};
@@ -51,6 +54,13 @@ impl<'a> Request<'_, 'a> {
             }
         }
         self.at = upstream.pass;
+        let headers = self.state.scope.all(&upstream.setting("set_header"));
+        if !headers
+            .iter()
+            .any(|it| it.arg(0).eq_ignore_ascii_case("x-forwarded-proto"))
+        {
+            self.keep_proto(route)?;
+        }
         if route["upgrades"][0] == "*" {
             self.report(
                 Behavior,
@@ -125,6 +135,23 @@ impl<'a> Request<'_, 'a> {
             }
         } else if trusts || value.as_text() != Some(self.site.socket.scheme()) {
             route["headers"]["request"]["set"]["x-forwarded-proto"] = json!(value.to_header()?);
+        }
+        Ok(())
+    }
+
+    /// nginx passes on the `https` of a balancer that ends TLS. Without it, applications redirect
+    /// to HTTPS forever.
+    fn keep_proto(&mut self, route: &mut Value) -> Result<(), String> {
+        if self.has_trusted_proxies() {
+            self.report(Behavior, "X-Forwarded-Proto is replaced by the scheme of the connection, unless the peer is in `trusted_proxies`");
+            return Ok(());
+        }
+        self.report(Behavior, "an X-Forwarded-Proto that is not `https` is replaced by the scheme of the connection; to keep it, add the peer to `trusted_proxies`");
+        let https = Rc::from([self.cx.regex("^https$", false)?]);
+        if !self.site.socket.is_tls
+            && self.test(&Test::Part("x-forwarded-proto".to_owned(), https))?
+        {
+            route["headers"]["request"]["set"]["x-forwarded-proto"] = json!("https");
         }
         Ok(())
     }

@@ -100,6 +100,7 @@ impl<'a> Request<'_, 'a> {
                 self.state.if_missing = Some(block).filter(|_| self.state.uri.as_text().is_none());
                 Ok(false)
             }
+            ["-f", name] => self.file_exists(block, name),
             [name, operator @ ("=" | "!="), text] => {
                 let (value, text) = (self.value(name)?, self.text(text)?);
                 Ok(self.is_equal(&value, &text)? == (operator == "="))

@@ -14,6 +14,9 @@ use crate::value::unique;
 
 /// `set $a $a$a` doubles a value.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
+/// The search keeps the tests of this many groups at the end of a table. They rule out the same
+/// keys in other tests, and grading needs their outcomes.
+const KEPT_GROUPS: usize = 128;
 
 impl<'a> Request<'_, 'a> {
     pub(super) fn value(&mut self, text: &str) -> Result<Template, String> {
@@ -141,13 +144,18 @@ impl<'a> Request<'_, 'a> {
             ""
         })?;
         let groups = self.cx.groups(table)?;
-        for group in groups.iter() {
+        let subject = String::from_iter(source.parts().iter().map(Part::describe));
+        let list = self.search.enter_list(&format!("{table:p} {subject}"));
+        for (index, group) in groups.iter().enumerate().skip(list.skipped) {
             let is_match = match &group.keys {
                 Keys::Clients(ranges) => self.test(&Test::Client(ranges.clone()))?,
                 Keys::Regexes(_, true) if self.is_equal(&source, "")? => false,
                 Keys::Names(all) | Keys::Regexes(all, _) => self.matches_any(&source, all)?,
             };
             if !is_match {
+                if index + KEPT_GROUPS < groups.len() {
+                    self.search.skip(&list, index + 1);
+                }
                 continue;
             }
             match &group.keys {
@@ -275,13 +283,16 @@ impl<'a> Request<'_, 'a> {
         self.test(&Test::Part(part, regexes.clone()))
     }
 
+    pub(super) fn reads_underscores(&self) -> bool {
+        let scope = self.site.socket.scope(self.site.socket.default);
+        [&scope, &self.state.scope].iter().any(|it| {
+            it.is_on("underscores_in_headers") || it.text("ignore_invalid_headers") == Some("off")
+        })
+    }
+
     fn header_matches(&mut self, name: String, regexes: &Rc<[Rc<Regex>]>) -> Result<bool, String> {
         let is_match = self.test(&Test::Part(name.clone(), regexes.clone()))?;
-        let scope = self.site.socket.scope(self.site.socket.default);
-        let reads_underscores = [&scope, &self.state.scope].iter().any(|it| {
-            it.is_on("underscores_in_headers") || it.text("ignore_invalid_headers") == Some("off")
-        });
-        if reads_underscores
+        if self.reads_underscores()
             && name.contains('-')
             && !matches!(&*name, "user-agent" | "x-forwarded-for")
         {

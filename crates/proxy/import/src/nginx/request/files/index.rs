@@ -4,11 +4,12 @@ use serde_json::{Value, json};
 
 use super::merge::further_guards;
 use super::{DIRECTORY, PATH};
-use crate::finding::Impact::Routing;
+use crate::finding::Impact::{Behavior, Routing};
 use crate::nginx::condition::Paths;
 use crate::nginx::locations::split;
 use crate::nginx::pattern::directories::Directories;
 use crate::nginx::request::Request;
+use crate::nginx::request::differences::OTHER_LOCATION;
 use crate::nginx::template::{Part, Template};
 use crate::value::{items, unique};
 
@@ -135,6 +136,37 @@ impl Request<'_, '_> {
         route["files"]["index"] = json!((names != ["index.html"]).then_some(names));
     }
 
+    /// A `denial` of the index file has the page of that file's location. The proxy cannot tell it
+    /// from the 403 for a directory without one, so directories get only a page that both share.
+    fn drop_other_page(
+        &mut self,
+        index: &Index,
+        denial: &Value,
+        route: &mut Value,
+    ) -> Result<(), String> {
+        let body = |route: &Value| {
+            let mut pages = items(&route["error_pages"]).iter();
+            let page = pages.find(|it| items(&it["statuses"]).contains(&json!(403)))?;
+            Some(["file", "html", "json"].map(|it| page[it].clone()))
+        };
+        let directories = Paths::Regex(self.cx.regex("/$", false)?);
+        if body(route).is_none_or(|own| Some(own) == body(denial))
+            || self.test_path(&index.directory, &directories) == Ok(false)
+        {
+            return Ok(());
+        }
+        let mut pages = items(&route["error_pages"]).to_vec();
+        for page in &mut pages {
+            let others = items(&page["statuses"]).iter().filter(|it| **it != 403);
+            page["statuses"] = others.cloned().collect();
+        }
+        pages.retain(|it| !items(&it["statuses"]).is_empty());
+        route["error_pages"] = pages.into();
+        let block = self.location().unwrap_or_else(|| self.server());
+        self.cx.report(block, Behavior, OTHER_LOCATION);
+        Ok(())
+    }
+
     /// Returns the file's candidate unless it is denied, and adds the guards of its location to `route`.
     fn follow_index(&mut self, index: &Index, route: &mut Value) -> Result<Option<Value>, String> {
         let plain = json!({"file": format!("{DIRECTORY}{}", index.name)});
@@ -150,6 +182,7 @@ impl Request<'_, '_> {
         });
         let target = target?;
         if target["respond"] == json!({"status": 403}) {
+            self.drop_other_page(index, &target, route)?;
             return Ok(None);
         } else if target["files"].is_null() || target["files"]["root"] != self.mapping() {
             return Err("its location does not serve it from this directory".to_owned());
