@@ -113,6 +113,7 @@ class Stream:
 class Connection:
     def __init__(self) -> None:
         self.streams: dict[int, Stream] = {}
+        self.error: Failure | None = None
 
     def start(self, request: Request) -> Stream:
         raise NotImplementedError
@@ -121,6 +122,8 @@ class Connection:
         raise NotImplementedError
 
     def _add(self, stream: int) -> Stream:
+        if self.error:
+            raise self.error
         return self.streams.setdefault(stream, Stream(self, stream))
 
     def _deliver(self, stream: int, event: Head | bytes | Failure) -> None:
@@ -128,6 +131,7 @@ class Connection:
             self.streams[stream].events.put_nowait(event)
 
     def _fail(self, error: Failure) -> None:
+        self.error = error
         for stream in self.streams:
             self._deliver(stream, error)
 

@@ -20,6 +20,7 @@ import contextlib
 import itertools
 import re
 import resource
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -40,6 +41,8 @@ from verdict import Outcomes, Verdict
 # A proxy holds two descriptors for each stream of a crowd.
 DESCRIPTORS = 2 * crowds.STREAMS + 6000
 SHORT_TRIALS_AT_ONCE = 8
+# If all long trials began at once, their clients would be too busy to finish their handshakes in time.
+START_INTERVAL_SECONDS = 0.03
 
 
 class Testbed:
@@ -47,6 +50,7 @@ class Testbed:
         self.applications, self.cases = applications, cases
         self.outcomes: Outcomes = {}
         self.short_trials = asyncio.Semaphore(SHORT_TRIALS_AT_ONCE)
+        self.starting = asyncio.Lock()
         self.proxies = {
             group: [path(box, applications, group) for path in PATHS if self._rows(path, group)] for group in Group
         }
@@ -58,13 +62,16 @@ class Testbed:
         return self.outcomes
 
     def _rows(self, path: type[Proxy], group: Group) -> list[tuple[Case, str]]:
-        return [(case, it) for case in self.cases if case.group == group for it in protocols(case, path)]
+        longest_first = sorted(self.cases, key=lambda it: -it.seconds)
+        return [(case, it) for case in longest_first if case.group == group for it in protocols(case, path)]
 
     async def _run_groups(self) -> None:
         # For the blocking uploads and config changes, which all run at once.
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(64))
+        monitor = asyncio.create_task(report_stalls())
         async with grpc_application.serve(self.applications.grpc):
             await asyncio.gather(self._run_group(Group.SHARED), self._run_group(Group.CHANGE), self._run_in_turn())
+        monitor.cancel()
 
     async def _run_in_turn(self) -> None:
         """A crowd would delay the requests that must finish within a stop's drain time."""
@@ -88,6 +95,9 @@ class Testbed:
 
     async def _run_trial(self, trial: Trial) -> None:
         case, error = trial.case, ""
+        if case.seconds:
+            async with self.starting:
+                await asyncio.sleep(START_INTERVAL_SECONDS)
         async with contextlib.nullcontext() if case.seconds else self.short_trials, trial.cleanup:
             try:
                 async with asyncio.timeout(case.seconds + TIMEOUT_SECONDS * (1 if case.group == Group.SHARED else 2)):
@@ -96,6 +106,15 @@ class Testbed:
                 error = describe(raised)
         trial.disruption.arrive(trial)
         self.outcomes[case.name, trial.protocol, trial.proxy.label] = error
+
+
+async def report_stalls() -> None:
+    """A long stall of the clients makes a proxy time them out, which would otherwise look like a failure of its own."""
+    while True:
+        began = time.monotonic()
+        await asyncio.sleep(1)
+        if (stall := time.monotonic() - began - 1) > 2:
+            print(f"warning: the clients stalled for {stall:.0f} s", flush=True)
 
 
 def protocols(case: Case, path: type[Proxy]) -> list[str]:

@@ -26,14 +26,14 @@ def utf8(text: str) -> str:
 TARGETS = {
     None: utf8(r"""
         / /@scope%2fname /@scope%2Fname/-/name-1.0.tgz /repos/https%3A%2F%2Fgit.test%2Fa.git /queues/%2F/jobs
-        /bucket/a%5Cb /a\b /größe /gr%C3%B6%c3%9fe /?q=größe /a|b /{a} /a[0] /a^b /a`b /a"b /<a> /a;v=1/b;c /a:b@c
+        /bucket/a%5Cb /größe /gr%C3%B6%c3%9fe /?q=größe /a|b /{a} /a[0] /a^b /a`b /a"b /<a> /a;v=1/b;c /a:b@c
         /a,b=c&d+e /!$'()* /%7Ea/%41 /a%20b /a%25b /a%252Fb /a%3Fb%23c /a//b /a/b// /a/.../b /.well-known/a /a..b/c.
         /100% /a%zz /? /?? /?a=100% /?a=%zz /?a=%u00e9 /?a=%FF%00%0A /?a=1;b=2 /?a[]=1&a[]=2 /?a={"b":"c|d^"}
         /?a=/../b//c%2F /?b=2&a=1&&b /?a=<b>\` /caf%E9 /a%0Ab
     """).split(),
     Defence.DOT_SEGMENTS: "/a/../b /a/./b /a/%2e%2e/b /../a //a/b /a/..;/b".split(),
     Defence.ESCAPED_SLASHES: "/a%2F..%2Fb /a%5C..%5Cb".split(),
-    Defence.MALFORMED_URLS: "/caf\xe9 /%u00e9 /%%32e /a%00b".split(),
+    Defence.MALFORMED_URLS: "/a\\b /caf\xe9 /%u00e9 /%%32e /a%00b".split(),
 }
 FIELDS: dict[str, Fields] = {
     "underscores": [("x_api_key", "a"), ("x-api-key", "b")],
@@ -93,7 +93,6 @@ RAW_REQUESTS = {
         "HTTP/1.0 without Host": "GET / HTTP/1.0\r\n\r\n",
         "absolute form": f"GET http://site.test/a HTTP/1.1\r\n{HOST}\r\n",
         "OPTIONS *": f"OPTIONS * HTTP/1.1\r\n{HOST}\r\n",
-        "fragment": f"GET /a#b HTTP/1.1\r\n{HOST}\r\n",
         "leading empty line": f"\r\nGET / HTTP/1.1\r\n{HOST}\r\n",
         "POST without a length": f"POST / HTTP/1.1\r\n{HOST}\r\n",
         "chunk extension and trailer": f"POST / HTTP/1.1\r\n{HOST}transfer-encoding: Chunked\r\n\r\n"
@@ -102,6 +101,7 @@ RAW_REQUESTS = {
         "http2-settings: AAMAAABk\r\n\r\n",
         "offer of TLS, as from HttpClient": f"GET / HTTP/1.1\r\n{HOST}connection: Upgrade\r\nupgrade: TLS/1.2\r\n\r\n",
     },
+    Defence.MALFORMED_URLS: {"fragment": f"GET /a#b HTTP/1.1\r\n{HOST}\r\n"},
     Defence.AMBIGUOUS_FRAMING: {
         "chunks in HTTP/1.0": f"POST / HTTP/1.0\r\n{HOST}transfer-encoding: chunked\r\n\r\n0\r\n\r\n",
         "two spaces in the request line": f"GET  / HTTP/1.1\r\n{HOST}\r\n",

@@ -23,6 +23,7 @@ async def response(trial: Trial, body: bytes = b"") -> None:
     if body:
         await stream.send(body, end=True)
     head = asyncio.ensure_future(stream.head(200))
+    trial.cleanup.callback(head.cancel)
     await first(trial.control("arrived"), asyncio.shield(head))
     await first(trial.pause(), asyncio.shield(head))
     await trial.control("release")
