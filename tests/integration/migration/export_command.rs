@@ -46,7 +46,7 @@ fn forwarded_headers_are_removed_only_with_a_named_edition() {
     let unnamed = export(SHOP, &[]).ok();
     assert!(
         !unnamed.stdout.contains("early_header_mutation")
-            && unnamed.stderr.contains("edition: v0.3")
+            && unnamed.stderr.contains("set `edition`")
     );
     let named = export(&format!("{SHOP}---\nkind: Defaults\nedition: v0.3\n"), &[]).ok();
     assert!(named.stdout.contains("early_header_mutation") && !named.stderr.contains("edition"));

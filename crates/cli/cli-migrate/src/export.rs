@@ -134,8 +134,9 @@ impl ExportEnvoy {
         let config = validated.compile(&target, None, ConfigRevision(0)).config;
         if config.defaults.edition.is_none() {
             output.note(
-                "Defaults has no `edition`, so listeners without `trusted_proxies` keep their \
-                 clients' forwarded headers; set `edition: v0.3` to remove them, as a new mesh does",
+                "Defaults has no `edition`, so the export has the defaults of v0.2, and listeners \
+                 without `trusted_proxies` keep their clients' forwarded headers; set `edition` to \
+                 that of your mesh, which is v0.5 for a new one",
             );
         }
         let credentials = self

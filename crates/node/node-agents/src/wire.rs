@@ -17,20 +17,23 @@ pub(crate) const EDITION_KEY: &str = "/skein/first-edition";
 
 /// An agent of 0.3 reads an unknown edition as v0.2, but ignores white space after a known one.
 const EDITION_0_4: &[u8] = b"\"v0.3\"\n";
+/// The same for an agent of 0.4.
+const EDITION_0_5: &[u8] = b"\"v0.4\"\n";
 
 /// The value of that entry.
 pub(crate) fn encode_edition(edition: Edition) -> Option<Vec<u8>> {
     match edition {
         Edition::V0_2 => None,
         Edition::V0_3 => serde_json::to_vec(&edition).ok(),
-        // To a proxy they are the same, and an agent of 0.4 knows only this form.
-        Edition::V0_4 | Edition::V0_5 => Some(EDITION_0_4.to_vec()),
+        Edition::V0_4 => Some(EDITION_0_4.to_vec()),
+        Edition::V0_5 => Some(EDITION_0_5.to_vec()),
     }
 }
 
 pub(crate) fn decode_edition(value: &[u8]) -> Edition {
     match value {
         EDITION_0_4 => Edition::V0_4,
+        EDITION_0_5 => Edition::V0_5,
         _ => serde_json::from_slice(value).unwrap_or_default(),
     }
 }

@@ -37,14 +37,22 @@ pub struct LastKnownGood {
     /// The mesh that the config belongs to.
     pub mesh_id: Option<MeshId>,
     pub config_revision: ConfigRevision,
-    /// The edition that the mesh started with.
+    /// The edition that the mesh started with, up to v0.3: Skein 0.3 cannot read a later one.
     #[serde(default)]
     pub first_edition: Edition,
+    /// That edition, if it is a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_first_edition: Option<Edition>,
     /// The store key and canonical JSON of each resource.
     pub resources: Vec<(String, String)>,
 }
 
 impl LastKnownGood {
+    /// The edition that the mesh started with.
+    pub fn first_edition(&self) -> Edition {
+        self.later_first_edition.unwrap_or(self.first_edition)
+    }
+
     /// Loads the base and replays the journal. Returns `None` if the node has never run a config.
     pub fn load(data_dir: &Path) -> Result<Option<Self>, LoadError> {
         let loaded = read(data_dir.join(FILE), HEADER)?;
@@ -178,10 +186,12 @@ impl ConfigWriter {
         let mut all: Vec<_> = all.collect();
         // Sort as replay does, so that equal configs give equal files.
         all.sort_unstable();
+        let edition = *self.first_edition.lock();
         let base = LastKnownGood {
             mesh_id,
             config_revision,
-            first_edition: *self.first_edition.lock(),
+            first_edition: edition.min(Edition::V0_3),
+            later_first_edition: Some(edition).filter(|it| *it > Edition::V0_3),
             resources: all,
         };
         let (checksum, bytes) = write(&self.data_dir.join(FILE), HEADER, &base)?;

@@ -12,8 +12,8 @@ use planted::Bug;
 use proxy_config::{Change, ConfigSet, Validated};
 use store_mvcc::{Image, KeyRange};
 
-use crate::history;
 use crate::staging::record::{self, Current};
+use crate::{edition, history};
 
 /// The newest committed config requested on this node. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -93,6 +93,9 @@ impl CachedConfig {
         if image.revision() < self.revision {
             return;
         }
+        let first_edition = edition::first(image);
+        self.checked = self.checked.with_first_edition(first_edition);
+        self.expected = (self.expected.take()).map(|it| it.with_first_edition(first_edition));
         let before = self.checked.clone();
         if image.config_revision() != self.config_revision || self.revision == 0 {
             self.read(image);

@@ -9,8 +9,8 @@ use node_base::last_known_good::previous::{self, KeptConfig};
 use node_base::last_known_good::{ConfigWriter, LastKnownGood};
 use node_base::state::active_config::{ActiveConfig, Canaries};
 use node_base::state::info::NodeInfo;
-use proxy_config::compiled::{Edition, TargetNode};
-use proxy_config::{ConfigSet, Kind, Resource, compile};
+use proxy_config::compiled::TargetNode;
+use proxy_config::{ConfigSet, Kind, Resource, compile_in};
 use proxy_secrets::PrivateKeys;
 use tokio::sync::watch;
 
@@ -35,7 +35,7 @@ pub fn restore(
         None
     });
     let saved = saved.unwrap_or_default();
-    let (first_edition, saved) = (saved.first_edition, KeptConfig::from(saved));
+    let (first_edition, saved) = (saved.first_edition(), KeptConfig::from(saved));
     let resources = parse(&saved, &ConfigSet::default());
     let displaced = DisplacedConfig {
         mesh_id: saved.mesh_id,
@@ -49,8 +49,7 @@ pub fn restore(
         linked: None,
     });
     supervisor.resume(saved.mesh_id, config.revision);
-    let compiled = compile(&config.resources, target, None, config.revision);
-    let compiled = compiled.with_first_edition(first_edition);
+    let compiled = compile_in(first_edition, &config.resources, target, config.revision);
     let hold = restrictions.hold(saved.mesh_id, config.revision);
     ActiveConfig {
         canaries: hold.as_ref().map_or(Canaries::Unknown, |_| Canaries::NONE),
@@ -134,8 +133,7 @@ pub async fn run(
                 // In this order, a crash never leaves a config without its modules.
                 let resources = config.compiled.applied();
                 modules.save(resources);
-                // 0.3 must read the file after a downgrade.
-                writer.set_first_edition(config.compiled.config.first_edition.min(Edition::V0_3));
+                writer.set_first_edition(config.compiled.config.first_edition);
                 let saved = writer.save(resources, config.mesh_id, config.revision());
                 saved.inspect(|()| {
                     modules.prune(writer.previous_plugins().iter().chain([resources]));

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use model::ConfigRevision;
 use node_base::state::store::StoreHandle;
+use node_config::edition;
 use node_config::history::config_at;
-use proxy_config::{ConfigSet, SelectorTerms, compile};
+use proxy_config::{ConfigSet, SelectorTerms, compile_in};
 use store_mvcc::Image;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -93,7 +94,7 @@ impl ClusterHistory {
         }
         let version = cache.iter_mut().find(|it| it.revision == revision)?;
         let key = profile.key(&version.selectors);
-        let compiled = compile(&set, &profile.target(), None, revision);
+        let compiled = compile_in(edition::first(image), &set, &profile.target(), revision);
         let credentials: &dyn Credentials = &self.credentials.for_client(&compiled);
         let credentials = key.is_authenticated.then_some(credentials);
         let translation = Translator::new(key.flavor).translate(&compiled.config, credentials);

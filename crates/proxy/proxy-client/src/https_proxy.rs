@@ -144,7 +144,7 @@ pub(crate) fn is_established(bytes: &[u8]) -> io::Result<bool> {
     if let Some(status) = status.filter(|status| !status.is_success()) {
         let remedy = match status.as_u16() {
             401 | 407 => "check the user and password in its URL",
-            _ => "check its log, or add the host to --no-proxy",
+            _ => "check its log, or add the host to NO_PROXY or to `skein node --no-proxy`",
         };
         return Err(io::Error::other(format!(
             "the proxy responded with {status}; {remedy}"

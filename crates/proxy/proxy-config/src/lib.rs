@@ -45,7 +45,9 @@ pub use matching::headers::{Headers, TextHeaders, first_scheme};
 pub use matching::value::{HeaderCondition, QueryCondition, ValueCondition};
 pub use pipeline::compile::boundary::Boundary;
 pub use pipeline::compile::warnings::{DnsNames, Environment, KnownNode};
-pub use pipeline::compile::{Compiled, RESOURCES_MAX, Validated, compile, validate_config};
+pub use pipeline::compile::{
+    Compiled, RESOURCES_MAX, Validated, compile, compile_in, validate_config,
+};
 pub use pipeline::diff::{ListenerDiff, diff};
 pub use pipeline::parse::from_file::ReadFile;
 pub use pipeline::parse::put::parse_put;

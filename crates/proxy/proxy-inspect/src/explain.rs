@@ -93,7 +93,9 @@ impl Explanation {
         let host_header = host_header(request, &host);
         let virtual_host = http.router.virtual_host(&host_header);
         let rules = http.clients.url_rules(&config.defaults);
-        let rules = rules.with_escaped_slashes(virtual_host.and_then(|it| it.escaped_slashes));
+        let slashes =
+            virtual_host.and_then(|it| http.clients.escaped_slashes_of(it, &config.defaults));
+        let rules = rules.with_escaped_slashes(slashes);
         let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
         let path = read_path(path, request, rules)?;
         self.path = path.normalized.to_string();
@@ -116,7 +118,7 @@ impl Explanation {
             .ok_or_else(|| format!("404: no virtual host of this listener serves {host}"))?;
         self.virtual_host = Some(ExplainedHost::new(virtual_host));
         virtual_host
-            .check_escaped_slashes(&http.filters, &view)
+            .check_escaped_slashes(slashes, &http.filters, &view)
             .map_err(|error| format!("400: invalid path: {error}"))?;
         let preflight = virtual_host.preflight_route(&http.filters, &view);
         let chosen = preflight.or_else(|| virtual_host.route_with_filters(&http.filters, &view));

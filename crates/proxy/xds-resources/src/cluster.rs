@@ -52,6 +52,8 @@ fn settings(cluster: &Cluster, cx: &mut Context<'_>) -> Result<Value, Refusal> {
         name,
         key: _,
         port: _,
+        // Envoy has one version for a cluster.
+        grpc_http: _,
         service: _,
         // These belong to the endpoints.
         endpoints: _,

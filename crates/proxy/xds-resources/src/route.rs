@@ -73,7 +73,7 @@ pub(crate) fn translate(
         Action::Files(_) => return Err(Refusal::new("files", "Envoy does not serve files")),
     };
     if let Some(bytes) = limits.enforced_body() {
-        if !upgrades.is_empty() {
+        if !upgrades.is_empty() && !upgrades.is_built_in() {
             let reason = "Envoy cannot limit the body on a route that allows upgrades";
             return Err(Refusal::new("max_request_body", reason));
         }
@@ -175,17 +175,10 @@ fn forward(
         .mirror
         .iter()
         .filter_map(|it| mirror(it, split, at, cx));
-    if route.upgrades.allows_any() {
-        return Err(Refusal::new(
-            "upgrades",
-            "Envoy has no `*`; list the protocols",
-        ));
-    }
-    let upgrades = route.upgrades.protocols();
     let policies = json!({
         "hash_policy": hash,
         "request_mirror_policies": mirrors.collect::<Value>(),
-        "upgrade_configs": upgrades.map(|name| json!({"upgrade_type": name})).collect::<Value>(),
+        "upgrade_configs": upgrade_configs(route)?,
     });
     if route.rewrite.response.is_some() {
         let consequence = "Envoy does not rewrite the upstream's redirects and cookies";
@@ -195,6 +188,20 @@ fn forward(
     let action = rewrite::rewrite(&route.rewrite, &conditions.path)?;
     let action = merged(action, retry::fields(&route.limits, &route.retry)?);
     Ok(merged(action, policies))
+}
+
+/// Of the built-in upgrades, Envoy gets WebSocket, unless that would evade the limit on the body.
+fn upgrade_configs(route: &Route) -> Result<Value, Refusal> {
+    let (upgrades, config) = (&route.upgrades, |name| json!({"upgrade_type": name}));
+    if upgrades.is_built_in() {
+        let is_unlimited = route.limits.enforced_body().is_none();
+        return Ok(Value::from_iter(is_unlimited.then(|| config("websocket"))));
+    }
+    if upgrades.allows_any() {
+        let reason = "Envoy has no `*`; list the protocols";
+        return Err(Refusal::new("upgrades", reason));
+    }
+    Ok(upgrades.protocols().map(config).collect())
 }
 
 /// `cluster` or `weighted_clusters`, as HTTP routes and TCP proxies have them. `extra` gives further

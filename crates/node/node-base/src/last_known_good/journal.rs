@@ -101,6 +101,7 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
         mut mesh_id,
         mut config_revision,
         first_edition,
+        later_first_edition,
         resources,
     } = base;
     let mut resources: BTreeMap<String, String> = resources.into_iter().collect();
@@ -126,6 +127,7 @@ pub(super) fn replay(data_dir: &Path, base_checksum: u32, base: LastKnownGood) -
         mesh_id,
         config_revision,
         first_edition,
+        later_first_edition,
         resources: resources.into_iter().collect(),
     }
 }

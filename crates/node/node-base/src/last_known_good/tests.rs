@@ -29,6 +29,7 @@ fn saved(data_dir: &Path, writer: &ConfigWriter, revision: u64, ports: &[u16]) -
     resources.sort();
     let expected = LastKnownGood {
         first_edition: Edition::default(),
+        later_first_edition: None,
         mesh_id: MESH,
         config_revision: ConfigRevision(revision),
         resources,

@@ -19,6 +19,9 @@ use super::tls::{self, Transport};
 use crate::field::Field;
 use crate::finding::Impact::{Behavior, Routing, Security, Telemetry};
 
+/// Envoy's default for each circuit breaker threshold.
+const LIMIT_DEFAULT: u64 = 1024;
+
 /// Converts the clusters of the input, and adds those that it only refers to.
 pub(super) fn convert_all(cx: &mut Context<'_, '_>) {
     for (name, field) in cx.clusters.all() {
@@ -102,7 +105,7 @@ fn convert<'a>(name: &'a str, field: Field<'a>, cx: &mut Context<'a, '_>) {
             "connect_timeout": field.nonzero_time_of("connect_timeout"),
             "probe": health::probe(field, &endpoints),
             "outlier": field.get("outlier_detection").map(health::outlier),
-            "limits": field.get("circuit_breakers").map(|it| limits(it, protocol.http)),
+            "limits": limits(field.get("circuit_breakers"), protocol.http),
             "connections": connections.as_object().filter(|it| !it.is_empty()),
             "overprovisioning_factor": endpoints.overprovisioning_factor,
         }),
@@ -168,7 +171,19 @@ fn tcp_keepalive(keepalive: Field<'_>) -> Value {
     })
 }
 
-fn limits(breakers: Field<'_>, http: &str) -> Value {
+/// Skein's default limits are higher, so Envoy's are written out.
+fn limits(breakers: Option<Field<'_>>, http: &str) -> Value {
+    let requests = (http != "h1").then_some(LIMIT_DEFAULT);
+    let mut limits = json!({ "connections": LIMIT_DEFAULT, "pending": LIMIT_DEFAULT });
+    extend(&mut limits, json!({ "requests": requests }));
+    extend(
+        &mut limits,
+        breakers.map_or(Value::Null, |it| thresholds(it, http)),
+    );
+    limits
+}
+
+fn thresholds(breakers: Field<'_>, http: &str) -> Value {
     breakers.drop_all(&[(
         "per_host_thresholds",
         Behavior,
@@ -203,7 +218,7 @@ fn limits(breakers: Field<'_>, http: &str) -> Value {
     ]);
     let number = |name| Some(thresholds.number_of(name)?.min(u32::MAX.into()));
     let (connections, mut requests) = (number("max_connections"), number("max_requests"));
-    if http == "h1" && requests.is_some_and(|it| it < connections.unwrap_or(1024)) {
+    if http == "h1" && requests.is_some_and(|it| it < connections.unwrap_or(LIMIT_DEFAULT)) {
         let consequence = "over HTTP/1.1 only `limits.connections` limits the requests in flight";
         thresholds.drop_each(&["max_requests"], Behavior, consequence);
         requests = None;

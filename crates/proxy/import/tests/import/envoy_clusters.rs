@@ -5,10 +5,11 @@ use serde_json::json;
 use crate::envoy_fixtures::{cluster, endpoint, import_cluster, locality, typed};
 
 #[test]
-fn a_plain_cluster_is_short_and_keeps_round_robin() {
+fn a_plain_cluster_keeps_envoys_defaults() {
     let imported = import_cluster(&cluster("web", "type: strict_dns, connect_timeout: 0.25s"));
-    let expected = "kind: Cluster\nname: web\nendpoints: [\"10.0.0.1:80\"]\nbalance: \
-                    round_robin\nconnect_timeout: 250ms\n";
+    let expected = "kind: Cluster\nname: web\nendpoints: [\"10.0.0.1:80\"]\nhttp: h1\n\
+                    balance: round_robin\nconnect_timeout: 250ms\n\
+                    limits: { connections: 1024, pending: 1024 }\n";
     assert_eq!(imported.0.yaml, expected);
     assert_eq!(imported.0.findings, []);
 }
@@ -75,7 +76,7 @@ fn health_checks_outliers_and_limits_keep_their_meaning() {
     );
     assert_eq!(
         found["limits"],
-        json!({ "connections": 5, "retries": 2, "retry_budget": 0 })
+        json!({ "connections": 5, "pending": 1024, "retries": 2, "retry_budget": 0 })
     );
     assert_eq!(
         (&found["panic_threshold"], &found["minimum_ring_size"]),

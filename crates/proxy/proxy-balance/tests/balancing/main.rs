@@ -85,6 +85,7 @@ fn cluster(balance: Balance, weights: &[u32]) -> Cluster {
         outlier: None,
         prefer_zone: false,
         http: Default::default(),
+        grpc_http: Default::default(),
         http2: Default::default(),
         http_options: Default::default(),
         tunnels: Default::default(),

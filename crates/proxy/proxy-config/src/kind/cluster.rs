@@ -74,9 +74,9 @@ pub struct ClusterSpec {
     pub service: Option<Reference>,
     /// The upstream HTTP version, independent of the client's.
     ///
-    /// Default: `h1`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub http: UpstreamHttp,
+    /// Default: `h1`. With edition v0.5 and without `tls`, gRPC calls use `h2`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub http: Option<UpstreamHttp>,
     /// For `http: h2` and `auto`: the stream limit and flow-control windows.
     ///
     /// Default: `{}`.
@@ -246,7 +246,7 @@ impl ResourceKind for ClusterSpec {
             ref endpoints,
             dns_family,
             ref service,
-            http,
+            http: _,
             ref http2,
             preserve_header_case,
             forward_expect,
@@ -274,7 +274,7 @@ impl ResourceKind for ClusterSpec {
         let name = context.resource.name();
         let inherited = &CompiledDefaults::from_outputs(context.outputs).inherited;
         let (tls, probe) = self.compile_tls_and_health_check(context)?;
-        let (limits, tunnels) = limits.compile();
+        let (limits, tunnels) = limits.compile(inherited.cluster_limit());
         let http_options = HttpOptions {
             preserve_header_case,
             forward_expect,
@@ -287,7 +287,8 @@ impl ResourceKind for ClusterSpec {
             name,
             service: None,
             port: None,
-            http,
+            http: self.http(),
+            grpc_http: self.grpc_http(inherited.is_transparent),
             http2: http2.compile(),
             http_options: http_options
                 .with_head_limits(max_response_head_size, max_response_headers),
@@ -319,20 +320,33 @@ impl ClusterSpec {
         validate::validate_cluster(self, at);
     }
 
+    pub(crate) fn http(&self) -> UpstreamHttp {
+        self.http.unwrap_or_default()
+    }
+
+    /// gRPC needs HTTP/2, which a connection without TLS or a PROXY header can simply start with.
+    fn grpc_http(&self, is_transparent: bool) -> UpstreamHttp {
+        let is_plain = self.tls.is_none() && self.proxy_protocol.is_none();
+        match self.http {
+            None if is_transparent && is_plain => UpstreamHttp::H2,
+            _ => self.http(),
+        }
+    }
+
     /// Compiles the two fields that can embed Secrets; `None` if one is missing.
     fn compile_tls_and_health_check(
         &self,
         context: &CompileContext<'_>,
     ) -> Option<(Option<Arc<ClusterTls>>, Option<HealthCheck>)> {
         let tls = match &self.tls {
-            Some(spec) => Some(Arc::new(spec.compile(self.http, context)?)),
+            Some(spec) => Some(Arc::new(spec.compile(self.http(), context)?)),
             None => None,
         };
         let Some(spec) = &self.probe else {
             return Some((tls, None));
         };
         let cluster = CheckedCluster {
-            http: self.http,
+            http: self.http(),
             tls_spec: self.tls.as_deref(),
             tls: tls.clone(),
             proxy_protocol: self.proxy_protocol,
@@ -373,6 +387,8 @@ pub struct Cluster {
     pub lookups: Box<[EndpointLookup]>,
     /// The upstream HTTP version.
     pub http: UpstreamHttp,
+    /// The version for gRPC calls.
+    pub grpc_http: UpstreamHttp,
     /// Settings for HTTP/2 connections.
     pub http2: Http2Options,
     /// Options for upstream HTTP messages.
@@ -419,6 +435,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The upstream HTTP version of one request.
+    #[inline]
+    pub fn http_for(&self, is_grpc: bool) -> UpstreamHttp {
+        if is_grpc { self.grpc_http } else { self.http }
+    }
+
     /// Whether only endpoints that are known to be healthy get traffic.
     pub fn fails_closed(&self) -> bool {
         self.probe.as_ref().is_some_and(|probe| probe.fail_closed)

@@ -7,6 +7,7 @@ use imbl::OrdMap;
 
 use super::ResourceKind;
 use crate::kind::resource::{Resource, ResourceId};
+use crate::policy::edition::Edition;
 use crate::value::name::{Reference, ResourceName};
 
 /// One compiled resource. Compared by identity, so a recompiled resource always counts as changed.
@@ -27,7 +28,11 @@ impl PartialEq for Output {
 
 /// The compiled form of every applied resource. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outputs(pub(crate) OrdMap<ResourceId, Output>);
+pub(crate) struct Outputs {
+    pub(crate) by_id: OrdMap<ResourceId, Output>,
+    /// The edition that they were compiled in, unless the Defaults name one.
+    pub(crate) first_edition: Edition,
+}
 
 impl Outputs {
     /// The compiled resource of kind `K` with this name.
@@ -36,7 +41,7 @@ impl Outputs {
             kind: K::KIND,
             name: name.clone(),
         };
-        self.0.get(&id)?.0.clone().downcast().ok()
+        self.by_id.get(&id)?.0.clone().downcast().ok()
     }
 }
 

@@ -17,6 +17,7 @@ use crate::policy::default_authorization::DefaultAuthorizationSpec;
 use crate::policy::edition::Edition;
 use crate::policy::forwarded::validate_trusted_proxies;
 use crate::policy::grant::GrantSpec;
+use crate::policy::limits::{DEFAULT_LIMIT, OLD_LIMIT};
 use crate::policy::retry::RetrySpec;
 use crate::policy::retry::compiled::{PolicySource, RetryPolicy};
 use crate::policy::tls::managed::AcmeSpec;
@@ -28,8 +29,10 @@ use crate::value::path::EscapedSlashes;
 use crate::value::units::{Size, Time};
 use crate::value::url::HttpUrl;
 
-// Envoy's defaults.
-const DEFAULT_ROUTE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Long enough for long polling.
+const DEFAULT_ROUTE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Envoy's default, which applies before edition v0.5.
+const OLD_ROUTE_TIMEOUT: Duration = Duration::from_secs(15);
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Mesh-wide settings. There is at most one, named `default` in the namespace `default`.
@@ -44,7 +47,7 @@ pub struct DefaultsSpec {
     pub edition: Option<Edition>,
     /// The `timeout` of routes that set none, including the response body. `0s` disables it.
     ///
-    /// Default: `15s`, for the response head only.
+    /// Default: `5m` for the response head only, or `15s` before edition v0.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route_timeout: Option<Time>,
     /// The `max_request_body` of routes that set none.
@@ -94,14 +97,14 @@ pub struct DefaultsSpec {
     pub access_log: Option<AccessLogsSpec>,
     /// How `%2F` and `%5C` in paths are handled.
     ///
-    /// Default: `refuse`.
+    /// Default: as `keep` on each VirtualHost, or `refuse` before edition v0.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escaped_slashes: Option<EscapedSlashes>,
     /// Accepts raw UTF-8 in URLs, and a `%` that starts no escape in paths. Routes match them as if
     /// they were escaped (`%C3%A9`, `%25`), and they are forwarded as sent. If `false`, such
     /// requests get a 400.
     ///
-    /// Default: `false`.
+    /// Default: `true`, or `false` before edition v0.5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.2"))]
     pub lenient_urls: Option<bool>,
@@ -122,7 +125,7 @@ pub struct DefaultsSpec {
     pub idle_timeout: Option<Time>,
     /// Aborts a request or response body that has made no progress for this long.
     ///
-    /// Default: `5m`.
+    /// Default: `5m`, which with edition v0.5 spares a quiet stream or tunnel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_idle_timeout: Option<Time>,
     /// The timeout for receiving a complete request, including its body. `0s` disables it. It also
@@ -252,7 +255,8 @@ impl ResourceKind for DefaultsSpec {
 
     fn compile(&self, context: &CompileContext<'_>) -> Option<CompiledDefaults> {
         let tracing = self.tracing.as_ref().and_then(|it| it.compile(context));
-        Some(CompiledDefaults::new(self, tracing))
+        let first_edition = context.outputs.first_edition;
+        Some(CompiledDefaults::new(self, tracing, first_edition))
     }
 }
 
@@ -267,6 +271,9 @@ pub(crate) struct CompiledDefaults {
 /// The settings that are compiled into other resources. Changing one recompiles every resource.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct InheritedDefaults {
+    /// The defaults are those of edition v0.5, with which an application works as it does without
+    /// a proxy.
+    pub(crate) is_transparent: bool,
     pub(crate) route_timeout: Option<Duration>,
     pub(crate) is_route_timeout_set: bool,
     pub(crate) max_request_body: Option<u64>,
@@ -290,18 +297,21 @@ impl CompiledDefaults {
     /// The applied Defaults, or the built-in ones if there is no such resource.
     pub(crate) fn from_outputs(outputs: &Outputs) -> Arc<Self> {
         let applied = outputs.get::<DefaultsSpec>(&ResourceId::defaults().name);
-        applied.unwrap_or_else(|| Arc::new(Self::new(&DefaultsSpec::default(), None)))
+        let built_in = || Self::new(&DefaultsSpec::default(), None, outputs.first_edition);
+        applied.unwrap_or_else(|| Arc::new(built_in()))
     }
 
-    fn new(spec: &DefaultsSpec, tracing: Option<Tracing>) -> Self {
+    fn new(spec: &DefaultsSpec, tracing: Option<Tracing>, first_edition: Edition) -> Self {
         let DefaultsSpec {
             edition,
-            route_timeout,
-            max_request_body,
-            ref buffering,
+            // See `InheritedDefaults::new`.
+            route_timeout: _,
+            max_request_body: _,
+            buffering: _,
+            retry: _,
+            connect_timeout: _,
+            acme: _,
             max_buffer_memory,
-            ref retry,
-            connect_timeout,
             ref trusted_proxies,
             trusted_hops,
             ref access_log,
@@ -314,13 +324,13 @@ impl CompiledDefaults {
             request_timeout,
             drain_timeout,
             tracing: _,
-            ref acme,
             // Compiled with the Authorizations, in `pipeline::authorization`.
             authorization: _,
             traffic_sample,
             ref namespaces,
         } = *spec;
         let built_in = Defaults::default();
+        let is_transparent = edition.unwrap_or(first_edition) >= Edition::V0_5;
         let or = |time: Option<Time>, default| time.map_or(default, |time| time.0);
         let max_head_bytes = max_head_size.and_then(|size| usize::try_from(size.0).ok());
         let settings = Defaults {
@@ -332,33 +342,51 @@ impl CompiledDefaults {
                 .map(AccessLogsSpec::compile)
                 .unwrap_or_default(),
             escaped_slashes: escaped_slashes.unwrap_or(built_in.escaped_slashes),
-            lenient_urls: lenient_urls.unwrap_or(built_in.lenient_urls),
+            hosts_keep_escaped_slashes: is_transparent && escaped_slashes.is_none(),
+            lenient_urls: lenient_urls.unwrap_or(is_transparent),
             max_head_bytes: max_head_bytes.unwrap_or(built_in.max_head_bytes),
             max_buffer_bytes: max_buffer_memory.map_or(built_in.max_buffer_bytes, |it| it.0),
             head_timeout: or(head_timeout, built_in.head_timeout),
             idle_timeout: or(idle_timeout, built_in.idle_timeout),
             stream_idle_timeout: or(stream_idle_timeout, built_in.stream_idle_timeout),
+            spares_quiet_streams: is_transparent && stream_idle_timeout.is_none(),
             request_timeout: or(request_timeout, built_in.request_timeout),
             drain_timeout: or(drain_timeout, built_in.drain_timeout),
             tracing: tracing.map(Arc::new),
             traffic_sample: traffic_sample.unwrap_or(built_in.traffic_sample),
             grants: namespaces.clone(),
         };
-        let retry = retry
-            .as_ref()
-            .map(|spec| spec.compile(PolicySource::Defaults));
-        let inherited = InheritedDefaults {
-            route_timeout: route_timeout.map_or(Some(DEFAULT_ROUTE_TIMEOUT), Time::as_limit),
-            is_route_timeout_set: route_timeout.is_some(),
-            max_request_body: max_request_body.and_then(Size::as_limit),
-            buffering: Buffering::default().overridden_by(buffering.as_deref()),
-            retry: Arc::new(retry.unwrap_or(RetryPolicy::BUILT_IN)),
-            connect_timeout: or(connect_timeout, DEFAULT_CONNECT_TIMEOUT),
-            acme_directory: acme.as_ref().and_then(|acme| acme.directory.clone()),
-        };
         Self {
             settings,
-            inherited,
+            inherited: InheritedDefaults::new(spec, is_transparent),
+        }
+    }
+}
+
+impl InheritedDefaults {
+    fn new(spec: &DefaultsSpec, is_transparent: bool) -> Self {
+        let route_timeout = match is_transparent {
+            true => DEFAULT_ROUTE_TIMEOUT,
+            false => OLD_ROUTE_TIMEOUT,
+        };
+        let retry = (spec.retry.as_ref()).map(|it| it.compile(PolicySource::Defaults));
+        Self {
+            is_transparent,
+            route_timeout: (spec.route_timeout).map_or(Some(route_timeout), Time::as_limit),
+            is_route_timeout_set: spec.route_timeout.is_some(),
+            max_request_body: spec.max_request_body.and_then(Size::as_limit),
+            buffering: Buffering::default().overridden_by(spec.buffering.as_deref()),
+            retry: Arc::new(retry.unwrap_or(RetryPolicy::BUILT_IN)),
+            connect_timeout: (spec.connect_timeout).map_or(DEFAULT_CONNECT_TIMEOUT, |it| it.0),
+            acme_directory: spec.acme.as_ref().and_then(|acme| acme.directory.clone()),
+        }
+    }
+
+    /// The default of a Cluster's limits on connections and requests.
+    pub(crate) fn cluster_limit(&self) -> u32 {
+        match self.is_transparent {
+            true => DEFAULT_LIMIT,
+            false => OLD_LIMIT,
         }
     }
 }
@@ -376,6 +404,8 @@ pub struct Defaults {
     pub access_logs: Arc<[AccessLog]>,
     /// How `%2F` and `%5C` in paths are handled.
     pub escaped_slashes: EscapedSlashes,
+    /// A virtual host has the guarded `keep`, unless it or its listener has a setting.
+    pub hosts_keep_escaped_slashes: bool,
     /// Whether raw UTF-8 and a bare `%` are accepted in URLs.
     pub lenient_urls: bool,
     /// The maximum size of a request head; a larger one gets a 431.
@@ -388,6 +418,8 @@ pub struct Defaults {
     pub idle_timeout: Duration,
     /// The timeout for a request or response body that makes no progress.
     pub stream_idle_timeout: Duration,
+    /// That timeout does not end a stream or tunnel that only has nothing to send.
+    pub spares_quiet_streams: bool,
     /// The timeout for receiving a complete request; zero disables it.
     pub request_timeout: Duration,
     /// How long requests in flight may continue after their listener or cluster is removed.
@@ -415,12 +447,14 @@ impl Default for Defaults {
             trusted_proxies: None,
             access_logs: Arc::default(),
             escaped_slashes: EscapedSlashes::default(),
+            hosts_keep_escaped_slashes: false,
             lenient_urls: false,
             max_head_bytes: 60 * 1024,
             max_buffer_bytes: 256 << 20,
             head_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(3600),
             stream_idle_timeout: Duration::from_secs(300),
+            spares_quiet_streams: false,
             request_timeout: Duration::ZERO,
             drain_timeout: Duration::from_secs(30),
             tracing: None,

@@ -431,6 +431,13 @@ impl Split {
         chosen.any(|key| **key == *cluster) || self.zero_weight.iter().any(|key| **key == *cluster)
     }
 
+    /// Whether a connection to `cluster` may stay open: the split names that cluster, or one that
+    /// replaces its address.
+    pub fn leads_to(&self, cluster: &Cluster) -> bool {
+        self.references_cluster(&cluster.key)
+            || self.targets.iter().any(|it| it.cluster.replaces(cluster))
+    }
+
     /// The targets with their individual weights.
     pub fn shares(&self) -> impl Iterator<Item = (&SplitTarget, u32)> {
         self.targets.iter().scan(0, |before, target| {

@@ -89,7 +89,7 @@ pub struct VirtualHostSpec {
     /// How `%2F` and `%5C` in paths are handled. With `keep`, a request gets a 400 if an upstream
     /// that decodes them would let it evade a route or filter.
     ///
-    /// Default: the listener's.
+    /// Default: the listener's, or else that of Defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-since" = "0.3"))]
     pub escaped_slashes: Option<EscapedSlashes>,

@@ -134,6 +134,14 @@ impl Validated {
         }
     }
 
+    /// Sets the edition that applies unless the Defaults name one. A set that follows this one
+    /// inherits it. Another edition recompiles every resource.
+    #[must_use]
+    pub fn with_first_edition(&self, edition: Edition) -> Self {
+        let linked = self.linked.with_first_edition(edition);
+        linked.map_or_else(|| self.clone(), |linked| Self { linked })
+    }
+
     /// Whether this holds exactly the resources of `set`.
     pub fn is_same_as(&self, set: &ConfigSet) -> bool {
         self.linked.is(set)
@@ -165,7 +173,7 @@ impl Validated {
     }
 
     /// An error for each edge route that a Service does not permit, among those that the change from
-    /// `older` affects. Linking cannot check this, because it does not know the edition.
+    /// `older` affects. Only admission checks this, so that a node keeps serving an earlier route.
     pub fn foreign_edge_routes_since(&self, older: &Self, edition: Edition) -> Vec<Diagnostic> {
         if !self.resources().has_services() {
             return Vec::new();
@@ -239,9 +247,12 @@ impl Compiled {
     /// Sets the edition that applies unless the Defaults name one. A config that is compiled from
     /// this one inherits it.
     #[must_use]
-    pub fn with_first_edition(mut self, edition: Edition) -> Self {
-        Arc::make_mut(&mut self.config).first_edition = edition;
-        self
+    pub fn with_first_edition(self, edition: Edition) -> Self {
+        let revision = self.config.config_revision;
+        match self.linked.with_first_edition(edition) {
+            Some(linked) => project(linked, &self.target, Some(&self), revision),
+            None => self,
+        }
     }
 
     /// The node-independent part, if nothing was rejected.
@@ -273,6 +284,17 @@ pub fn compile(
     project(linked, target, previous, config_revision)
 }
 
+/// Compiles `set` from scratch, in a mesh that started with `first_edition`.
+pub fn compile_in(
+    first_edition: Edition,
+    set: &ConfigSet,
+    target: &TargetNode,
+    config_revision: ConfigRevision,
+) -> Compiled {
+    let empty = Validated::default().with_first_edition(first_edition);
+    project(empty.linked.advance(set), target, None, config_revision)
+}
+
 /// Selects the part of `linked` that one node runs. `previous` must be for the same node.
 fn project(
     linked: Linked,
@@ -288,6 +310,7 @@ fn project(
     };
     config.config_revision = config_revision;
     config.defaults = linked.defaults.clone();
+    config.first_edition = linked.outputs.first_edition;
     config.zone = target.labels.get("zone").map(|zone| zone.as_str().into());
     let projection = Projection {
         linked: &linked,

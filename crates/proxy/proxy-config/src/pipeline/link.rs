@@ -23,6 +23,7 @@ use crate::kind::context::{CompileContext, Outputs};
 use crate::kind::defaults::{CompiledDefaults, Defaults};
 use crate::kind::resource::{Resource, ResourceId};
 use crate::pipeline::set::{ConfigSet, changed};
+use crate::policy::edition::Edition;
 use crate::validation::Report;
 use index::Index;
 
@@ -53,6 +54,15 @@ struct Rejection {
 impl Linked {
     /// Applies as much of `desired` as is consistent.
     pub(crate) fn advance(&self, desired: &ConfigSet) -> Self {
+        self.advance_in(self.outputs.first_edition, desired)
+    }
+
+    /// The same resources in a mesh that started with `edition`; `None` if this one did.
+    pub(crate) fn with_first_edition(&self, edition: Edition) -> Option<Self> {
+        (edition != self.outputs.first_edition).then(|| self.advance_in(edition, &self.desired))
+    }
+
+    fn advance_in(&self, first_edition: Edition, desired: &ConfigSet) -> Self {
         let mut changes: BTreeSet<_> = desired.changed_since(&self.desired).collect();
         changes.extend(self.rejected.keys().cloned());
         let mut rejected: BTreeMap<ResourceId, Vec<Diagnostic>> = BTreeMap::new();
@@ -65,7 +75,7 @@ impl Linked {
         });
         // Each round drops at least one change. With none left, the applied set stays as it is.
         loop {
-            let (mut trial, rejections) = self.attempt(desired, &changes);
+            let (mut trial, rejections) = self.attempt(first_edition, desired, &changes);
             if rejections.is_empty() {
                 trial.rejected = rejected.into_iter().collect();
                 return trial;
@@ -94,7 +104,7 @@ impl Linked {
     /// The resources whose spec or compiled form differs from `older`. If one state was derived
     /// from the other, the cost is proportional to the difference.
     pub(crate) fn changed_since(&self, older: &Self) -> BTreeSet<ResourceId> {
-        let recompiled = changed(&older.outputs.0, &self.outputs.0);
+        let recompiled = changed(&older.outputs.by_id, &self.outputs.by_id);
         // The first Service takes the hosts under `.skein` from the listeners.
         let is_toggled = self.applied.has_services() != older.applied.has_services();
         let moved = is_toggled.then(|| self.service_hosts().cloned());
@@ -126,6 +136,7 @@ impl Linked {
     /// Applies all of `changes` to a copy, and returns it with the rules that this violates.
     fn attempt(
         &self,
+        first_edition: Edition,
         desired: &ConfigSet,
         changes: &BTreeSet<ResourceId>,
     ) -> (Self, Vec<Rejection>) {
@@ -133,6 +144,7 @@ impl Linked {
             desired: desired.clone(),
             ..self.clone()
         };
+        trial.outputs.first_edition = first_edition;
         for id in changes {
             if let Some(old) = self.applied.resource(id) {
                 trial.index.remove(old);
@@ -141,13 +153,14 @@ impl Linked {
                 trial.index.insert(new);
             }
             trial.applied.adopt(id, desired);
-            trial.outputs.0.remove(id);
+            trial.outputs.by_id.remove(id);
         }
         let mut affected = trial.with_dependents(changes);
         affected.extend(trial.update_implicit_clusters(&self.applied, changes));
         let defaults = ResourceId::defaults();
         // The Defaults are compiled first, but embed the Secrets of the collector's headers.
-        let mut are_defaults_stale = changes.contains(&defaults);
+        let mut are_defaults_stale =
+            changes.contains(&defaults) || first_edition != self.outputs.first_edition;
         for id in changes.iter().filter(|id| id.kind == Kind::Secret) {
             if trial.index.referrers(id).any(|it| *it == defaults) {
                 trial.recompile(id);
@@ -200,7 +213,7 @@ impl Linked {
         for id in clusters {
             if self.index.referrers(&id).next().is_none() {
                 self.implicit_clusters.remove(&id);
-                self.outputs.0.remove(&id);
+                self.outputs.by_id.remove(&id);
             } else if self.implicit_clusters.insert(id.clone()).is_none() {
                 added.push(id);
             }
@@ -229,9 +242,9 @@ impl Linked {
         };
         let output = resource.spec.compile(&self.context(&resource));
         let previous = match output {
-            Some(output) => self.outputs.0.insert(id.clone(), output),
+            Some(output) => self.outputs.by_id.insert(id.clone(), output),
             // A reference is unresolved, which `validate_links` reports.
-            None => self.outputs.0.remove(id),
+            None => self.outputs.by_id.remove(id),
         };
         // Warnings do not depend on other resources, so they only change with the resource itself.
         if previous.is_none() {

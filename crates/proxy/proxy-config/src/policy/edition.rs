@@ -1,7 +1,7 @@
 //! Editions: the one switch for defaults that change between releases.
 //!
-//! To change a default, make it depend on `CompiledConfig::edition`, and describe it at the variant
-//! of the unreleased edition.
+//! To change a default, make it depend on `CompiledConfig::edition`, or on the edition in
+//! `CompiledDefaults` if it is compiled into resources, and describe it in `upgrade.md`.
 
 use std::fmt;
 

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::validation::Validator;
 
-// Envoy's defaults.
-const DEFAULT_CONNECTIONS: u32 = 1024;
-const DEFAULT_PENDING: u32 = 1024;
-const DEFAULT_REQUESTS: u32 = 1024;
+/// The default of `connections`, `pending` and `requests`.
+pub(crate) const DEFAULT_LIMIT: u32 = 65_536;
+/// Envoy's default for them, which applies before edition v0.5.
+pub(crate) const OLD_LIMIT: u32 = 1024;
 const DEFAULT_RETRIES: u32 = 3;
 /// In Envoy the retry budget is opt-in. Here it is always on, to prevent retry storms.
 const DEFAULT_RETRY_BUDGET: u8 = 20;
@@ -23,18 +23,18 @@ pub(crate) const SERVICE_LIMIT: u32 = 1 << 20;
 pub struct LimitsSpec {
     /// The maximum number of connections.
     ///
-    /// Default: `1024`; for a Service, 1048576.
+    /// Default: `65536`, or `1024` before edition v0.5; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
     /// The maximum number of requests waiting for a connection.
     ///
-    /// Default: `1024`; for a Service, 1048576.
+    /// Default: `65536`, or `1024` before edition v0.5; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<u32>,
     /// With `http: h2` or `auto`: the maximum number of requests in flight, including pending and
     /// mirrored ones. With `h1` each request needs a connection, so `connections` is the limit.
     ///
-    /// Default: `1024`; for a Service, 1048576.
+    /// Default: `65536`, or `1024` before edition v0.5; for a Service, 1048576.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<u32>,
     /// The maximum number of WebSockets, other upgrades and CONNECT tunnels. An established tunnel
@@ -74,15 +74,10 @@ impl LimitsSpec {
 
     /// The limits of a Service, which has no circuit breaker unless it sets one.
     pub(crate) fn for_service(&self) -> Limits {
-        Limits {
-            connections: self.connections.unwrap_or(SERVICE_LIMIT),
-            pending: self.pending.unwrap_or(SERVICE_LIMIT),
-            requests: self.requests.unwrap_or(SERVICE_LIMIT),
-            ..self.compile().0
-        }
+        self.compile(SERVICE_LIMIT).0
     }
 
-    pub(crate) fn compile(&self) -> (Limits, TunnelLimits) {
+    pub(crate) fn compile(&self, default: u32) -> (Limits, TunnelLimits) {
         let Self {
             connections,
             pending,
@@ -92,9 +87,9 @@ impl LimitsSpec {
             retry_budget,
         } = *self;
         let limits = Limits {
-            connections: connections.unwrap_or(DEFAULT_CONNECTIONS),
-            pending: pending.unwrap_or(DEFAULT_PENDING),
-            requests: requests.unwrap_or(DEFAULT_REQUESTS),
+            connections: connections.unwrap_or(default),
+            pending: pending.unwrap_or(default),
+            requests: requests.unwrap_or(default),
             retries: retries.unwrap_or(DEFAULT_RETRIES),
             retry_budget: retry_budget.unwrap_or(DEFAULT_RETRY_BUDGET),
         };

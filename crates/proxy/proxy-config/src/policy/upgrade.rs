@@ -10,12 +10,13 @@ const CONNECT: &str = "connect";
 const ANY: &str = "*";
 const WEBSOCKET: &str = "websocket";
 
-/// The upgrades that a route allows; none by default.
+/// The upgrades that a route allows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Upgrades {
     /// In lower case.
     protocols: Box<[Box<str>]>,
     connect: bool,
+    is_built_in: bool,
 }
 
 impl Upgrades {
@@ -30,6 +31,7 @@ impl Upgrades {
         Self {
             protocols: protocols.map(Into::into).collect(),
             connect: names.iter().any(|name| name.as_str() == CONNECT),
+            is_built_in: false,
         }
     }
 
@@ -37,8 +39,22 @@ impl Upgrades {
     pub(crate) fn websocket() -> Self {
         Self {
             protocols: [WEBSOCKET.into()].into(),
-            connect: false,
+            ..Self::default()
         }
+    }
+
+    /// Any protocol, for a route that does not list its upgrades.
+    pub(crate) fn built_in() -> Self {
+        Self {
+            protocols: [ANY.into()].into(),
+            connect: false,
+            is_built_in: true,
+        }
+    }
+
+    /// Whether these are only a default, which gives way to the route's other settings.
+    pub fn is_built_in(&self) -> bool {
+        self.is_built_in
     }
 
     /// The name to forward, if the requested protocol is allowed. WebSocket and the listed names are

@@ -6,7 +6,8 @@ use std::time::Duration;
 use model::ConfigRevision;
 use proptest::prelude::*;
 use proxy_config::compiled::{
-    Balance, CompiledConfig, EscapedSlashes, HealthCheckKind, PolicySource, Protocol, RetryPolicy,
+    Balance, CompiledConfig, Edition, EscapedSlashes, HealthCheckKind, PolicySource, Protocol,
+    RetryPolicy,
 };
 use proxy_config::{Compiled, ConfigSet, Kind, compile, diff, validate_config};
 
@@ -18,6 +19,22 @@ fn next(set: &ConfigSet, previous: &Compiled) -> Compiled {
 
 fn same<T>(one: &Arc<T>, other: &Arc<T>) -> bool {
     Arc::ptr_eq(one, other)
+}
+
+#[test]
+fn the_first_edition_sets_the_compiled_defaults_unless_the_defaults_name_one() {
+    let limit = |compiled: &Compiled| {
+        let cluster = compiled.config.clusters.values().next().unwrap();
+        cluster.limits.connections
+    };
+    let old = compiled(&set(BASE));
+    let new = old.clone().with_first_edition(Edition::V0_5);
+    let named = next(&with(&set(BASE), "{kind: Defaults, edition: v0.4}"), &new);
+    let unnamed = next(&set(BASE), &named);
+    assert_eq!(
+        [&old, &new, &named, &unnamed].map(limit),
+        [1024, 65_536, 1024, 65_536]
+    );
 }
 
 #[test]

@@ -116,6 +116,7 @@ impl ExplainedClients {
             head,
             idle,
             stream_idle,
+            spares_quiet_streams: _,
             request,
         } = clients.timeouts(defaults);
         let forwarding = clients.forwarding(defaults, edition);

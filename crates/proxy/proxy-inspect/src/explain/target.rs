@@ -184,6 +184,7 @@ fn explain_cluster(
         endpoints,
         lookups: _,
         http,
+        grpc_http: _,
         http2,
         http_options,
         balance,

@@ -182,9 +182,9 @@ impl Upstream {
     }
 
     /// A permit for one in-flight request, if the cluster limits those. An overflow is counted.
-    pub(crate) fn request_permit(&self) -> Result<Option<Permit>, Overflow> {
+    pub(crate) fn request_permit(&self, http: UpstreamHttp) -> Result<Option<Permit>, Overflow> {
         // Over HTTP/1.1 each request takes a connection, so the connection limit applies instead.
-        if self.cluster.http == UpstreamHttp::H1 {
+        if http == UpstreamHttp::H1 {
             return Ok(None);
         }
         let permit = self.shared.request_permit(&self.cluster.limits);

@@ -135,7 +135,8 @@ impl Routing {
             let Some(before) = change.before else {
                 continue;
             };
-            if change.after.is_none() {
+            // Nothing deletes an implicit cluster: its routes have only switched to another.
+            if change.after.is_none() && !before.is_implicit() {
                 let end = Instant::now().checked_add(snapshot.config.defaults.drain_timeout);
                 previous.drain_deadlines.get(&before.key).set(end);
             }

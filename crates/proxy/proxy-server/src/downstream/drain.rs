@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_config::compiled::{Listener, Protocol, Split};
+use proxy_config::compiled::{Cluster, Listener, Protocol, Split};
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, timeout};
@@ -36,10 +36,10 @@ pub(crate) struct CloseCommand {
 pub(crate) async fn track_drain_deadline(
     worker: &Worker,
     listener: &WorkerListener,
-    cluster: &str,
+    cluster: &Cluster,
     deadline: &Cell<Option<Instant>>,
 ) -> Infallible {
-    let routes_to_cluster = |to: &Split| to.references_cluster(cluster);
+    let routes_to_cluster = |to: &Split| to.leads_to(cluster);
     let mut checked: Option<Arc<Listener>> = None;
     loop {
         if let Some(end) = listener.drain_deadline() {

@@ -24,7 +24,7 @@ use proxy_config::compiled::{ClientTimeouts, Http2Options, Protocol};
 use tokio::time::Instant;
 
 use self::stream_set::StreamSet;
-use super::linger::{DRAIN_IDLE_TIMEOUT, LINGER, linger};
+use super::linger::{DRAIN_IDLE_TIMEOUT, LINGER, LINGER_MAX, linger};
 use crate::context::Parked;
 use crate::http::inbound::peer::Peer;
 use crate::http::request::connection::ConnectionInfo;
@@ -39,9 +39,6 @@ use crate::stats::rejection::RejectReason;
 const ACCEPT_BATCH: usize = 100;
 /// A stream that the client resets within this time, before its response starts, is wasted work.
 const RAPID_RESET_WINDOW: Duration = Duration::from_secs(1);
-/// How long a closed connection lingers for a client that is still reading (nginx's
-/// `lingering_time`).
-const LINGER_MAX: Duration = Duration::from_secs(30);
 
 /// The connection state that all streams share, also in HTTP/3.
 #[derive(Debug)]

@@ -14,6 +14,8 @@ use crate::net::timer::{Progress, Timer, earlier};
 
 /// How long a client may take to stop sending and read its last response.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
+/// How long the input of a client that keeps sending is discarded.
+pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
 /// During a drain, a connection is closed once it has been idle for this long. A busy one is closed
 /// with its next response.
 pub(crate) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proxy_config::compiled::{Caller, Protocol, Split};
+use proxy_config::compiled::{Caller, Cluster, Protocol, Split};
 use rand::RngExt as _;
 use tls::{Negotiated, PeerIdentity, Session};
 use tokio::time::Instant;
@@ -391,7 +391,7 @@ impl TcpProxy<'_> {
         upstream: &Upstream,
         timer: &mut Timer,
     ) -> RelayOutcome {
-        let cluster = &upstream.cluster.key;
+        let cluster = &upstream.configured;
         let client = Peer {
             source: reader,
             sink: writer,
@@ -416,7 +416,7 @@ impl TcpProxy<'_> {
         &self,
         client: Peer<'_, impl ByteSource, impl ByteSink>,
         upstream: Peer<'_, impl ByteSource, impl ByteSink>,
-        cluster: &str,
+        cluster: &Cluster,
         timer: &mut Timer,
     ) -> RelayOutcome {
         use ResponseFlag::{DownstreamTermination, DrainTimeout, UpstreamTermination};

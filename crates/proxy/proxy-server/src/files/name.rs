@@ -14,7 +14,7 @@ pub(crate) struct FileName(Option<Vec<u8>>);
 
 impl FileName {
     /// That of a path which may name no file, so that only a fallback applies.
-    pub(super) const NONE: Self = Self(None);
+    pub(crate) const NONE: Self = Self(None);
 
     /// `path` is the request's, after any rewrite.
     pub(crate) fn of_request(method: &Method, path: &str) -> Result<Self, FileError> {

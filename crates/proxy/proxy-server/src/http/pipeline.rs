@@ -206,7 +206,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         return Outcome::Reply(reply);
     }
     let upgrade = match upgrade::negotiate(context.received, context.route) {
-        Ok(upgrade) => upgrade,
+        Ok(upgrade) => upgrade.filter(|_| !upgrade::would_evade_buffer(context)),
         Err(reason) => return reason.into(),
     };
 

@@ -19,13 +19,15 @@ use std::time::Duration;
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 pub(crate) use socket_store::{Endpoint as BindAddress, Transport};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 use tokio::time::{Instant, sleep};
 
 use super::reserved::ReservedPorts;
 
 /// The kernel's accept queue length, per socket.
 const BACKLOG: i32 = 1024;
+/// How long a client connection is silent before the kernel probes it.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(300);
 /// The requested receive buffer size of a UDP socket.
 const UDP_BUFFER_BYTES: usize = 1 << 20;
 /// Listeners leave this many file descriptors, or a quarter of a low limit, to the rest of the node.
@@ -279,11 +281,26 @@ fn bind_all(
 /// Makes a bound socket ready to receive.
 fn start(socket: Socket, transport: Transport) -> io::Result<Socket> {
     match transport {
-        Transport::Tcp => socket.listen(BACKLOG)?,
+        Transport::Tcp => {
+            // Accepted sockets inherit this, so a quiet stream ends when its client has vanished.
+            socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))?;
+            socket.listen(BACKLOG)?;
+        }
         // Absorbs bursts while the worker is busy. The kernel caps the size at its own limit.
         Transport::Udp => drop(socket.set_recv_buffer_size(UDP_BUFFER_BYTES)),
     }
     Ok(socket)
+}
+
+/// Fails if fewer than `reserved` descriptors are left beside this new one.
+pub(crate) fn leave_descriptors(new: &impl AsFd, reserved: u64) -> io::Result<()> {
+    // A new descriptor has the lowest free number, so all below it are in use.
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let used = u64::from(new.as_fd().as_raw_fd().unsigned_abs());
+    match used < limit - reserved.min(limit / 4) {
+        true => Ok(()),
+        false => Err(Errno::MFILE.into()),
+    }
 }
 
 fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
@@ -292,11 +309,7 @@ fn open(BindAddress { transport, address }: BindAddress) -> io::Result<Socket> {
         Transport::Udp => (Type::DGRAM, Protocol::UDP),
     };
     let socket = Socket::new(Domain::for_address(address), kind, Some(protocol))?;
-    // A new descriptor has the lowest free number, so all below it are in use.
-    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    if u64::from(socket.as_raw_fd().unsigned_abs()) >= limit - RESERVED_FDS.min(limit / 4) {
-        return Err(Errno::MFILE.into());
-    }
+    leave_descriptors(&socket, RESERVED_FDS)?;
     if transport == Transport::Tcp {
         // A previous process's connections in TIME_WAIT must not block the address. On a UDP socket
         // this option would let other processes take the address.

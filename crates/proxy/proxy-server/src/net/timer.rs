@@ -101,27 +101,34 @@ impl Timer {
 
 /// The time of the last I/O progress, for idle timeouts.
 #[derive(Debug)]
-pub(crate) struct Progress(Cell<Instant>);
+pub(crate) struct Progress {
+    at: Cell<Instant>,
+    /// The number of directions that have sent all they have, and wait for more.
+    pub(crate) quiet: Cell<u8>,
+}
 
 impl Progress {
     /// Starts at `now`.
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Cell::new(now))
+        Self {
+            at: Cell::new(now),
+            quiet: Cell::new(0),
+        }
     }
 
     /// Records progress at the current time.
     pub(crate) fn mark(&self) {
-        self.0.set(turn::now());
+        self.at.set(turn::now());
     }
 
     /// Records progress at `now`, which saves a clock read.
     pub(crate) fn restart(&self, now: Instant) {
-        self.0.set(now);
+        self.at.set(now);
     }
 
     /// When an idle timeout of this length expires.
     pub(crate) fn deadline(&self, timeout: Duration) -> Instant {
-        self.0.get() + timeout
+        self.at.get() + timeout
     }
 }
 
@@ -168,7 +175,7 @@ mod tests {
         };
         let deadline = || Some(progress.deadline(MILLI * 2000).min(start + MILLI * 100));
         assert_eq!(timer.until(deadline, work).await, Err(Elapsed));
-        assert!(progress.0.get() - start >= MILLI * 50);
+        assert!(progress.at.get() - start >= MILLI * 50);
 
         let stalled = || Some(progress.deadline(MILLI * 10));
         assert_eq!(timer.until(stalled, pending::<()>()).await, Err(Elapsed));

@@ -79,9 +79,10 @@ fn serve_once<'a>(
     let policy = routes.clients.forwarding(defaults, trace.config.edition());
     let head = rebuild_head(shape, sampled, policy, routes.clients.is_transparent());
     let (rules, mut host) = (routes.clients.url_rules(defaults), None);
+    let slashes_of = |host| routes.clients.escaped_slashes_of(host, defaults);
     let target = Target::parse_for_host(&head, rules, shape.tls.is_some(), |name| {
         host = (routes.router).virtual_host(routes.service_host.unwrap_or(name));
-        host?.escaped_slashes
+        slashes_of(host?)
     });
     let target = target.map_err(|error| Failure::status(400, &error.to_string()))?;
     if routes.service_host.is_none() && trace.config.refuses_at_edge(target.host) {
@@ -110,12 +111,15 @@ fn serve_once<'a>(
         removes_forwarded_headers: policy.removes_untrusted && !policy.trusts(shape.ends.peer),
     };
     if let Some(host) = host {
-        host.check_escaped_slashes(routes.filters, &request.view)
+        host.check_escaped_slashes(slashes_of(host), routes.filters, &request.view)
             .map_err(|error| Failure::status(400, error.reply_body()))?;
     }
     trace.lacks_forwarded_headers = request.view.client.is_none();
     trace.route = find_route(trace, routes, &request);
     let route = trace.route.ok_or_else(|| Failure::status(404, ""))?;
+    if let Some(end) = maintenance(trace, route, &sampled.method) {
+        return end;
+    }
 
     upgrade::negotiate(&head, route).map_err(|reason| match reason {
         ReplyReason::ConnectDisabled => Failure::status(405, reason.details()),
@@ -133,6 +137,21 @@ fn serve_once<'a>(
         Some(reply) => Ok(reply),
         None => act(trace, route, sampled, &target, headers.first_scheme()),
     }
+}
+
+/// The outcome while the route's maintenance page exists on this node.
+fn maintenance<'a>(
+    trace: &Trace<'a>,
+    route: &Route,
+    method: &Method,
+) -> Option<Result<End<'a>, Failure>> {
+    let page = route.maintenance.as_ref()?;
+    trace.node.file(&page.file, FileName::NONE).ok()?;
+    let is_read = matches!(*method, Method::GET | Method::HEAD);
+    Some(match page.is_success && is_read {
+        true => Ok(End::Respond(200)),
+        false => Err(Failure::status(503, "maintenance page")),
+    })
 }
 
 /// The router decides, unless a route reads something that the rebuilt head lacks.

@@ -103,6 +103,7 @@ fn shared_settings(
         head,
         idle,
         stream_idle,
+        spares_quiet_streams: _,
         request,
     } = http.clients.timeouts(defaults);
     let slots = cx.collected.http_filters.values().cloned();

@@ -17,7 +17,7 @@ pub(super) struct Manager<'a> {
     pub(super) is_http1_only: bool,
     /// The `x_forwarded_client_cert`, unless it is the default.
     pub(super) forwards_client_cert: Option<&'static str>,
-    escaped_slashes: Option<&'static str>,
+    escaped_slashes: &'static str,
     timeouts: Value,
 }
 
@@ -126,27 +126,27 @@ impl<'a> Manager<'a> {
     }
 }
 
-fn escaped_slashes(manager: Field<'_>) -> Option<&'static str> {
+fn escaped_slashes(manager: Field<'_>) -> &'static str {
     let name = "path_with_escaped_slashes_action";
     match manager.keyword_of(name).as_deref() {
-        Some("REJECT_REQUEST") => None,
-        Some("UNESCAPE_AND_FORWARD") => Some("decode"),
+        Some("REJECT_REQUEST") => "refuse",
+        Some("UNESCAPE_AND_FORWARD") => "decode",
         Some("UNESCAPE_AND_REDIRECT") => {
             manager.drop_each(
                 &[name],
                 Behavior,
                 "the decoded path is served without a redirect",
             );
-            Some("decode")
+            "decode"
         }
-        None | Some("KEEP_UNCHANGED" | "IMPLEMENTATION_SPECIFIC_DEFAULT") => Some("keep"),
+        None | Some("KEEP_UNCHANGED" | "IMPLEMENTATION_SPECIFIC_DEFAULT") => "keep",
         Some(_) => {
             manager.drop_each(
                 &[name],
                 Routing,
                 "unknown action, so such paths are rejected",
             );
-            None
+            "refuse"
         }
     }
 }
@@ -209,10 +209,12 @@ fn timeouts(manager: Field<'_>) -> Value {
         http_options::http1(options, Side::Downstream);
     }
     let idle = common.and_then(|it| it.timeout_of("idle_timeout"));
+    // Skein's default has the same length, but spares quiet streams.
+    let stream_idle = manager.timeout_of("stream_idle_timeout");
     json!({
         "idle_timeout": idle.or_else(|| manager.timeout_of("idle_timeout")),
         "head_timeout": manager.timeout_of("request_headers_timeout"),
-        "stream_idle_timeout": manager.timeout_of("stream_idle_timeout"),
+        "stream_idle_timeout": stream_idle.unwrap_or_else(|| "5m".to_owned()),
         "request_timeout": manager.nonzero_time_of("request_timeout"),
         "connection_keepalive": manager.get("http2_protocol_options").and_then(http_options::http2),
     })

@@ -19,7 +19,7 @@ use crate::field::Field;
 use crate::finding::Impact;
 use crate::value::{self, without_defaults};
 
-/// Envoy's default. Skein's has the same length, but ends at the response head.
+/// Envoy's default.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
 const BUFFER_BYTES_MAX: u64 = 256 << 20;
 const MANAGER_STREAM_DURATION: &str = "common_http_protocol_options.max_stream_duration";

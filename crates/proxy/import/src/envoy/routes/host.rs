@@ -150,7 +150,12 @@ impl<'a> Host<'a> {
             });
             extend(&mut json, route.action.clone());
             json["headers"] = edits.to_json();
-            without_defaults(json)
+            let mut json = without_defaults(json);
+            // Without the field, Skein would allow any upgrade.
+            if json.get("to").is_some() && json.get("upgrades").is_none() {
+                json["upgrades"] = json!([]);
+            }
+            json
         });
         resource["domains"] = json!(self.domains);
         resource["filters"] = json!(filters.own);

@@ -3,8 +3,8 @@
 //! It is derived from its name alone and is never stored. Each namespace has its own, so teams
 //! share no connections, limits or metrics.
 
-use super::ClusterSpec;
-use crate::kind::cluster::endpoint::EndpointSpec;
+use super::{Cluster, ClusterSpec};
+use crate::kind::cluster::endpoint::{Endpoint, EndpointLookup, EndpointSpec};
 use crate::kind::resource::{Metadata, Resource, ResourceId};
 use crate::kind::{Kind, Spec};
 use crate::value::cluster_ref::implicit_endpoint;
@@ -25,6 +25,25 @@ pub(crate) fn implicit_cluster(id: &ResourceId) -> Option<Resource> {
         spec: Spec::Cluster(Box::new(spec)),
         location: None,
     })
+}
+
+impl Cluster {
+    /// Whether an address in `to` stands for this cluster.
+    pub fn is_implicit(&self) -> bool {
+        implicit_endpoint(&self.name.name).is_some()
+    }
+
+    /// Whether `old` is an implicit cluster, whose address this one connects to in the same way.
+    pub(crate) fn replaces(&self, old: &Self) -> bool {
+        let is_listed = |old: &Endpoint| {
+            (self.endpoints.iter()).any(|it| it.address == old.address && it.socket == old.socket)
+        };
+        let is_looked_up =
+            |old: &EndpointLookup| self.lookups.iter().any(|it| it.origin == old.origin);
+        old.is_implicit()
+            && self.tls.is_none()
+            && (old.endpoints.iter().any(is_listed) || old.lookups.iter().any(is_looked_up))
+    }
 }
 
 impl Resource {

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use super::ClusterSpec;
 use crate::kind::cluster::endpoint::EndpointSpec;
 use crate::policy::balance::Balance;
+use crate::policy::limits::OLD_LIMIT;
 use crate::policy::upstream_http::UpstreamHttp;
 use crate::validation::Validator;
 
@@ -23,7 +24,7 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
         ref endpoints,
         dns_family: _,
         service: _,
-        http,
+        http: _,
         http2: _,
         preserve_header_case: _,
         forward_expect: _,
@@ -71,7 +72,7 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
     if let Some(slow_start) = slow_start {
         slow_start.validate(balance, at.field("slow_start"));
     }
-    connections.validate(http, at.field("connections"));
+    connections.validate(spec.http(), at.field("connections"));
     if let Some(subsets) = subsets {
         let labels: Vec<_> = endpoints.iter().filter_map(EndpointSpec::labels).collect();
         subsets.validate(&labels, balance, at.field("subsets"));
@@ -80,19 +81,19 @@ pub(super) fn validate_cluster(spec: &ClusterSpec, at: Validator<'_>) {
         outlier.validate(at.field("outlier"));
     }
     if let Some(tls) = tls {
-        tls.validate(http, spec.has_unix_socket(), at.field("tls"));
+        tls.validate(spec.http(), spec.has_unix_socket(), at.field("tls"));
     }
 }
 
 fn validate_http(spec: &ClusterSpec, at: Validator<'_>) {
     spec.http2.validate(at.field("http2"));
     at.field("http2").reject_if(
-        spec.http2 != Default::default() && spec.http == UpstreamHttp::H1,
+        spec.http2 != Default::default() && spec.http() == UpstreamHttp::H1,
         "the cluster uses HTTP/1.1; add `http: h2` or `http: auto`, or remove it",
     );
-    let (limits, _) = spec.limits.compile();
+    let (limits, _) = spec.limits.compile(OLD_LIMIT);
     at.field("limits").field("requests").warn_if(
-        spec.http == UpstreamHttp::H1
+        spec.http() == UpstreamHttp::H1
             && spec
                 .limits
                 .requests
@@ -104,16 +105,16 @@ fn validate_http(spec: &ClusterSpec, at: Validator<'_>) {
     at.field("max_response_headers")
         .in_range(spec.max_response_headers, 1..=RESPONSE_HEADERS_MAX);
     at.field("preserve_header_case").reject_if(
-        spec.preserve_header_case && spec.http == UpstreamHttp::H2,
+        spec.preserve_header_case && spec.http() == UpstreamHttp::H2,
         "HTTP/2 has lower-case header names only; remove it, or use `http: h1`",
     );
     at.field("proxy_protocol").reject_if(
-        spec.proxy_protocol.is_some() && spec.http != UpstreamHttp::H1,
+        spec.proxy_protocol.is_some() && spec.http() != UpstreamHttp::H1,
         "an HTTP/2 connection carries requests of many clients, but the header names only one; use \
          `http: h1`",
     );
     at.field("http").reject_if(
-        spec.http == UpstreamHttp::Auto && spec.tls.is_none(),
+        spec.http() == UpstreamHttp::Auto && spec.tls.is_none(),
         "`auto` negotiates the version in the TLS handshake; add `tls`, or use h1 or h2",
     );
 }

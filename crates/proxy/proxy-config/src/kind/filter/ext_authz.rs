@@ -429,7 +429,7 @@ impl FilterSettings for ExtAuthzSpec {
 }
 
 fn check_http2(cluster: &Resource) -> Option<String> {
-    let is_http1 = matches!(&cluster.spec, Spec::Cluster(spec) if spec.http == UpstreamHttp::H1);
+    let is_http1 = matches!(&cluster.spec, Spec::Cluster(spec) if spec.http() == UpstreamHttp::H1);
     is_http1.then(|| {
         let id = cluster.id();
         format!("{id} uses HTTP/1.1, but gRPC needs HTTP/2; set `http: h2` on it")

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::kind::defaults::Defaults;
+use crate::kind::virtual_host::router::VirtualHost;
 use crate::policy::connections::ConnectionKeepalive;
 use crate::policy::edition::Edition;
 use crate::policy::forwarded::{ForwardingPolicy, UntrustedHeaders};
@@ -86,6 +87,8 @@ pub struct ClientTimeouts {
     pub idle: Duration,
     /// For a body that makes no progress; zero disables it.
     pub stream_idle: Duration,
+    /// `stream_idle` does not end a stream or tunnel that only has nothing to send.
+    pub spares_quiet_streams: bool,
     /// For receiving a complete request; zero disables it.
     pub request: Duration,
 }
@@ -147,6 +150,8 @@ impl ClientSettings {
             head: self.head_timeout.unwrap_or(defaults.head_timeout),
             idle: self.idle_timeout.unwrap_or(defaults.idle_timeout),
             stream_idle: (self.stream_idle_timeout).unwrap_or(defaults.stream_idle_timeout),
+            spares_quiet_streams: defaults.spares_quiet_streams
+                && self.stream_idle_timeout.is_none(),
             request: self.request_timeout.unwrap_or(defaults.request_timeout),
         }
     }
@@ -189,6 +194,17 @@ impl ClientSettings {
     /// The effective handling of escaped slashes.
     pub fn escaped_slashes(&self, defaults: &Defaults) -> EscapedSlashes {
         self.escaped_slashes.unwrap_or(defaults.escaped_slashes)
+    }
+
+    /// The handling that replaces the listener's for `host`, if any. Its `keep` is guarded.
+    pub fn escaped_slashes_of(
+        &self,
+        host: &VirtualHost,
+        defaults: &Defaults,
+    ) -> Option<EscapedSlashes> {
+        let keeps = defaults.hosts_keep_escaped_slashes && self.escaped_slashes.is_none();
+        host.escaped_slashes
+            .or(keeps.then_some(EscapedSlashes::Keep))
     }
 
     /// Which URLs this listener accepts.

@@ -103,7 +103,7 @@ impl ServiceSpec {
             prefer_zone,
         } = self;
         ClusterSpec {
-            http: UpstreamHttp::H2,
+            http: Some(UpstreamHttp::H2),
             balance: *balance,
             limits: limits.clone(),
             connect_timeout: *connect_timeout,
@@ -143,10 +143,10 @@ impl ServiceSpec {
         // It takes the calls of all nodes, each of which has applied `limits` already.
         let at_least = |limit: Option<u32>| Some(limit.unwrap_or(0).max(SERVICE_LIMIT));
         let spec = ClusterSpec {
-            http: match protocol {
+            http: Some(match protocol {
                 ServiceProtocol::Http2 => UpstreamHttp::H2,
                 ServiceProtocol::Http | ServiceProtocol::Tcp => UpstreamHttp::H1,
-            },
+            }),
             limits: LimitsSpec {
                 connections: at_least(self.limits.requests),
                 pending: at_least(self.limits.requests),

@@ -165,7 +165,7 @@ impl Expectation {
             headers: &headers,
             client: self.client_ip,
         };
-        host.check_escaped_slashes(&[], &request)?;
+        host.check_escaped_slashes(host.escaped_slashes, &[], &request)?;
         let from = self
             .client_ip
             .map(|it| format!(" from {it}"))

@@ -99,8 +99,8 @@ pub struct RouteSpec {
     /// for the upstream to accept data. `0s` disables it. The built-in default ends at the response
     /// head, after which `idle_timeout` applies.
     ///
-    /// Default: `route_timeout` of Defaults, or else `15s` for the response head. From a host under
-    /// `.skein` to a Service, none.
+    /// Default: `route_timeout` of Defaults, whose own default is `5m` for the response head. From
+    /// a host under `.skein` to a Service, none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Time>,
     /// Aborts a request that has had no traffic in either direction for this long. `0s` disables
@@ -148,9 +148,10 @@ pub struct RouteSpec {
     /// 405, and other upgrades are not forwarded. `"*"` allows every protocol except `h2c` and the
     /// others that replace HTTP itself; it does not include `connect`.
     ///
-    /// Default: none. From a host under `.skein` to a Service, those of that Service.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub upgrades: Box<[UpgradeName]>,
+    /// Default: `["*"]`, or none before edition v0.5. From a host under `.skein` to a Service,
+    /// those of that Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrades: Option<Box<[UpgradeName]>>,
     /// The hash key for clusters that use `ring_hash` or `maglev`. Requests with the same key go to
     /// the same endpoint from every node and worker.
     ///
@@ -239,7 +240,8 @@ impl RouteSpec {
             None => self.reject_forwarding_fields(at),
         }
         MirrorSpec::validate_all(mirror, at.field("mirror"));
-        at.field("upgrades").unique(upgrades);
+        at.field("upgrades")
+            .unique(upgrades.as_deref().unwrap_or_default());
         if let Some(rewrite) = rewrite {
             rewrite.validate(matches, at.field("rewrite"));
         }
@@ -321,7 +323,10 @@ impl RouteSpec {
             ),
             ("buffering", buffering.is_some()),
             ("retry", retry.is_some()),
-            ("upgrades", !upgrades.is_empty()),
+            (
+                "upgrades",
+                upgrades.as_ref().is_some_and(|it| !it.is_empty()),
+            ),
             ("hash", !hash.is_empty()),
             ("rewrite", rewrite.is_some() && files.is_none()),
             ("mirror", !mirror.is_empty()),

@@ -90,7 +90,7 @@ impl<'a> RouteCompiler<'a> {
             max_request_body: _,
             buffering: _,
             retry,
-            upgrades,
+            upgrades: _,
             hash,
             mirror,
             subset,
@@ -133,10 +133,7 @@ impl<'a> RouteCompiler<'a> {
                 Some(spec) => Arc::new(spec.compile(PolicySource::Route)),
                 None => self.defaults.inherited.retry.clone(),
             },
-            upgrades: match service {
-                Some(service) if upgrades.is_empty() => service.upgrades.clone(),
-                _ => Upgrades::new(upgrades),
-            },
+            upgrades: self.upgrades(spec, service.as_deref()),
             hash: hash.iter().filter_map(HashSpec::compile).collect(),
             mirror: mirrors.collect::<Option<_>>()?,
             headers: self.headers(headers)?,
@@ -154,6 +151,15 @@ impl<'a> RouteCompiler<'a> {
         let target = targets.find_map(|target| target.cluster.service.as_ref())?;
         let service = self.context.outputs.get::<ServiceSpec>(&target.name);
         service.filter(|_| is_service_host(self.context.resource))
+    }
+
+    fn upgrades(&self, spec: &RouteSpec, service: Option<&Service>) -> Upgrades {
+        let has_built_in = spec.to.is_some() && self.defaults.inherited.is_transparent;
+        match (spec.upgrades.as_deref(), service) {
+            (None | Some([]), Some(service)) => service.upgrades.clone(),
+            (None, None) if has_built_in => Upgrades::built_in(),
+            (names, _) => Upgrades::new(names.unwrap_or_default()),
+        }
     }
 
     fn limits(&mut self, spec: &RouteSpec, is_service_call: bool) -> Arc<RouteLimits> {

@@ -67,7 +67,7 @@ pub fn unlinked_policy(set: &ConfigSet) -> Policy {
         match &resource.spec {
             Spec::Segment(spec) => {
                 let segment = || Segment::new(spec, &resource.metadata.name);
-                outputs.0.insert(resource.id(), Output::new(segment()));
+                outputs.by_id.insert(resource.id(), Output::new(segment()));
                 segments.push(Arc::new(segment()));
             }
             Spec::Authorization(spec) => {

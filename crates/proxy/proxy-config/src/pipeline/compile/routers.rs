@@ -64,7 +64,7 @@ impl<'a> Projection<'a> {
         let hosts = self
             .linked
             .outputs
-            .0
+            .by_id
             .keys()
             .filter(|id| id.kind == Kind::VirtualHost);
         Arc::new(Router::new(

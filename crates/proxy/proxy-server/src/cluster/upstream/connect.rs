@@ -24,6 +24,7 @@ use crate::cluster::pool::{
     Connection, ConnectionScope, Endpoint, Lifetime, OpenConnection, PoolKey,
 };
 use crate::cluster::shared::Permit;
+use crate::net::bind::leave_descriptors;
 use crate::net::io::{Alpn, HandshakeError, Stream};
 use crate::net::proxy_protocol::encode_header;
 use crate::net::timer::Timer;
@@ -31,6 +32,9 @@ use crate::net::timer::Timer;
 /// How often a request waiting at the connection limit checks whether another worker has freed a
 /// permit. A permit freed by its own worker wakes it immediately.
 pub(crate) const WAIT_TICK: Duration = Duration::from_millis(10);
+/// The descriptors that upstream connections leave to the store. One HTTP/2 client can cause a
+/// thousand connections, so the limit on clients does not ensure this.
+const RESERVED_FDS: u64 = 128;
 
 /// Whether a pooled connection may be used, and the connection's scope.
 #[derive(Debug, Clone, Copy)]
@@ -365,6 +369,7 @@ async fn connect_socket(
 ) -> io::Result<TcpStream> {
     let (dialer, path) = (&upstream.shared.dialer, endpoint.socket.as_deref());
     let stream = dialer.connect_by(access, endpoint.address, path).await?;
+    leave_descriptors(&stream, RESERVED_FDS)?;
     if path.is_some() {
         return Ok(stream);
     }

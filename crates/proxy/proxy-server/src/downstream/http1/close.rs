@@ -2,12 +2,13 @@
 //! lingering or resetting.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::{Http1Connection, Next};
 use crate::downstream::http2::{self, Http2Connection};
-use crate::downstream::linger::{LINGER, linger};
+use crate::downstream::linger::{LINGER, LINGER_MAX, linger};
 use crate::http::request::record::RequestRecord;
 use crate::net::io::{reset, reunite};
 use crate::net::timer::earlier;
@@ -22,7 +23,7 @@ impl Http1Connection {
             // The client only seems idle: it is still reading a response, and may send another
             // request meanwhile.
             Next::Close if self.info.listener.is_draining() && self.writer.has_unsent() => {
-                self.linger().await;
+                self.linger(LINGER).await;
             }
             // Without a TLS close_notify, the client cannot rule out a truncated response.
             Next::Request | Next::Park(_) | Next::Close if self.writer.needs_close_notify() => {
@@ -38,7 +39,8 @@ impl Http1Connection {
                 http2::serve(connection, stream, &mut self.timer).await;
             }
             Next::Reset => reset(self.reader, self.writer),
-            Next::Linger => self.linger().await,
+            // Many clients read no response until they have sent their whole upload.
+            Next::Linger => self.linger(LINGER_MAX).await,
         }
     }
 
@@ -56,9 +58,16 @@ impl Http1Connection {
         )
     }
 
-    async fn linger(mut self) {
+    async fn linger(mut self, duration_max: Duration) {
         let listener = &self.info.listener;
-        linger(self.reader, self.writer, LINGER, listener, &mut self.timer).await;
+        linger(
+            self.reader,
+            self.writer,
+            duration_max,
+            listener,
+            &mut self.timer,
+        )
+        .await;
     }
 }
 

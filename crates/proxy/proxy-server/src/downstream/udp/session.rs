@@ -157,7 +157,7 @@ impl Session {
         let cleanup = Cleanup(&self, udp);
         let mut timer = Timer::new(self.started);
         let drain_deadline = Cell::new(None);
-        let cluster = &self.upstream.cluster.key;
+        let cluster = &self.upstream.configured;
         let mut tracking = pin!(track_drain_deadline(
             &udp.worker,
             &udp.listener,

@@ -100,7 +100,7 @@ pub(super) async fn attempt<W: ResponseWriter, B: RequestBody>(
         return result;
     }
     if !retries.is_reported_slow()
-        && let Some(failure) = blame::endpoint_failure(context, &result, started, is_oversized)
+        && let Some(failure) = blame::endpoint_failure(request, &result, started, is_oversized)
     {
         let ended = record.ended.unwrap_or(started);
         upstream.record_failure(endpoint, failure, || ended - started);

@@ -22,11 +22,16 @@ const SERVER_READ_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// How an attempt that started at `started` counts against its endpoint, if it does.
 pub(super) fn endpoint_failure(
-    context: &RequestContext<'_>,
+    request: &UpstreamRequest<'_>,
     result: &AttemptResult,
     started: Instant,
     is_oversized: bool,
 ) -> Option<AttemptOutcome> {
+    let context = request.context;
+    // The client's content type chose a version that the endpoint may not speak.
+    if request.http() != request.upstream.cluster.http {
+        return None;
+    }
     match result {
         AttemptResult::Failed(AttemptFailure::TimedOut, _)
         | AttemptResult::Aborted(ReplyReason::ResponseTimeout) => {

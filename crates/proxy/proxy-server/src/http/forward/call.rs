@@ -111,7 +111,9 @@ enum AttemptError {
 impl Call<'_> {
     async fn run(&self, timer: &mut Timer) -> Result<Response, Error> {
         let upstream = self.upstream;
-        let _permit = upstream.request_permit().map_err(|_| failure(OVERFLOW))?;
+        let _permit = upstream
+            .request_permit(upstream.cluster.http)
+            .map_err(|_| failure(OVERFLOW))?;
         let mut failed = SmallVec::<[usize; ATTEMPTS_MAX]>::new();
         let (mut attempts, mut may_reuse) = (0, true);
         loop {

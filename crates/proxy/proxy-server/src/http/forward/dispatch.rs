@@ -43,7 +43,7 @@ pub(super) async fn dispatch<W: ResponseWriter, B: RequestBody>(
     let Ok(_tunnel_permit) = tunnel_permit.transpose() else {
         return ReplyReason::TunnelOverflow.into();
     };
-    let Ok(permit) = upstream.request_permit() else {
+    let Ok(permit) = upstream.request_permit(request.http()) else {
         return ReplyReason::Overflow.into();
     };
     retries.request_permit = permit;

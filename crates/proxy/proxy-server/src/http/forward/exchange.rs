@@ -334,7 +334,11 @@ impl<W: ResponseWriter> Exchange<'_, '_, '_, '_, W> {
                 Ok(Ok(relayed))
             } else {
                 let work = pin!(uploading.alongside(relaying, |_| Poll::Pending));
-                within(client.timer, || context.deadlines.response_body(), work).await
+                // A response buffer may be waiting for the client while the relay is quiet.
+                let is_stream = !matches!(incoming, Framing::Length(_))
+                    && (context.is_grpc || context.route.limits.buffering.response == 0);
+                let deadline = || context.deadlines.relay(is_stream);
+                within(client.timer, deadline, work).await
             }
         };
         let interruption = match relayed {

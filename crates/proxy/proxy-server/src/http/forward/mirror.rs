@@ -38,7 +38,7 @@ use crate::protocol::message::{Framing, RequestHead, ResponseHead};
 
 /// The limit of mirrored requests in flight per worker. Further ones are dropped and counted.
 const IN_FLIGHT_MAX: usize = 128;
-/// The timeout of a mirrored request whose route has none.
+/// The timeout of a mirrored request whose route sets none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A mirrored request is never retried.
 const NO_RETRIES: RetryPolicy = RetryPolicy {
@@ -164,7 +164,9 @@ impl MirroredRequest {
             RequestContext::new(&incoming, &self.route, &original, id, &state, &drain);
         context.trace = self.trace;
         // There is no client that could end a streaming response.
-        let timeout = self.route.limits.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        let limits = &self.route.limits;
+        let timeout = limits.timeout.filter(|_| !limits.timeout_ends_at_head);
+        let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT);
         context.deadlines.set_total_timeout(timeout);
         // The head and the body have passed through the filters, and the response is discarded.
         let filters = FilterChain::default();

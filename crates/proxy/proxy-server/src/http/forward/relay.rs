@@ -48,9 +48,7 @@ pub(crate) async fn relay(
             }
             Ok(Step::Pending) => {
                 client.flush().await.map_err(|_| RelayError::Client)?;
-                progress.mark();
-                wait_for_data(upstream, client).await?;
-                progress.mark();
+                wait_for_data(upstream, client, progress).await?;
             }
             Ok(Step::End) => break,
             Err(error) => return Err(error.into()),
@@ -67,15 +65,21 @@ pub(crate) async fn relay(
 pub(super) async fn wait_for_data(
     upstream: &mut impl BodySource,
     client: &mut impl BodySink,
+    progress: &Progress,
 ) -> Result<(), RelayError> {
+    progress.mark();
+    progress.quiet.update(|count| count + 1);
     let mut filling = pin!(upstream.fill());
-    poll_fn(|cx| {
+    let filled = poll_fn(|cx| {
         if let Poll::Ready(filled) = filling.as_mut().poll(cx) {
             return Poll::Ready(filled.map_err(RelayError::from));
         }
         client.poll_closed(cx).map(|()| Err(RelayError::Client))
     })
-    .await
+    .await;
+    progress.quiet.update(|count| count - 1);
+    progress.mark();
+    filled
 }
 
 #[cfg(test)]

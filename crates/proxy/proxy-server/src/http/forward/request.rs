@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use http::{Method, Version};
-use proxy_config::compiled::{Cluster, HeaderChange, HostChange, Labels, PathChange};
+use proxy_config::compiled::{Cluster, HeaderChange, HostChange, Labels, PathChange, UpstreamHttp};
 use proxy_trace::Trace;
 use smallvec::SmallVec;
 
@@ -89,6 +89,12 @@ impl<'a> UpstreamRequest<'a> {
                 && head.version != Version::HTTP_10
                 && upstream.cluster.http_options.forward_expect,
         }
+    }
+
+    /// The HTTP version that the cluster uses for this request.
+    #[inline]
+    pub(super) fn http(&self) -> UpstreamHttp {
+        self.upstream.cluster.http_for(self.context.is_grpc)
     }
 
     /// Makes the request ask the upstream for `upgrade`.

@@ -52,7 +52,7 @@ pub(super) async fn tunnel<W: ResponseWriter>(
     let _sampled = context.sample(exchange.record.status, None);
     from_client.upgrade();
     to_upstream.upgrade();
-    let watch = RouteWatch::new(context, &request.upstream.cluster.key, handshake.upgrade);
+    let watch = RouteWatch::new(context, &request.upstream.configured, handshake.upgrade);
     let deadline = || earliest([context.deadlines.tunnel(), watch.deadline()]);
     let endpoint = &request.upstream.endpoints[exchange.endpoint];
     let ended = {
@@ -237,13 +237,11 @@ async fn copy(
             }
             Ok(Step::Pending) => {
                 sink.flush().await.map_err(|_| Side::Sink)?;
-                progress.mark();
-                let waited = wait_for_data(source, sink).await;
+                let waited = wait_for_data(source, sink, progress).await;
                 waited.map_err(|error| match error {
                     RelayError::Upstream | RelayError::UpstreamReset => Side::Source,
                     RelayError::Client => Side::Sink,
                 })?;
-                progress.mark();
             }
             Ok(Step::End) => break,
             Err(_) => {

@@ -13,9 +13,10 @@ use rand::Rng;
 
 use super::outcome::ExchangeEnd;
 use crate::http::reply::ReplyReason;
+use crate::http::request::context::RequestContext;
 use crate::protocol::hop_by_hop::connection_tokens;
 use crate::protocol::io::ResponseError;
-use crate::protocol::message::{HeadError, RequestHead, ResponseHead, Upgrade};
+use crate::protocol::message::{Framing, HeadError, RequestHead, ResponseHead, Upgrade};
 
 /// WebSocket's upgrade token (RFC 6455, 11.2).
 const WEBSOCKET: &str = "websocket";
@@ -52,6 +53,14 @@ pub(crate) fn negotiate<'a>(
         return Err(ReplyReason::UpgradeDisabled);
     }
     Ok(None)
+}
+
+/// Whether a client could use a built-in upgrade to send its body past the route's buffer.
+pub(crate) fn would_evade_buffer(context: &RequestContext<'_>) -> bool {
+    context.route.upgrades.is_built_in()
+        && context.route.limits.buffering.request > 0
+        && context.received.version < Version::HTTP_2
+        && context.framing != Framing::Empty
 }
 
 /// The protocols in `Upgrade`, in order of preference.

@@ -63,7 +63,7 @@ pub(crate) fn is_buffered(context: &RequestContext<'_>, cluster: &Cluster) -> bo
     // gRPC streams need HTTP/2, so a content type cannot bypass the buffer of an HTTP/1.1 cluster.
     bytes_max > 0
         && may_fit(context.framing, bytes_max)
-        && (!context.is_grpc || cluster.http == UpstreamHttp::H1)
+        && (!context.is_grpc || cluster.grpc_http == UpstreamHttp::H1)
 }
 
 /// Whether there is a body, and it is not known to exceed `bytes_max`.
@@ -84,7 +84,8 @@ impl<'a, B: RequestBody> Upload<'a, B> {
     ) -> Self {
         let configured = context.route.limits.buffering.retry;
         // HTTP/1.1 cannot refuse a request, so only an idempotent one is resent after its first bytes.
-        let may_resend = cluster.http != UpstreamHttp::H1 || is_idempotent(&context.head.method);
+        let may_resend = cluster.http_for(context.is_grpc) != UpstreamHttp::H1
+            || is_idempotent(&context.head.method);
         let built_in = match may_resend && may_fit(context.framing, DEFAULT_RESEND_BYTES) {
             true => DEFAULT_RESEND_BYTES,
             false => DEFAULT_RETRY_BYTES,

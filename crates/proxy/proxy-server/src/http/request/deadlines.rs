@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use proxy_config::compiled::{ClientTimeouts, Route};
+use proxy_config::compiled::{ClientTimeouts, Edition, Route};
 use tokio::time::Instant;
 
 use super::upload_state::UploadState;
@@ -75,6 +75,10 @@ pub(crate) struct Deadlines<'a> {
     /// An attempt continues after `per_try_timeout`, and another one starts beside it.
     hedges: bool,
     idle_timeout: Option<Duration>,
+    /// `idle_timeout` is the built-in one, which ends only what is stalled.
+    spares_quiet_streams: bool,
+    /// A gRPC call waits for its response head for as long as its caller does.
+    waits_for_caller: bool,
     request_deadline: Option<Instant>,
     /// The fixed end of the request, from `max_stream_duration` or `grpc-timeout`.
     end: Option<Deadline>,
@@ -104,6 +108,8 @@ impl<'a> Deadlines<'a> {
             per_try_timeout: route.retry.per_try_timeout,
             hedges: route.retry.hedge,
             idle_timeout: enabled(limits.idle_timeout.unwrap_or(timeouts.stream_idle)),
+            spares_quiet_streams: timeouts.spares_quiet_streams && limits.idle_timeout.is_none(),
+            waits_for_caller: false,
             request_deadline: enabled(timeouts.request).and_then(|it| started.checked_add(it)),
             end: Timeout::MaxStreamDuration.at(end),
             is_end_from_client: false,
@@ -111,8 +117,17 @@ impl<'a> Deadlines<'a> {
     }
 
     /// Applies a gRPC call's `grpc-timeout`, which replaces the route's timeout and is capped by
-    /// it.
-    pub(super) fn apply_grpc_timeout(&mut self, head: &RequestHead, route: &Route) {
+    /// it. From edition v0.5 on, the built-in timeouts do not limit the wait for the response: a
+    /// watch may send its head with its first event.
+    pub(super) fn apply_grpc_timeout(
+        &mut self,
+        head: &RequestHead,
+        route: &Route,
+        edition: Edition,
+    ) {
+        if edition >= Edition::V0_5 && self.route_timeout_ends_at_head {
+            (self.route_timeout, self.waits_for_caller) = (None, self.spares_quiet_streams);
+        }
         let Some(requested) = grpc::timeout(&head.headers) else {
             return;
         };
@@ -190,21 +205,32 @@ impl<'a> Deadlines<'a> {
             self.end,
             Timeout::Route.at(route),
             self.per_try(attempt_started),
-            self.idle(),
+            self.idle()
+                .filter(|_| !(self.waits_for_caller && self.upload.is_delivered.get())),
         ])
     }
 
     /// For response filters and the response body.
     pub(crate) fn response_body(&self) -> Option<Deadline> {
+        self.relay(false)
+    }
+
+    /// For the response body, which may be quiet if it is a stream.
+    pub(crate) fn relay(&self, is_stream: bool) -> Option<Deadline> {
         let timeout = self.route_timeout;
         let timeout = timeout.filter(|_| !self.route_timeout_ends_at_head);
         let route = Timeout::Route.at(self.after_request(timeout));
-        earliest([self.drain(), self.request(), self.end, route, self.idle()])
+        let idle = self.idle().filter(|_| !(is_stream && self.is_quiet(1)));
+        earliest([self.drain(), self.request(), self.end, route, idle])
     }
 
     /// For an established tunnel, and for a buffered response whose upstream has finished.
     pub(crate) fn tunnel(&self) -> Option<Deadline> {
-        earliest([self.drain(), self.end, self.idle()])
+        earliest([
+            self.drain(),
+            self.end,
+            self.idle().filter(|_| !self.is_quiet(2)),
+        ])
     }
 
     /// When the drain timeout expires, if the listener, route or cluster was removed.
@@ -254,6 +280,12 @@ impl<'a> Deadlines<'a> {
 
     fn idle(&self) -> Option<Deadline> {
         Timeout::Idle.at(Some(self.upload.progress.deadline(self.idle_timeout?)))
+    }
+
+    /// Whether all of the `directions` only wait for data, and may do so without a limit. TCP
+    /// keepalive detects a client that has vanished.
+    fn is_quiet(&self, directions: u8) -> bool {
+        self.spares_quiet_streams && self.upload.progress.quiet.get() == directions
     }
 
     /// `timeout` after the last byte of the request; `None` until then.

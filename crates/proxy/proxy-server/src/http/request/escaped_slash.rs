@@ -24,16 +24,18 @@ impl<'a, 'l> IncomingRequest<'a, 'l> {
     #[inline(always)]
     pub(crate) fn target(&self) -> Result<Target<'a>, HeadError> {
         let clients = &self.listener.clients;
-        let rules = clients.url_rules(&self.routing.config.defaults);
+        let defaults = &self.routing.config.defaults;
+        let rules = clients.url_rules(defaults);
         let mut host = None;
         let target = Target::parse_for_host(self.head, rules, self.connection.is_tls, |name| {
             host = self.virtual_host(name);
-            host?.escaped_slashes
+            clients.escaped_slashes_of(host?, defaults)
         })?;
         if let Some(host) = host {
             let headers = self.trusted_headers(&target);
             let view = headers.view(&self.head.method, &target);
-            host.check_escaped_slashes(&self.listener.filters, &view)
+            let setting = clients.escaped_slashes_of(host, defaults);
+            host.check_escaped_slashes(setting, &self.listener.filters, &view)
                 .map_err(|error| HeadError::Malformed(error.reply_body()))?;
         }
         if clients.is_transparent()

@@ -13,16 +13,17 @@ use crate::matching::RequestView;
 use crate::value::path::{EscapedSlashes, PathError, RequestPath, normalize_path};
 
 impl VirtualHost {
-    /// Checks a request on a listener with these filters.
+    /// Checks a request on a listener with these filters, where this host has `setting`.
     ///
     /// # Errors
     /// This virtual host keeps escaped slashes, and one in the path could evade a route or filter.
     pub fn check_escaped_slashes(
         &self,
+        setting: Option<EscapedSlashes>,
         listener: &[Arc<FilterConfig>],
         request: &RequestView<'_>,
     ) -> Result<(), PathError> {
-        if self.escaped_slashes != Some(EscapedSlashes::Keep) {
+        if setting != Some(EscapedSlashes::Keep) {
             return Ok(());
         }
         // Only some upstreams take a backslash for a separator. Normalized escapes are in capitals.

@@ -69,5 +69,5 @@ fn is_h1_offering_h2(resource: &Resource) -> bool {
         return false;
     };
     let mut offered = cluster.tls.iter().flat_map(|tls| tls.alpn.iter().flatten());
-    cluster.http == UpstreamHttp::H1 && offered.any(|name| name.as_str() == "h2")
+    cluster.http() == UpstreamHttp::H1 && offered.any(|name| name.as_str() == "h2")
 }

@@ -34,7 +34,7 @@ fn escape(text: &str) -> Cow<'_, str> {
 /// Whether the head is so large that the endpoint at this index may close an HTTP/2 connection.
 pub(super) fn is_oversized(request: &UpstreamRequest<'_>, endpoint: usize) -> bool {
     let (context, upstream, target) = (request.context, request.upstream, request.target);
-    if upstream.cluster.http == UpstreamHttp::H1 {
+    if request.http() == UpstreamHttp::H1 {
         return false;
     }
     let escaped = |text| escape(text).len();

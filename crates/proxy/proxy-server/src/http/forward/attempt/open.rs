@@ -47,7 +47,7 @@ pub(super) fn take_pooled(
         addresses: Some(&connection.addresses),
         ..ConnectionScope::default()
     });
-    match upstream.cluster.http {
+    match request.http() {
         _ if has_conditions => None,
         UpstreamHttp::H1 => reuse.take_idle(upstream, endpoint).map(Opened::Http1),
         _ => upstream.pooled_stream(endpoint, reuse).map(Opened::Http2),
@@ -93,10 +93,10 @@ pub(super) async fn open(
         true => Reuse::Never(scope(http1_only)),
         false => Reuse::Allowed(scope(http1_only)),
     };
-    let is_auto = upstream.cluster.http == UpstreamHttp::Auto;
+    let is_auto = request.http() == UpstreamHttp::Auto;
     // Servers refuse connection-based authentication over HTTP/2 (RFC 9113, 7: HTTP_1_1_REQUIRED).
     let needs_http1 = is_auto && owner.is_some() && !request.is_grpc;
-    if upstream.cluster.http != UpstreamHttp::H1 && !needs_http1 {
+    if request.http() != UpstreamHttp::H1 && !needs_http1 {
         let slot = match upstream.pooled_stream(endpoint, reuse(false)) {
             Some(slot) => slot,
             None => {

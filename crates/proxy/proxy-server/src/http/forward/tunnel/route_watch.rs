@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::ptr;
 use std::sync::Arc;
 
-use proxy_config::compiled::{Listener, Split};
+use proxy_config::compiled::{Cluster, Listener, Split};
 use tokio::time::Instant;
 
 use crate::http::request::context::RequestContext;
@@ -20,7 +20,7 @@ use crate::protocol::message::Upgrade;
 #[derive(Debug)]
 pub(super) struct RouteWatch<'a> {
     context: &'a RequestContext<'a>,
-    cluster_key: &'a str,
+    cluster: &'a Cluster,
     upgrade: Upgrade<'a>,
     drain_deadline: Cell<Option<Instant>>,
 }
@@ -28,12 +28,12 @@ pub(super) struct RouteWatch<'a> {
 impl<'a> RouteWatch<'a> {
     pub(super) fn new(
         context: &'a RequestContext<'a>,
-        cluster_key: &'a str,
+        cluster: &'a Cluster,
         upgrade: Upgrade<'a>,
     ) -> Self {
         Self {
             context,
-            cluster_key,
+            cluster,
             upgrade,
             drain_deadline: Cell::new(None),
         }
@@ -77,7 +77,7 @@ impl<'a> RouteWatch<'a> {
             Upgrade::Protocol(name) => route.upgrades.protocol(name).is_some(),
             Upgrade::Connect => route.upgrades.connect(),
         };
-        let has_cluster = |split: &Split| split.references_cluster(self.cluster_key);
+        let has_cluster = |split: &Split| split.leads_to(self.cluster);
         ptr::eq(route, &**self.context.route)
             || (is_allowed && route.action.split().is_some_and(has_cluster))
     }
