@@ -72,6 +72,10 @@ pub const MUST_WAIT: &str = "this change must wait for the roll-out of version "
 /// that omits it is taken to know only `rows`, and gets opened access there too.
 pub const ACCEPT_KEY: &str = "skein-accept";
 
+/// The metadata of `Certificates.Renew` that makes it only retry a failed order, and only if the
+/// CA's rate limits allow that. Its value is ignored.
+pub const WITHIN_LIMITS_KEY: &str = "skein-within-limits";
+
 /// The metadata of `Namespaces.Contend` that queues the caller. The request has the id of a lease,
 /// which holds the position, and the response the number of callers ahead. Both are decimal. A node
 /// older than 0.5 ignores it.

@@ -1,8 +1,10 @@
 //! `skein serve`: one site in one command, and the way from there to a mesh.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
+use std::time::Duration;
 
 use crate::harness::{CommandOutput, Lines, Subnet, Upstream, command, get, until};
 
@@ -150,6 +152,91 @@ fn a_later_run_never_serves_the_previous_site() {
 }
 
 #[test]
+fn an_added_site_may_serve_the_directories_of_files_root() {
+    let (project, other) = (Project::new(), Project::new());
+    let root = other.dir.path().display();
+    let site = project.serve(&format!(". --files-root {root}"), 8080);
+    let added = format!(
+        "kind: VirtualHost\nname: b\nlisteners: [serve]\ndomains: [b.test]\n\
+         routes: [{{ files: {{ root: {root} }} }}]\n"
+    );
+    project.apply(&added, "--wait");
+    assert_eq!(project.body("b.test", 8080), "home");
+    stop(site);
+
+    let _node =
+        Lines::spawn(&mut project.command(&format!("node --advertise {}", project.subnet.ip(1))));
+    until("`skein node` allows the directory too", || {
+        get(project.address(8080), "b.test", "/").is_ok_and(|it| it.body == "home")
+    });
+}
+
+#[test]
+fn a_stop_lets_a_request_finish() {
+    let project = Project::new();
+    let address = project.address(8080);
+    let mut site = project.serve(&project.address(3000).to_string(), 8080);
+    let app = TcpListener::bind(project.address(3000)).unwrap();
+    let client = std::thread::spawn(move || get(address, "any", "/").unwrap());
+    let (mut request, _) = app.accept().unwrap();
+    BufReader::new(&request)
+        .lines()
+        .find(|it| it.as_ref().unwrap().is_empty());
+    site.terminate();
+    until("the site is draining", || {
+        TcpStream::connect(address).is_err()
+    });
+    // The application is slow.
+    std::thread::sleep(Duration::from_millis(1500));
+    request
+        .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        .unwrap();
+    assert_eq!(client.join().unwrap().status, 204);
+    assert!(site.ended().success());
+}
+
+#[test]
+fn a_site_starts_however_often_it_was_killed() {
+    let project = Project::new();
+    stop(project.serve(".", 8080));
+    for _ in 0..3 {
+        let _killed = project.serve(".", 8081);
+        assert_eq!(project.body("any", 8081), "home");
+    }
+}
+
+#[test]
+fn an_older_directory_gets_edition_v0_5_unless_the_user_names_one() {
+    let project = Project::new();
+    let app = project.address(3000).to_string();
+    let stored = |what: &str| project.run(&format!("config get {what}")).ok().stdout;
+    let site = project.serve(&app, 8080);
+    project.run("config get defaults default").exits(4);
+    project.apply("kind: Defaults\nedition: v0.4\n", "--wait");
+    stop(site);
+
+    let site = project.serve(&app, 8080);
+    assert!(stored("defaults default").contains("v0.4"));
+    let host = stored("virtualhost serve");
+    assert!(host.contains("websocket"));
+    project.apply(&host.replace('*', "edited.test"), "--wait");
+    project.apply("kind: Defaults\nroute_timeout: 7s\n", "--wait");
+    project.apply("kind: RolloutPolicy\nstage_by_default: true\n", "--wait");
+    stop(site);
+
+    let record_of_0_4 = r#"{"is_standalone":true,"files_root":null}"#;
+    fs::write(
+        project.dir.path().join("skein-data/serve.json"),
+        record_of_0_4,
+    )
+    .unwrap();
+    let _site = project.serve(&app, 8081);
+    let defaults = stored("defaults default");
+    assert!(defaults.contains("v0.5") && defaults.contains("7s"));
+    assert!(stored("virtualhost serve").contains("edited.test"));
+}
+
+#[test]
 fn a_mistake_is_reported_before_anything_is_created() {
     let project = Project::new();
     project.assert_refused("./pubilc", 2, "No such file");
@@ -177,6 +264,7 @@ fn print_creates_nothing_and_a_node_accepts_its_output() {
     assert_eq!(fs::read_dir(&project.dir).unwrap().count(), 1);
     let _site = project.serve(".", 8080);
     for yaml in printed {
+        assert!(!yaml.contains("Defaults") && !yaml.contains("upgrades"));
         project.apply(&yaml, "--dry-run");
     }
 }

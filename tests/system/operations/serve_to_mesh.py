@@ -2,17 +2,19 @@
 # tier: long
 # area: tls operations
 # summary: `skein serve` with an ACME certificate, which then grows into a mesh that survives its leader
-# needs: root ip unshare nsenter openssl pebble
+# needs: root ip unshare nsenter setpriv openssl pebble
 """Serves a directory over HTTPS with one command, and makes that node the first of three servers."""
 
 import functools
 import json
+import os
 import signal
 import socket
 
 from harness.acme import Pebble
 from harness.checks import check_equal, confirm, passed, until
 from harness.client import request
+from harness.hosts import Process
 from harness.machines import Bridge, Machine
 from harness.meshes import Mesh
 from harness.nodes import Node
@@ -21,6 +23,8 @@ from harness.sandbox import sandbox
 
 DOMAIN = "example.com"
 BODY = "hello\n"
+USER = 65534
+AS_USER = ("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups")
 
 
 class OpenPebble(Pebble):
@@ -46,10 +50,16 @@ def exposed_ports(machine: Machine) -> set[int]:
     return {int(it.rpartition(":")[2]) for it in addresses if not it.startswith("127.")}
 
 
+def start(machine: Machine, ca: Pebble, domain: str, *flags: object) -> Process:
+    """Starts a site as USER would with sudo."""
+    acme = ("--acme-directory", ca.settings["directory"], "--acme-ca", ca.settings["trusted_ca"])
+    command = ("skein", "serve", "./public", "--domain", domain, *acme, *flags)
+    return machine.start("serve", *command, env={"SUDO_UID": str(USER)})
+
+
 def serve(machine: Machine, ca: Pebble) -> bytes | None:
     """Runs the site until it has been checked, and returns its certificate."""
-    acme = ("--acme-directory", ca.settings["directory"], "--acme-ca", ca.settings["trusted_ca"])
-    site = machine.start("serve", "skein", "serve", "./public", "--domain", DOMAIN, *acme)
+    site = start(machine, ca, DOMAIN)
     site.wait_for(f"Serving ./public at https://{DOMAIN}\n")
     certificate = visit(machine.address, ca)
     passed("the site works as soon as its URL is printed")
@@ -61,10 +71,67 @@ def serve(machine: Machine, ca: Pebble) -> bytes | None:
     return certificate
 
 
+def serve_as_user(machine: Machine, *flags: object) -> None:
+    site = machine.start("serve", *AS_USER, "skein", "serve", "./public", *flags)
+    site.wait_for("Serving")
+    site.stop()
+
+
+def add_a_site(machine: Machine, ca: Pebble) -> None:
+    """Uses sudo on a user's data directory, and adds a directory as a second site."""
+    serve_as_user(machine)
+    site = start(machine, ca, "a.example.com", "--files-root", "blog")
+    site.wait_for("Serving")
+    confirm("a.example.com" in machine.run(*AS_USER, "skein", "cert", "list"), "the user reaches a site run with sudo")
+    confirm("--data-dir" in machine.attempt("skein", "cert", "list").stderr, "root learns of the skipped directory")
+
+    host = "b.example.com"
+    blog = f"kind: VirtualHost\nname: b\ndomains: [{host}]\nroutes: [{{files: {{root: {machine.home}/blog}}}}]\n"
+    apply = (*AS_USER, "skein", "apply", "-f", "-")
+    confirm("plain text" in machine.attempt(*apply, "--dry-run", stdin=blog).stdout, "apply warns of plain text")
+    machine.run(*apply, stdin=blog + "listeners: [serve]\n")
+    until("the site has HTTPS", lambda: request(f"https://{machine.address}/", host=host, tls=ca.trust).text == "b")
+    redirect = request(f"http://{machine.address}/a", host=host)
+    check_equal("its redirect", (redirect.status, redirect.headers["location"]), (308, f"https://{host}/a"))
+    site.stop()
+    serve_as_user(machine)
+    passed("the user can still start the site")
+
+
+def retry_after_restarts(machine: Machine, ca: Pebble) -> None:
+    """The CA cannot reach this domain. The delay after the second failure is over a minute."""
+    flags = ("--data-dir", "wrong")
+
+    def has_failed(count: int) -> bool:
+        return any(it["failures"] >= count for it in machine.json("cert", "list", *flags)["certificates"])
+
+    for count in range(2, 6):
+        site = start(machine, ca, "wrong.example.com", *flags)
+        until(f"attempt {count} has failed", functools.partial(has_failed, count))
+        site.stop()
+    passed("each restart makes an attempt")
+    orders = ca.count_orders()
+    site = start(machine, ca, "wrong.example.com", *flags)
+    site.wait_for("skein cert renew wrong.example.com")
+    site.stop()
+    confirm(ca.count_orders() == orders and "obtaining" not in site.log(), "a sixth attempt waits for the CA's limit")
+    serve_as_user(machine, *flags)
+    passed("a data directory that was created with sudo belongs to the user")
+
+
 def run(bridge: Bridge) -> None:
     first, *others = (Machine(bridge, number) for number in (1, 2, 3))
-    start_resolver(bridge.gateway, {DOMAIN: first.address})
+    desktop = Machine(bridge, 4)
+    hosts = {DOMAIN: first.address, "a.example.com": desktop.address, "b.example.com": desktop.address}
+    start_resolver(bridge.gateway, hosts)
     ca = OpenPebble(bridge.box, resolver=bridge.gateway, ip=bridge.gateway)
+    for name in ("public", "blog"):
+        (desktop.home / name).mkdir()
+    desktop.write("blog/index.html", "b")
+    os.chown(desktop.home, USER, USER)
+    add_a_site(desktop, ca)
+    retry_after_restarts(desktop, ca)
+
     public = first.home / "public"
     public.mkdir()
     first.write("public/index.html", BODY)

@@ -153,7 +153,8 @@ impl Node {
         }
         if self.files_root.is_empty() {
             let record = ServeRecord::load(&self.data_dir())?;
-            self.files_root.extend(record.and_then(|it| it.files_root));
+            self.files_root
+                .extend(record.iter().flat_map(ServeRecord::files_roots).cloned());
         }
         // During an adoption the ports still admit old clients, so none is exposed by default.
         let addresses = match &choice.advertised {

@@ -16,6 +16,7 @@ pub mod key_policy;
 pub mod persist;
 pub mod plugins;
 pub mod safety;
+pub mod serve;
 pub mod source;
 pub mod staging;
 pub mod store_source;

@@ -1,5 +1,6 @@
 //! The identity that a command uses in a mesh with the built-in CA: a login, or a node's own.
 
+use std::io::ErrorKind;
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -102,15 +103,33 @@ impl Identity {
 /// A data directory that merely exists does not count.
 pub(super) fn service_endpoint(options: &Options) -> Option<String> {
     let endpoint = variable("SKEIN_KEYS_ENDPOINT")?.into_string().ok()?;
+    (!selects_mesh(options)).then_some(endpoint)
+}
+
+/// The report that the default data directory was skipped, because it is another user's.
+pub(super) fn skipped_directory(options: &Options) -> Option<String> {
+    let data_dir = Path::new(DEFAULT_DATA_DIR);
+    let is_foreign = match CredentialsDir::of_node(data_dir).path().metadata() {
+        Ok(dir) => dir.uid() != rustix::process::geteuid().as_raw(),
+        Err(error) => error.kind() == ErrorKind::PermissionDenied && data_dir.is_dir(),
+    };
+    (is_foreign && !selects_mesh(options)).then(|| {
+        format!(
+            "skipped {DEFAULT_DATA_DIR}, which belongs to another user; to use it, run the command \
+             as its owner, or with sudo and --data-dir {DEFAULT_DATA_DIR}"
+        )
+    })
+}
+
+fn selects_mesh(options: &Options) -> bool {
     let paths = [&options.data_dir, &options.cacert, &options.cert];
-    let has_own = !options.endpoints.is_empty()
+    !options.endpoints.is_empty()
         || options.context.is_some()
         || paths.iter().any(|it| it.is_some())
         || options.user.as_ref().is_some_and(|it| !it.is_empty())
         || variable("SKEIN_CONTEXT").is_some()
         || variable("SKEIN_DATA_DIR").is_some()
-        || Contexts::locate().is_ok_and(|it| it.current().is_some());
-    (!has_own).then_some(endpoint)
+        || Contexts::locate().is_ok_and(|it| it.current().is_some())
 }
 
 impl Deref for Identity {

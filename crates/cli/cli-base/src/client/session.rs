@@ -13,7 +13,7 @@ use control_api::v1::mesh_client::MeshClient;
 use store_client::{CallChannel, Client, ClientOptions, Credentials};
 use tls::Dialer;
 
-use crate::client::identity::{Identity, service_endpoint};
+use crate::client::identity::{Identity, service_endpoint, skipped_directory};
 use crate::client::keys::explain_full_store;
 use crate::client::options::Options;
 use crate::error::{CommandError, ErrorKind, PERMISSION_REMEDY};
@@ -80,6 +80,13 @@ fn run_boxed(
 ) -> Result<(), CommandError> {
     block_on(Box::pin(async {
         let session = Session::resolve(options).await?;
+        if let Some(skipped) = session
+            .tls
+            .as_ref()
+            .and_then(|_| skipped_directory(options))
+        {
+            output.note(&skipped);
+        }
         let mut result = command.start(&session, output).await;
         session.report_failover(output);
         if let Err(error) = &mut result {
@@ -88,8 +95,16 @@ fn run_boxed(
         let is_default = options.endpoints.is_empty()
             && session.tls.is_none()
             && session.endpoints == [DEFAULT_ENDPOINT];
-        result.map_err(|error| {
-            if is_default {
+        result.map_err(|mut error| {
+            let has_no_node =
+                error.kind == ErrorKind::Unreachable || error.message.contains("speaks TLS");
+            if is_default
+                && has_no_node
+                && let Some(skipped) = skipped_directory(options)
+            {
+                error.message = format!("{}; {skipped}", error.message);
+                error
+            } else if is_default {
                 with_first_steps(error)
             } else if service_endpoint(options).is_some() {
                 with_service_remedy(error)

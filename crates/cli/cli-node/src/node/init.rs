@@ -144,10 +144,11 @@ fn open_standalone(
     let mut settings = node.resolve_first(&host)?;
     record.is_standalone = false;
     record.save(&options.data_dir)?;
-    if let Some(root) = &record.files_root {
+    let roots = Vec::from_iter(record.files_roots().map(|it| it.to_string_lossy()));
+    if !roots.is_empty() {
         output.note(&format!(
             "each node that joins needs a copy of the site's files, and --files-root {}",
-            root.display()
+            roots.join(",")
         ));
     }
     let report = report_opening(settings.options.clone(), output.format());

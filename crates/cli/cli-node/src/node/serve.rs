@@ -1,6 +1,7 @@
 //! `skein serve`: runs a standalone node, and applies the resources of one site to it.
 
 mod checks;
+mod edition;
 mod ownership;
 mod readiness;
 mod site;
@@ -10,26 +11,22 @@ use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::{Format, Output};
 use model::{Host, NodeName};
 use node_base::options::services::ServiceDns;
 use node_base::options::{ConfigGate, NodeOptions};
+use node_config::safety::local::lift_quarantines;
 use node_trust::identity::founding::{FoundingOptions, found_standalone_mesh};
-use proxy_config::Time;
 use service_local::SocketAddress;
 
-use self::site::{Site, SiteFlags};
+use self::site::{Site, SiteFlags, Variant};
 use super::flags::Node;
 use super::launch::{self, Settings};
-use super::owner::act_as_owner;
+use super::owner::act_as_site_owner;
 use super::standalone::{self, ServeRecord};
 use super::{own_session, preflight};
-
-/// Short, so that Ctrl-C does not wait for a browser's open connections.
-const DRAIN_TIME: Duration = Duration::from_secs(1);
 
 /// Serve an application or a directory, with HTTPS if it has a domain
 #[derive(Debug, clap::Args)]
@@ -42,10 +39,16 @@ Examples:
 It runs a node until Ctrl-C. Only the site is open to other machines. Commands such as `skein
 status` and `skein apply` find the node through its data directory.
 
+To add a site, `skein apply` a VirtualHost with `listeners: [serve]`. With --domain, it gets its own
+certificate and redirect. If it serves another directory, allow that with --files-root.
+
 To add more machines, stop it and run `skein init` on the same data directory.")]
 pub struct Serve {
     #[command(flatten)]
     site: SiteFlags,
+    /// Further directories below which the sites that you add may serve files
+    #[arg(long, value_name = "DIR,…", value_delimiter = ',', value_parser = target::directory)]
+    files_root: Vec<PathBuf>,
     /// Print the site's resources as YAML, and exit
     #[arg(long)]
     print: bool,
@@ -63,7 +66,8 @@ impl Serve {
     pub fn run(self) -> ExitCode {
         let mut output = Output::standard(Format::Text);
         if self.print {
-            let printed = Site::new(self.site).and_then(|site| output.raw(site.yaml().as_bytes()));
+            let yaml = Site::new(self.site).map(|site| site.yaml(Variant::LATEST));
+            let printed = yaml.and_then(|yaml| output.raw(yaml.as_bytes()));
             return output.finish(printed);
         }
         launch::run(&mut output, |output| self.prepare(output))
@@ -74,7 +78,8 @@ impl Serve {
         let confined = confined_node().map_err(|error| {
             CommandError::failed(format!("failed to open a port on loopback: {error}"))
         })?;
-        let files_roots = Vec::from_iter(site.target.directory().cloned());
+        let mut files_roots = Vec::from_iter(site.target.directory().cloned());
+        files_roots.extend(self.files_root);
         let node = Node {
             name: self.name,
             data_dir: self.data_dir,
@@ -94,11 +99,13 @@ impl Serve {
                 ),
             ));
         }
-        act_as_owner(&data_dir)?;
+        act_as_site_owner(&data_dir, output)?;
         checks::run(&site, &data_dir, output)?;
         if is_set_up {
             let remedy = "stop it, or give this site its own, such as --data-dir .skein-2";
-            standalone::lock(&data_dir, remedy)?;
+            let _lock = standalone::lock(&data_dir, remedy)?;
+            // The command line states the site, so no earlier config can stand in for it.
+            lift_quarantines(&data_dir).map_err(|error| CommandError::failed(error.to_string()))?;
         } else {
             found(&node.clone().resolve_new(&Host::Ip(standalone::IP))?.options)?;
         }
@@ -126,7 +133,6 @@ fn confined_node() -> io::Result<Node> {
         gossip_addr: Some(gossip.local_addr()?.into()),
         service_dns: Some(ServiceDns::Off),
         service_socket: Some(SocketAddress::Abstract(socket)),
-        drain_time: Some(Time(DRAIN_TIME)),
         ..Node::default()
     })
 }
@@ -140,7 +146,7 @@ fn found(options: &NodeOptions) -> Result<(), CommandError> {
         let _ = std::fs::write(data_dir.join(".gitignore"), "*\n");
     }
     // The record comes first, so that a crash leaves no directory that looks like another mesh's.
-    ServeRecord::standalone(None).save(data_dir)?;
+    ServeRecord::founding().save(data_dir)?;
     drop(lock);
     let mesh = FoundingOptions {
         trust_domain: None,
@@ -152,14 +158,23 @@ fn found(options: &NodeOptions) -> Result<(), CommandError> {
 /// Applies the site to the running node, and prints each URL once it works.
 async fn publish(site: Site, node: NodeOptions) -> Result<(), CommandError> {
     let mut output = Output::standard(Format::Text);
-    let resources = site.resources()?;
+    let resources = site.resources(Variant::LATEST)?;
     let session = Box::pin(own_session::open(&node)).await?;
-    let revision = Box::pin(ownership::apply(&session, &resources, &mut output)).await?;
-    ServeRecord::standalone(site.target.directory().cloned()).save(&node.data_dir)?;
+    let mut record = ServeRecord::load(&node.data_dir)?.unwrap_or_else(ServeRecord::founding);
+    let edition = Box::pin(edition::upgrade(&session, &record, &mut output)).await?;
+    let revision = Box::pin(ownership::apply(&session, &site, edition, &mut output)).await?;
+    record.set_files_roots(&node.files_roots);
+    record.save(&node.data_dir)?;
     if let Some(gate) = &node.config_gate {
         gate.open();
     }
     own_session::retry(|| readiness::check_applied(&session, &resources, revision)).await?;
+    if let Err(error) = Box::pin(readiness::retry_certificates(&session, &mut output)).await {
+        output.note(&format!(
+            "warning: failed to retry the certificates: {}",
+            error.message
+        ));
+    }
     Box::pin(readiness::announce(
         &session,
         &site,

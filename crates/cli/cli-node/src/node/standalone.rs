@@ -18,7 +18,7 @@ use store_disk::{DataDir, OpenError};
 pub(super) const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// The default of `skein init --certificate-ttl`.
 pub(super) const CERTIFICATE_TTL: Duration = Duration::from_secs(24 * 3600);
-const FILE: &str = "serve.json";
+pub(super) const FILE: &str = "serve.json";
 
 /// What `skein serve` leaves in its data directory for later commands.
 #[derive(Serialize, Deserialize)]
@@ -27,15 +27,32 @@ pub(super) struct ServeRecord {
     pub(super) is_standalone: bool,
     /// The served directory, which is the default of `--files-root`. It is not derived from the
     /// config, because writing config must give no access to a machine's files.
-    pub(super) files_root: Option<PathBuf>,
+    files_root: Option<PathBuf>,
+    /// The other allowed directories. Skein 0.4 reads only the first.
+    #[serde(default)]
+    more_files_roots: Vec<PathBuf>,
+    /// The mesh started with edition v0.5, so its Defaults need not name that.
+    #[serde(default)]
+    pub(super) has_edition_v0_5: bool,
 }
 
 impl ServeRecord {
-    pub(super) fn standalone(files_root: Option<PathBuf>) -> Self {
+    pub(super) fn founding() -> Self {
         Self {
             is_standalone: true,
-            files_root,
+            files_root: None,
+            more_files_roots: Vec::new(),
+            has_edition_v0_5: true,
         }
+    }
+
+    pub(super) fn files_roots(&self) -> impl Iterator<Item = &PathBuf> {
+        self.files_root.iter().chain(&self.more_files_roots)
+    }
+
+    pub(super) fn set_files_roots(&mut self, roots: &[PathBuf]) {
+        self.files_root = roots.first().cloned();
+        self.more_files_roots = roots.iter().skip(1).cloned().collect();
     }
 
     pub(super) fn load(data_dir: &Path) -> Result<Option<Self>, CommandError> {

@@ -6,14 +6,12 @@ use bytes::Bytes;
 use control_api::v1;
 use model::ConfigRevision;
 use node_config::history::{self, Version};
+use node_config::serve;
 use proxy_syntax::Diagnostic;
 use serde_json::Value;
 use store_mvcc::Image;
 
 use crate::control::precondition::{changed_id, has_effect};
-
-/// The owner that `skein serve` records. That command keeps edits.
-const SERVE_OWNER: &str = "skein-serve";
 
 /// The changes by hand since a pipeline last wrote a resource.
 struct Fix {
@@ -26,7 +24,8 @@ struct Fix {
 pub(super) fn of_owned(changes: &[v1::Change]) -> Vec<Diagnostic> {
     let warning = |change: &v1::Change| {
         let (before, after) = (json(&change.before), json(&change.after));
-        let owner = before["owner"].as_str().filter(|it| *it != SERVE_OWNER)?;
+        // `skein serve` keeps edits.
+        let owner = before["owner"].as_str().filter(|it| *it != serve::OWNER)?;
         let text = format!(
             "it belongs to `{owner}`, whose next apply can undo this change; make the same change \
              in its files, or pass --owner {owner} if these are its files"

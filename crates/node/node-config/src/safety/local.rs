@@ -204,12 +204,20 @@ pub fn unpin(data_dir: &Path) -> Result<Unpinned, LocalConfigError> {
     let active = LocalConfigs::read(data_dir).map_or(0, |configs| configs.active());
     retried.retain(|version| !was_pinned && *version >= active);
     if !retried.is_empty() {
-        pin::request_retry(data_dir).map_err(|error| unwritable(data_dir, &error))?;
+        lift_quarantines(data_dir)?;
     }
     Ok(Unpinned {
         was_pinned,
         retried,
     })
+}
+
+/// Makes the node lift its quarantines. If it is not running, its last crash does not count either.
+///
+/// # Errors
+/// The directory does not exist, or cannot be written.
+pub fn lift_quarantines(data_dir: &Path) -> Result<(), LocalConfigError> {
+    pin::request_retry(data_dir).map_err(|error| unwritable(data_dir, &error))
 }
 
 /// The restrictions that the node has, or will have when it starts. It ignores corrupt files too.

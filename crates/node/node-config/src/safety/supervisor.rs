@@ -59,7 +59,9 @@ impl ConfigSupervisor {
         for event in &ledger.events {
             events.record(event.clone());
         }
-        let interrupted = ledger.on_probation;
+        let interrupted = ledger
+            .on_probation
+            .filter(|_| !pin::is_retry_requested(data_dir));
         let supervisor = Self {
             data_dir: data_dir.to_owned(),
             name,

@@ -243,7 +243,7 @@ impl Attempt {
         self.commit(|mut state, mut sealed_key| {
             let mut change = Change::new();
             (state.attempt, state.is_requested) = (None, false);
-            state.failures = failures;
+            (state.failures, state.failed_at) = (failures, now());
             state.last_error = error.to_string();
             // The current second has begun already.
             state.retry_at = now() + 1 + retry_seconds;

@@ -21,6 +21,9 @@ const FINALIZED_ORDER_FAILURES_MAX: u32 = 6;
 const RETENTION: u64 = 86_400;
 /// Failed attempts after which hosts stop waiting for a wildcard that has no usable certificate.
 const WILDCARD_FAILURES_MAX: u32 = 3;
+/// Let's Encrypt allows a host five failed validations, and then one more every 12 minutes.
+const FAILURE_BURST: u32 = 5;
+const FAILURE_INTERVAL: u64 = 720;
 
 /// The certificates that the config needs on any node.
 pub(super) type Needed = BTreeMap<CertificateId, ManagedCertificate>;
@@ -117,6 +120,17 @@ pub(super) fn pause(set: &RecordSet, id: &CertificateId, now: u64) -> Option<Pau
     let order = ORDERS.get(set, id).and_then(Record::decode::<OrderState>);
     let is_exempt = order.is_some_and(|it| it.is_requested || it.progress.finalized_at.is_some());
     (pause.until > now && !is_exempt).then_some(pause)
+}
+
+/// Whether `id` is in a back-off that can end now without exceeding a limit of the CA.
+pub(super) fn may_retry_early(set: &RecordSet, id: &CertificateId, now: u64) -> bool {
+    let order = ORDERS.get(set, id).and_then(Record::decode::<OrderState>);
+    pause(set, id, now).is_none()
+        && order.is_some_and(|it| {
+            let has_allowance =
+                it.failures < FAILURE_BURST || now >= it.failed_at + FAILURE_INTERVAL;
+            it.retry_at > now && !it.is_rate_limited && has_allowance
+        })
 }
 
 /// Whether to continue with the stored order, rather than start another. `status` is `None` if the
@@ -289,6 +303,25 @@ mod tests {
         assert_eq!(due(&with_order(0, false)), 700);
         assert_eq!(due(&with_order(1, false)), 0);
         assert_eq!(due(&with_order(1, true)), 700);
+    }
+
+    #[test]
+    fn an_early_retry_stays_within_the_limits_of_the_ca() {
+        let may_retry = |failures, failed_at, is_rate_limited| {
+            let order = OrderState {
+                failures,
+                failed_at,
+                is_rate_limited,
+                retry_at: 5000,
+                ..OrderState::default()
+            };
+            let mut set = issued();
+            set.insert(ORDERS.key(&id()), record(order));
+            may_retry_early(&set, &id(), 1000)
+        };
+        assert!(may_retry(4, 999, false) && may_retry(5, 280, false));
+        assert!(!may_retry(5, 281, false) && !may_retry(1, 0, true));
+        assert!(!may_retry_early(&issued(), &id(), 1000));
     }
 
     #[test]

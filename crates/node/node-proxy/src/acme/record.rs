@@ -120,6 +120,8 @@ pub(super) struct OrderState {
     /// The number of consecutive failed attempts.
     pub(super) failures: u32,
     pub(super) last_error: String,
+    /// When the last attempt failed. Skein 0.4 omits it.
+    pub(super) failed_at: u64,
     /// No attempt starts before this time.
     pub(super) retry_at: u64,
     /// The CA imposed `retry_at`, so it holds even if the config changes.

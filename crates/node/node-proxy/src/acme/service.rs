@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use control_api::WITHIN_LIMITS_KEY;
 use control_api::certificate::certificates_server::Certificates;
 use control_api::certificate::{self as api, State};
 use node_base::blocking;
@@ -39,6 +40,7 @@ impl Certificates for CertificateService {
         &self,
         request: Request<api::RenewRequest>,
     ) -> Result<Response<api::RenewResponse>, Status> {
+        let is_limited = request.metadata().contains_key(WITHIN_LIMITS_KEY);
         let host = request.into_inner().host;
         for _ in 0..CONFLICTS_MAX {
             let (set, needed) = self.read().await?;
@@ -47,6 +49,9 @@ impl Certificates for CertificateService {
             for id in needed.keys().filter(|id| is_requested(id)) {
                 certificates.push(describe(&set, id, &needed, now()));
                 let (id, _) = next_attempt(&set, &needed, id, now());
+                if is_limited && !plan::may_retry_early(&set, id, now()) {
+                    continue;
+                }
                 let (key, order) = (ORDERS.key(id), ORDERS.get(&set, id));
                 let mut state: OrderState = order.and_then(Record::decode).unwrap_or_default();
                 (state.retry_at, state.is_requested) = (0, true);

@@ -60,8 +60,8 @@ pub enum OpenError {
     },
     /// A file is corrupt, or a required file is missing.
     #[error(
-        "{path} is corrupt ({reason}); move the data directory away and start the node with \
-         --join: it rejoins as a new member and receives the data from the other members"
+        "{path} is corrupt ({reason}); move the data directory away; if the mesh has other \
+         members, `skein node --join` rejoins as a new member and receives the data from them"
     )]
     Corrupt {
         /// The file.

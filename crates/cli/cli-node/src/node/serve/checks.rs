@@ -37,7 +37,10 @@ fn check_port(bind: Bind, alternative: &str) -> Result<(), CommandError> {
         return Ok(());
     };
     let remedy = match error.kind() {
-        ErrorKind::AddrInUse => "stop the process that uses it (`ss -ltnp`), or ",
+        ErrorKind::AddrInUse => {
+            "if `skein serve` has the port, add this site to it as `skein serve --help` describes; \
+             otherwise stop the process that uses it (`ss -ltnp`), or "
+        }
         ErrorKind::PermissionDenied => {
             "use sudo, run `sudo setcap cap_net_bind_service=+ep $(which skein)` once, or "
         }

@@ -8,71 +8,159 @@ use cli_base::client::changes;
 use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
 use cli_base::output::Output;
+use control_api::change::RolloutState::{AwaitingConfirmation, Paused, Running};
 use control_api::{change, v1};
 use model::CONFIG_PREFIX;
+use node_config::serve::{OWNER, plain_text_warning};
+use proxy_config::compiled::Edition;
 use proxy_config::{DEFAULT_NAMESPACE, Kind, Resource, parse_value};
 use sha2::{Digest as _, Sha256};
 use store_api::etcdserverpb::RangeRequest;
 use store_client::prefix_end;
 
-const OWNER: &str = "skein-serve";
+use super::site::{Site, Variant};
+
 const DIGEST_ANNOTATION: &str = "skein-serve-digest";
+
+/// The resources of the default namespace, at one revision.
+pub(super) struct Stored {
+    /// By key, with `None` for one that this version cannot read.
+    pub(super) resources: BTreeMap<String, Option<Resource>>,
+    revision: i64,
+}
+
+impl Stored {
+    pub(super) async fn read(session: &Session) -> Result<Self, CommandError> {
+        let prefix = format!("{CONFIG_PREFIX}{DEFAULT_NAMESPACE}/");
+        let range = RangeRequest {
+            range_end: prefix_end(prefix.as_bytes()),
+            key: prefix.into(),
+            ..RangeRequest::default()
+        };
+        let read = session.store().range(range).await?;
+        let resources = read.kvs.iter().map(|kv| {
+            let key = String::from_utf8_lossy(&kv.key).into_owned();
+            let resource = parse_value(&key, &kv.value).ok();
+            (key, resource)
+        });
+        Ok(Self {
+            resources: resources.collect(),
+            revision: read.header.map_or(0, |it| it.revision),
+        })
+    }
+
+    /// Commits `change`, and returns the config revision that has it.
+    pub(super) async fn submit(
+        &self,
+        session: &Session,
+        change: change::ApplyRequest,
+    ) -> Result<u64, CommandError> {
+        if change.documents.is_empty() && change.deletes.is_empty() {
+            return Ok(session.status().await?.config_revision);
+        }
+        // A change to all nodes at once would undo the staged one.
+        let newest = change::StatusRequest {
+            version: 0,
+            limit: 1,
+        };
+        let rollouts = changes::rollouts(session, newest).await?.rollouts;
+        if rollouts
+            .iter()
+            .any(|it| matches!(it.state(), Running | Paused | AwaitingConfirmation))
+        {
+            return Err(CommandError::new(
+                ErrorKind::Refused,
+                "a roll-out is in progress, so nothing was changed; run `skein node` until it \
+                 has finished, and see `skein rollout status`",
+            ));
+        }
+        let request = change::SubmitRequest {
+            change: Some(change),
+            // The command line states what the site is now, whatever it served before.
+            accept_impact: true,
+            // An edit since the read refuses the whole change.
+            if_revision: Some(self.revision),
+        };
+        let response = changes::submit(session, &request, &[]).await?;
+        let result = response.change.and_then(|it| it.result);
+        match result.filter(|_| !response.refused) {
+            Some(result) => Ok(result.config_revision),
+            None => Err(CommandError::refused(Vec::new())),
+        }
+    }
+}
 
 /// Commits the site as one change, and returns the config revision that has it.
 pub(super) async fn apply(
     session: &Session,
-    wanted: &[Resource],
+    site: &Site,
+    edition: Edition,
     output: &mut Output<'_>,
 ) -> Result<u64, CommandError> {
-    let prefix = format!("{CONFIG_PREFIX}{DEFAULT_NAMESPACE}/");
-    let range = RangeRequest {
-        range_end: prefix_end(prefix.as_bytes()),
-        key: prefix.into(),
-        ..RangeRequest::default()
+    let stored = Stored::read(session).await?;
+    let mut variant = Variant {
+        lists_upgrades: edition < Edition::V0_5,
+        ..Variant::LATEST
     };
-    let read = session.store().range(range).await?;
-    let stored = read.kvs.iter().map(|kv| {
-        let key = String::from_utf8_lossy(&kv.key).into_owned();
-        let resource = parse_value(&key, &kv.value).ok();
-        (key, resource)
-    });
-    let change = plan(wanted, stored.collect(), output)?;
-    if change.documents.is_empty() && change.deletes.is_empty() {
-        return Ok(session.status().await?.config_revision);
+    let change = plan(site, variant, stored.resources.clone(), output)?;
+    let result = stored.submit(session, change).await;
+    if site.redirect().is_none() {
+        return result;
     }
-    let request = change::SubmitRequest {
-        change: Some(change),
-        // The command line states what the site is now, whatever it served before.
-        accept_impact: true,
-        // An edit since the read refuses the whole change.
-        if_revision: Some(read.header.map_or(0, |it| it.revision)),
-    };
-    let response = changes::submit(session, &request, &[]).await?;
-    let result = response.change.and_then(|it| it.result);
-    match result.filter(|_| !response.refused) {
-        Some(result) => Ok(result.config_revision),
-        None => Err(CommandError::refused(Vec::new())),
+    for resource in stored.resources.values().flatten() {
+        if let Some(warning) = plain_text_warning(resource) {
+            output.note(&format!("warning: {}: {warning}", resource.id()));
+        }
     }
+    if result.is_ok() {
+        return result;
+    }
+    // A virtual host of the user may have `*` on port 80 already.
+    variant.redirects_all = false;
+    let change = plan(site, variant, stored.resources.clone(), output)?;
+    let revision = stored.submit(session, change).await?;
+    output.note("warning: only --domain is redirected, since `*` on port 80 was refused");
+    Ok(revision)
 }
 
-/// `stored` has the resources by key, with `None` for one that this version cannot read.
-fn plan(
-    wanted: &[Resource],
-    mut stored: BTreeMap<String, Option<Resource>>,
-    output: &mut Output<'_>,
-) -> Result<change::ApplyRequest, CommandError> {
-    let mut request = change::ApplyRequest {
+pub(super) fn empty_change() -> change::ApplyRequest {
+    change::ApplyRequest {
         options: Some(change::ChangeOptions {
             message: "skein serve".to_owned(),
             ..change::ChangeOptions::default()
         }),
+        // There is only one node, and it serves nothing until this change is committed.
+        staging: change::Staging::AllNow.into(),
         ..change::ApplyRequest::default()
-    };
-    for resource in wanted {
+    }
+}
+
+pub(super) fn document(resource: &Resource) -> v1::Document {
+    v1::Document {
+        source: String::new(),
+        json: resource.canonical_json().into(),
+    }
+}
+
+fn plan(
+    site: &Site,
+    variant: Variant,
+    mut stored: BTreeMap<String, Option<Resource>>,
+    output: &mut Output<'_>,
+) -> Result<change::ApplyRequest, CommandError> {
+    let mut request = empty_change();
+    // What any run with these arguments has written.
+    let originals = [
+        site.resources(Variant::LATEST)?,
+        site.resources(Variant::V0_4)?,
+    ]
+    .concat();
+    let is_edit = |old: &Resource| originals.iter().any(|it| is_edit_of(old, it));
+    for resource in &site.resources(variant)? {
         match stored.remove(&resource.key()) {
             Some(Some(old)) if old.spec == resource.spec => continue,
             // An edited Listener could be open to more clients than --listen states.
-            Some(Some(old)) if old.kind() != Kind::Listener && is_edit_of(&old, resource) => {
+            Some(Some(old)) if old.kind() != Kind::Listener && is_edit(&old) => {
                 output.note(&format!("warning: keeping {}, which was edited", old.id()));
                 continue;
             }
@@ -88,10 +176,7 @@ fn plan(
             }
             _ => {}
         }
-        request.documents.push(v1::Document {
-            source: String::new(),
-            json: stamped(resource).canonical_json().into(),
-        });
+        request.documents.push(document(&stamped(resource)));
     }
     for old in stored.into_values().flatten() {
         if is_unedited(&old) {
@@ -118,10 +203,11 @@ fn stamped(resource: &Resource) -> Resource {
     resource
 }
 
-/// Whether `stored` was `wanted` before a user edited it.
+/// Whether `stored` was `wanted` before a user edited it, or is a user's copy of it.
 fn is_edit_of(stored: &Resource, wanted: &Resource) -> bool {
     let digest = |it: &Resource| it.metadata.annotations.get(DIGEST_ANNOTATION).cloned();
-    digest(stored) == digest(&stamped(wanted))
+    !is_unedited(stored)
+        && (digest(stored) == digest(&stamped(wanted)) || stored.spec == wanted.spec)
 }
 
 fn is_unedited(resource: &Resource) -> bool {

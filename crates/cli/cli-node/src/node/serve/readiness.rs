@@ -1,16 +1,19 @@
 //! Waits for the evidence that the site serves: open listeners and loaded certificates.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use cli_base::client::session::Session;
 use cli_base::error::{CommandError, ErrorKind};
-use cli_base::output::Output;
+use cli_base::output::{Output, age};
+use control_api::WITHIN_LIMITS_KEY;
 use control_api::certificate::certificates_client::CertificatesClient;
-use control_api::certificate::{Certificate, ListRequest, State};
+use control_api::certificate::{Certificate, ListRequest, RenewRequest, State};
 use control_api::v1::{ListenerState, NodeStatus};
 use node_base::state::saved_certificates;
 use proxy_config::{Kind, Resource};
+use tonic::Request;
+use tonic::metadata::MetadataValue;
 
 use super::site::Site;
 
@@ -34,6 +37,41 @@ pub(super) async fn check_applied(
     }
 }
 
+/// Retries each failed certificate, since the user may have fixed the cause. Where the CA's limits
+/// forbid that, prints the last error and the time of the next attempt.
+pub(super) async fn retry_certificates(
+    session: &Session,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    for failed in certificates(session).await?.into_iter().filter(is_delayed) {
+        let call = |channel| {
+            let mut request = Request::new(RenewRequest {
+                host: failed.host.clone(),
+            });
+            request
+                .metadata_mut()
+                .insert(WITHIN_LIMITS_KEY, MetadataValue::from_static("true"));
+            async move { CertificatesClient::new(channel).renew(request).await }
+        };
+        session.store().write(call).await?;
+    }
+    for failed in certificates(session).await?.into_iter().filter(is_delayed) {
+        let now = age::unix_seconds(SystemTime::now());
+        let (host, delay) = (failed.host, age::since(Some(now), failed.next_attempt));
+        output.note(&format!(
+            "warning: failed to obtain a certificate for {host}: {}; the next attempt is in \
+             {delay}, or run `skein cert renew {host}`",
+            failed.last_error
+        ));
+    }
+    Ok(())
+}
+
+fn is_delayed(certificate: &Certificate) -> bool {
+    !certificate.last_error.is_empty()
+        && certificate.next_attempt > age::unix_seconds(SystemTime::now())
+}
+
 /// Prints each URL once its certificate is there. The node logs a failed order, and retries it.
 pub(super) async fn announce(
     session: &Session,
@@ -48,14 +86,13 @@ pub(super) async fn announce(
     }
     let (mut pending, mut is_first) = (site.domains().to_vec(), true);
     while !pending.is_empty() {
-        let loaded = loaded_certificates(session, data_dir)
-            .await
-            .unwrap_or_default();
+        let all = certificates(session).await.unwrap_or_default();
+        let loaded = loaded_certificates(&all, data_dir);
         pending.retain(|domain| {
             let is_loaded = loaded.iter().any(|it| it.host == *domain);
             if is_loaded {
                 let _ = output.raw(site.announcement(Some(domain.as_str())).as_bytes());
-            } else if is_first {
+            } else if is_first && !all.iter().any(|it| it.host == *domain && is_delayed(it)) {
                 output.note(&format!("obtaining a certificate for {domain}"));
             }
             !is_loaded
@@ -82,19 +119,19 @@ fn problem_of(resource: &Resource, node: &NodeStatus) -> Option<String> {
     (!is_open).then(|| format!("{label} has not opened"))
 }
 
-/// The valid certificates that the proxy has. The node saves each one after it has loaded it.
-async fn loaded_certificates(
-    session: &Session,
-    data_dir: &Path,
-) -> Result<Vec<Certificate>, CommandError> {
+async fn certificates(session: &Session) -> Result<Vec<Certificate>, CommandError> {
     session.refresh_credentials().await?;
     let call = |channel| async move { CertificatesClient::new(channel).list(ListRequest {}).await };
-    let mut certificates = session.store().read(call).await?.into_inner().certificates;
+    Ok(session.store().read(call).await?.into_inner().certificates)
+}
+
+/// The valid certificates that the proxy has. The node saves each one after it has loaded it.
+fn loaded_certificates<'a>(all: &'a [Certificate], data_dir: &Path) -> Vec<&'a Certificate> {
     let saved = saved_certificates::load(data_dir).unwrap_or_default();
-    certificates.retain(|it| {
+    let loaded = all.iter().filter(|it| {
         let id = format!("/{}/{}", it.issuer, it.host);
         matches!(it.state(), State::Valid | State::Renewing | State::Failing)
             && saved.keys().any(|key| key.ends_with(&id))
     });
-    Ok(certificates)
+    loaded.collect()
 }

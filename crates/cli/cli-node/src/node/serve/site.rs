@@ -35,6 +35,27 @@ pub(super) struct SiteFlags {
     acme_ca: Option<PathBuf>,
 }
 
+/// The ways in which the resources for the same flags can differ.
+#[derive(Clone, Copy)]
+pub(super) struct Variant {
+    /// Before edition v0.5, a route allows only the upgrades that it lists.
+    pub(super) lists_upgrades: bool,
+    /// Port 80 redirects every host, and so also the sites that the user adds.
+    pub(super) redirects_all: bool,
+}
+
+impl Variant {
+    pub(super) const LATEST: Self = Self {
+        lists_upgrades: false,
+        redirects_all: true,
+    };
+    /// What Skein 0.4 wrote.
+    pub(super) const V0_4: Self = Self {
+        lists_upgrades: true,
+        redirects_all: false,
+    };
+}
+
 /// A site whose resources are valid.
 pub(super) struct Site {
     pub(super) target: Target,
@@ -61,7 +82,7 @@ impl Site {
                 "with --domain, port 80 redirects to HTTPS; give --listen another port",
             ));
         }
-        site.resources()?;
+        site.resources(Variant::LATEST)?;
         Ok(site)
     }
 
@@ -90,14 +111,15 @@ impl Site {
         format!("Serving {} at {url}\n", self.flags.target)
     }
 
-    pub(super) fn resources(&self) -> Result<Vec<Resource>, CommandError> {
-        parse_documents("--print", &self.yaml()).map_err(|errors| CommandError::invalid(&errors))
+    pub(super) fn resources(&self, variant: Variant) -> Result<Vec<Resource>, CommandError> {
+        parse_documents("--print", &self.yaml(variant))
+            .map_err(|errors| CommandError::invalid(&errors))
     }
 
-    pub(super) fn yaml(&self) -> String {
+    pub(super) fn yaml(&self, variant: Variant) -> String {
         let mut documents = vec![
             listener("serve", self.listen) + &self.tls(),
-            self.virtual_host("serve", &self.route()),
+            virtual_host("serve", self.domains(), &self.route(variant)),
         ];
         if let Target::Https(address) = &self.target {
             let address = quoted(address);
@@ -111,7 +133,12 @@ impl Site {
                 port => format!("redirect: {{ scheme: https, port: {port}, code: 308 }}"),
             };
             documents.push(listener("serve-redirect", bind));
-            documents.push(self.virtual_host("serve-redirect", &route));
+            let domains = if variant.redirects_all {
+                &[]
+            } else {
+                self.domains()
+            };
+            documents.push(virtual_host("serve-redirect", domains, &route));
         }
         let root = self.target.directory().map(|root| quoted(root.display()));
         let comment = root.map(|root| format!("# Each node needs --files-root {root}.\n"));
@@ -132,18 +159,7 @@ impl Site {
         tls
     }
 
-    fn virtual_host(&self, name: &str, route: &str) -> String {
-        let domains = match self.domains() {
-            [] => quoted("*"),
-            domains => domains.join(", "),
-        };
-        format!(
-            "kind: VirtualHost\nname: {name}\nlisteners: [{name}]\ndomains: [{domains}]\n\
-             routes:\n  - {route}\n"
-        )
-    }
-
-    fn route(&self) -> String {
+    fn route(&self, variant: Variant) -> String {
         let to = match &self.target {
             Target::Directory(root) => {
                 return format!("files: {{ root: {} }}", quoted(root.display()));
@@ -155,8 +171,22 @@ impl Site {
                 format!("serve\n    rewrite: {{ host: {host}, response: {{}} }}")
             }
         };
-        format!("to: {to}\n    upgrades: [websocket]")
+        match variant.lists_upgrades {
+            true => format!("to: {to}\n    upgrades: [websocket]"),
+            false => format!("to: {to}"),
+        }
     }
+}
+
+fn virtual_host(name: &str, domains: &[String], route: &str) -> String {
+    let domains = match domains {
+        [] => quoted("*"),
+        domains => domains.join(", "),
+    };
+    format!(
+        "kind: VirtualHost\nname: {name}\nlisteners: [{name}]\ndomains: [{domains}]\n\
+         routes:\n  - {route}\n"
+    )
 }
 
 fn listener(name: &str, bind: Bind) -> String {

@@ -27,8 +27,7 @@ impl Target {
             };
             return Self::of_url(&format!("http://{host}{text}"));
         }
-        let path = std::fs::read_dir(text).and_then(|_| absolute(Path::new(text)));
-        let path = path.map_err(|error| {
+        let path = directory(text).map_err(|error| {
             format!(
                 "cannot serve `{text}`: {error}; specify a directory, or an address such as \
                  localhost:3000"
@@ -67,6 +66,11 @@ impl Target {
             false => Self::Http(address),
         })
     }
+}
+
+/// The absolute path of a readable directory.
+pub(super) fn directory(text: &str) -> io::Result<PathBuf> {
+    std::fs::read_dir(text).and_then(|_| absolute(Path::new(text)))
 }
 
 /// An absolute path without `..`. Links stay where possible, because a deployment may switch them.

@@ -40,7 +40,7 @@ impl DnsCommand {
         let node = &self.node;
         let Some(program) = &self.program else {
             return Err(format!(
-                "{node} has no --acme-dns-command; set it on every server"
+                "{node} has no --acme-dns-command; set it on every server's `skein node`"
             ));
         };
         let program = program.lock().await;
