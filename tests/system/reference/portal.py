@@ -21,7 +21,7 @@ DOMAIN, PORT = "staff.example.com", 8443
 class Echo(Handler):
     def do_GET(self) -> None:
         seen = {name: self.headers[name] for name in ("x-user", "x-issued", "content-length")}
-        self.respond(200, json.dumps({**seen, "body": self.read_body()}))
+        self.respond(200, json.dumps({**seen, "path": self.path, "body": self.read_body()}))
 
     do_POST = do_GET
 
@@ -62,6 +62,18 @@ class Portal:
             return {it["serial"] for it in first.json("cert", "list")["certificates"] if "example.com" in it["host"]}
 
         until(f"{DOMAIN} shares the wildcard's certificate", lambda: len(serials()) == 1)
+
+    def check_defaults(self, nodes: Iterable[Node]) -> None:
+        """A route with no settings forwards an unusual path, unless that could evade the login."""
+
+        def get(node: Node, path: str) -> Response:
+            return request(f"https://{node.ip}:{PORT}{path}", host=DOMAIN, tls=self.ca.trust)
+
+        for node in nodes:
+            response = get(node, "/packages/@scope%2fname")
+            check_equal(f"the status on {node.name} ({response.text})", response.status, 200)
+            check_equal("the forwarded path", response.json()["path"], "/packages/@scope%2fname")
+            check_equal(f"the status of an evasion on {node.name}", get(node, "/packages/..%2fstaff").status, 400)
 
     def check_resumption(self, first: Node, others: Iterable[Node]) -> None:
         def connect(node: Node, session: ssl.SSLSession | None) -> ssl.SSLSession:

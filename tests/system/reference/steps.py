@@ -255,6 +255,7 @@ def _check_access(deployment: Deployment, judge: Judge) -> None:
 
 def _check_portal(deployment: Deployment) -> None:
     deployment.portal.check_resumption(deployment.nodes[AGENT], deployment.mesh.servers)
+    deployment.portal.check_defaults(deployment.mesh.nodes)
     until("every node serves HTTP/3", lambda: all(it.get("protocol") == "h3" for it in _sessions(deployment)))
 
 

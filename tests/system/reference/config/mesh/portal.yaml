@@ -29,6 +29,7 @@ routes:
           providers: [{ issuer: office, audiences: [reports], jwks: { hmac: [{ secret: reports, key: key }] } }]
     buffering: { request: 1MiB, response: 1MiB }
     to: $LAPTOP:9000
+  - { name: packages, match: { path_prefix: /packages }, to: "$LAPTOP:9000" }
   - name: staff
     filters:
       - oidc:
