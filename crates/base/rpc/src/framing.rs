@@ -1,8 +1,9 @@
 //! gRPC's message framing: a compression flag, a four-byte length, and the message.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::BodyExt;
+use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -78,6 +79,25 @@ pub(crate) fn check_size(length: usize, limit: usize) -> Result<(), Status> {
         )));
     }
     Ok(())
+}
+
+/// The encoded length of a response message, unless that exceeds `limit`.
+pub(crate) fn sendable_length(message: &impl Message, limit: usize) -> Result<usize, Status> {
+    let length = message.encoded_len();
+    if length > limit.min(u32::MAX as usize) {
+        return Err(Status::resource_exhausted(format!(
+            "grpc: trying to send message larger than max ({length} vs. {limit})"
+        )));
+    }
+    Ok(length)
+}
+
+/// Appends `message` with its prefix. `length` is its [`sendable_length`].
+pub(crate) fn append_message(bytes: &mut BytesMut, message: &impl Message, length: usize) {
+    bytes.reserve(PREFIX_BYTES + length);
+    bytes.put_u8(0);
+    bytes.put_u32(length as u32);
+    message.encode_raw(bytes);
 }
 
 /// Tracks gRPC message boundaries in a byte stream. JSON looks like the start of a huge message, so

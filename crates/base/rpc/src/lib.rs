@@ -19,6 +19,7 @@ mod mismatch;
 mod observer;
 mod serve;
 mod service;
+mod streaming;
 mod threads;
 mod timeout;
 
@@ -31,9 +32,7 @@ pub use memory::backlog::{TrackedResponseBody, tracked};
 pub use memory::budget::Reservation;
 pub use memory::budget::held::HeldMemory;
 pub use memory::budget::tenant::handle_as_tenant;
-pub use methods::{
-    answers_stream, asks_stream, both_stream, buffer_request, peek_request, replace_request, unary,
-};
+pub use methods::{buffer_request, peek_request, replace_request, unary};
 pub use metrics::{CallMetrics, MethodInfo};
 pub use observer::{CallObserver, Observer, observer};
 pub use serve::{Port, PortServer, client_address, serve};
@@ -41,4 +40,5 @@ pub use service::{
     Answering, Call, Handler, InProcess, MessageLimits, ResetOnShutdown, Revoked, Service,
     Services, method, no_such_method, reject,
 };
+pub use streaming::{answers_stream, asks_stream, both_stream};
 pub use timeout::{TIMEOUT_HEADER, response_timeout};

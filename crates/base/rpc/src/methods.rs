@@ -1,15 +1,13 @@
-//! The four kinds of gRPC methods: unary, server streaming, client streaming and bidirectional.
+//! Unary gRPC methods.
 //!
-//! Nearly all calls are unary, so their framing is done here: the request is decoded in the buffer
-//! it arrived in, and the response is encoded once, into a buffer of exactly its size. Streaming
-//! calls use tonic's codec.
+//! The request is decoded in the buffer it arrived in, and the response is encoded once, into a
+//! buffer of exactly its size.
 
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::{Stream, TryFutureExt, TryStreamExt};
+use bytes::{Bytes, BytesMut};
 use http_body::Frame;
 use http_body_util::Full;
 use lifecycle::block_in_place;
@@ -17,13 +15,13 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::codegen::http::{self, HeaderMap, HeaderValue, header};
 use tonic::metadata::MetadataMap;
-use tonic::server::{ClientStreamingService, Grpc, ServerStreamingService, StreamingService};
-use tonic::{Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::{Extensions, Request, Response, Status};
 
-use crate::framing::{PREFIX_BYTES, read_framed_message, read_message};
+use crate::framing::{
+    PREFIX_BYTES, append_message, read_framed_message, read_message, sendable_length,
+};
 use crate::gzip::decompressed;
-use crate::memory::backlog::{TrackedResponseBody, tracked};
+use crate::memory::backlog::tracked;
 use crate::memory::budget::reserve;
 use crate::observer::{Observer, observer};
 use crate::service::{Answering, Call, MessageLimits};
@@ -32,7 +30,7 @@ use crate::timeout::client_timeout;
 /// Responses of at least this size are encoded off the runtime thread, so other tasks keep running.
 const OFFLOAD_BYTES: usize = 1024 * 1024;
 
-type MethodResult<Resp> = Result<Response<Resp>, Status>;
+pub(crate) type MethodResult<Resp> = Result<Response<Resp>, Status>;
 
 /// Serves a unary call.
 pub fn unary<Req, Resp, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
@@ -49,16 +47,7 @@ where
         let (mut head, body) = decompressed(call, limits.request).into_parts();
         let observer = observer(&head.extensions).cloned();
         let message = read_message(body, limits.request).await;
-        if let (Some(observer), Ok(message)) = (&observer, &message) {
-            observer.request(message);
-        }
-        let message = match message {
-            Ok(message) => Req::decode(message).map_err(|error| {
-                Status::internal(format!("failed to decode Protobuf message: {error}"))
-            }),
-            Err(status) => Err(status),
-        };
-        let message = match message {
+        let message = match message.and_then(|it| decode_request(it, observer.as_ref())) {
             Ok(message) => message,
             Err(status) => return status.into_http(),
         };
@@ -87,139 +76,16 @@ where
     Box::into_pin(call)
 }
 
-/// Serves a server-streaming call.
-pub fn answers_stream<Req, Resp, S, H, F>(
-    call: Call,
-    limits: MessageLimits,
-    handler: H,
-) -> Answering
-where
-    Req: Message + Default + 'static,
-    Resp: Message + 'static,
-    S: Stream<Item = Result<Resp, Status>> + Send + 'static,
-    H: FnOnce(Request<Req>) -> F + Send + 'static,
-    F: Future<Output = MethodResult<S>> + Send + 'static,
-{
-    let mut grpc = grpc::<Req, Resp>(limits);
-    let call = decompressed(call, limits.request);
-    let observer = observer(call.extensions()).cloned();
-    let handler = move |request: Request<Req>| {
-        if let Some(observer) = &observer {
-            observer.request(&request.get_ref().encode_to_vec().into());
-        }
-        handler(request).map_ok(|response| report_errors(response, observer))
-    };
-    Box::pin(async move {
-        let response = grpc.server_streaming(Once(Some(handler)), call).await;
-        response.map(TrackedResponseBody).map(Body::new)
-    })
-}
-
-/// Serves a client-streaming call.
-pub fn asks_stream<Req, Resp, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
-where
-    Req: Message + Default + 'static,
-    Resp: Message + 'static,
-    H: FnOnce(Request<Streaming<Req>>) -> F + Send + 'static,
-    F: Future<Output = MethodResult<Resp>> + Send + 'static,
-{
-    let mut grpc = grpc::<Req, Resp>(limits);
-    let call = decompressed(call, limits.request);
-    Box::pin(async move { grpc.client_streaming(Once(Some(handler)), call).await })
-}
-
-/// Serves a bidirectional streaming call.
-pub fn both_stream<Req, Resp, S, H, F>(call: Call, limits: MessageLimits, handler: H) -> Answering
-where
-    Req: Message + Default + 'static,
-    Resp: Message + 'static,
-    S: Stream<Item = Result<Resp, Status>> + Send + 'static,
-    H: FnOnce(Request<Streaming<Req>>) -> F + Send + 'static,
-    F: Future<Output = MethodResult<S>> + Send + 'static,
-{
-    let mut grpc = grpc::<Req, Resp>(limits);
-    let call = decompressed(call, limits.request);
-    let observer = observer(call.extensions()).cloned();
-    let handler = move |request: Request<Streaming<Req>>| {
-        handler(request).map_ok(|response| report_errors(response, observer))
-    };
-    Box::pin(async move {
-        let response = grpc.streaming(Once(Some(handler)), call).await;
-        response.map(TrackedResponseBody).map(Body::new)
-    })
-}
-
-fn report_errors<Resp>(
-    response: Response<impl Stream<Item = Result<Resp, Status>>>,
-    observer: Option<Observer>,
-) -> Response<impl Stream<Item = Result<Resp, Status>>> {
-    let report = move |status: &Status| {
-        if let Some(observer) = &observer {
-            observer.stream_error(status, None);
-        }
-    };
-    response.map(|stream| stream.inspect_err(report))
-}
-
-fn grpc<Req, Resp>(limits: MessageLimits) -> Grpc<ProstCodec<Resp, Req>>
-where
-    Req: Message + Default + 'static,
-    Resp: Message + 'static,
-{
-    Grpc::new(ProstCodec::default())
-        .apply_max_message_size_config(Some(limits.request), Some(limits.answer))
-}
-
-/// Adapts an `FnOnce` handler to tonic's service traits.
-struct Once<H>(Option<H>);
-
-impl<H> Once<H> {
-    fn take(&mut self) -> H {
-        self.0.take().expect("tonic serves a call once")
+/// Reports the single message of a call to its observer, and decodes it.
+pub(crate) fn decode_request<Req: Message + Default>(
+    message: Bytes,
+    observer: Option<&Observer>,
+) -> Result<Req, Status> {
+    if let Some(observer) = observer {
+        observer.request(&message);
     }
-}
-
-impl<Req, Resp, S, H, F> ServerStreamingService<Req> for Once<H>
-where
-    S: Stream<Item = Result<Resp, Status>>,
-    H: FnOnce(Request<Req>) -> F,
-    F: Future<Output = MethodResult<S>>,
-{
-    type Response = Resp;
-    type ResponseStream = S;
-    type Future = F;
-
-    fn call(&mut self, request: Request<Req>) -> F {
-        self.take()(request)
-    }
-}
-
-impl<Req, Resp, H, F> ClientStreamingService<Req> for Once<H>
-where
-    H: FnOnce(Request<Streaming<Req>>) -> F,
-    F: Future<Output = MethodResult<Resp>>,
-{
-    type Response = Resp;
-    type Future = F;
-
-    fn call(&mut self, request: Request<Streaming<Req>>) -> F {
-        self.take()(request)
-    }
-}
-
-impl<Req, Resp, S, H, F> StreamingService<Req> for Once<H>
-where
-    S: Stream<Item = Result<Resp, Status>>,
-    H: FnOnce(Request<Streaming<Req>>) -> F,
-    F: Future<Output = MethodResult<S>>,
-{
-    type Response = Resp;
-    type ResponseStream = S;
-    type Future = F;
-
-    fn call(&mut self, request: Request<Streaming<Req>>) -> F {
-        self.take()(request)
-    }
+    Req::decode(message)
+        .map_err(|error| Status::internal(format!("failed to decode Protobuf message: {error}")))
 }
 
 /// Buffers the single message of a unary call, of at most `limit` bytes. A caller that is
@@ -259,21 +125,11 @@ async fn encode_response<Resp: Message>(
     limit: usize,
 ) -> Result<http::Response<Body>, Status> {
     let (metadata, message, mut extensions) = response.into_parts();
-    let length = message.encoded_len();
-    let wire_length = u32::try_from(length).ok().filter(|_| length <= limit);
-    let Some(wire_length) = wire_length else {
-        return Err(Status::resource_exhausted(format!(
-            "grpc: trying to send message larger than max ({length} vs. {limit})"
-        )));
-    };
+    let length = sendable_length(&message, limit)?;
     let reservation = reserve(PREFIX_BYTES + length).await;
     let encode = || {
         let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + length);
-        bytes.put_u8(0);
-        bytes.put_u32(wire_length);
-        message
-            .encode(&mut bytes)
-            .expect("the buffer grows as needed");
+        append_message(&mut bytes, &message, length);
         bytes
     };
     let bytes = if length < OFFLOAD_BYTES {
@@ -288,14 +144,23 @@ async fn encode_response<Resp: Message>(
             reservation.attach(bytes)
         }
     };
-    let mut response = http::Response::new(Body::new(UnaryBody::Message(bytes)));
+    let body = Body::new(UnaryBody::Message(bytes));
+    Ok(grpc_response(metadata, body, extensions))
+}
+
+pub(crate) fn grpc_response(
+    metadata: MetadataMap,
+    body: Body,
+    extensions: Extensions,
+) -> http::Response<Body> {
+    let mut response = http::Response::new(body);
     *response.headers_mut() = metadata.into_headers();
     response.headers_mut().insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
     *response.extensions_mut() = extensions;
-    Ok(response)
+    response
 }
 
 /// The unsent part of a successful unary response.
