@@ -15,8 +15,8 @@ pub use certificates::{CaSource, ChallengeType};
 pub use egress::{EgressHosts, EgressRule, ParseEgressError};
 pub use ids::{ConfigRevision, MeshId, NodeId, NodeName, ParseIdError, ParseNameError};
 pub use reserved::{
-    CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, KEY_POLICY_PREFIX, MODULE_PREFIX,
-    RESERVED_PREFIX, SERVICE_KEYS_PREFIX, is_application_key,
+    ALARM_PREFIX, CONFIG_PREFIX, ENDPOINT_PREFIX, INTERNAL_PREFIX, KEY_POLICY_PREFIX,
+    MODULE_PREFIX, RESERVED_PREFIX, SERVICE_KEYS_PREFIX, is_application_key,
 };
 pub use resource_name::ResourceName;
 pub use service_range::{ParseRangeError, ServiceRange};

@@ -17,6 +17,9 @@ pub const ENDPOINT_PREFIX: &str = "/skein/endpoints/";
 /// The chunks of plugins' modules: `/skein/modules/<namespace>/<sha256>/<index>`.
 pub const MODULE_PREFIX: &str = "/skein/modules/";
 
+/// The alarms that an operator has raised.
+pub const ALARM_PREFIX: &str = "/skein/alarms/";
+
 /// Records that only Skein itself writes: identities, tokens, CAs and managed certificates.
 pub const INTERNAL_PREFIX: &str = "/skein/internal/";
 

@@ -20,6 +20,7 @@ pub(crate) mod import;
 pub(crate) mod key_changes;
 mod key_policies;
 mod leases;
+pub(crate) mod outline;
 pub(crate) mod query;
 pub(crate) mod restore;
 mod tree;
@@ -59,6 +60,8 @@ pub struct Image {
     pub(crate) live_bytes: u64,
     /// The current version of every existing key.
     pub(crate) live: Tree,
+    /// The number of live keys below [`model::ALARM_PREFIX`], which every call asks for.
+    alarm_keys: usize,
     /// The tombstones after the compact revision.
     pub(crate) tombstones: Tree,
     /// The milestone versions after the compact revision. They cost about one byte per version,
@@ -136,6 +139,7 @@ impl Default for Image {
             resident_bytes: 0,
             live_bytes: 0,
             live: Tree::default(),
+            alarm_keys: 0,
             tombstones: Tree::default(),
             milestones: OrdMap::new(),
             history: Vector::new(),
@@ -210,6 +214,11 @@ impl Image {
     /// Whether there are no live keys.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Whether there is a live key below [`model::ALARM_PREFIX`]. Takes constant time.
+    pub fn has_alarms(&self) -> bool {
+        self.alarm_keys > 0
     }
 
     /// The current version of `key`.

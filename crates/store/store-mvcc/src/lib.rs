@@ -45,6 +45,7 @@ pub use image::cost::SCAN_BUDGET;
 pub use image::delta::Delta;
 pub use image::import::{FinishedImport, Import, ImportMeta};
 pub use image::key_changes::{Erasure, KeyChange};
+pub use image::outline::Outline;
 pub use image::restore::{RestoreError, RestoreTarget, Restored};
 pub use image::{AgreedVersion, Image, ImageMeta};
 pub use key_history::{Content, HistoryScope, KeyHistory, KeyVersion};

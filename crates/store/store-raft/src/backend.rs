@@ -146,6 +146,13 @@ fn key(id: KeyValueId) -> Bytes {
         .into()
 }
 
+/// The last log index in the backend's contents, unless they are empty or corrupt.
+pub(crate) fn applied_index(loaded: &BackendContents) -> Option<u64> {
+    let applied = pb::AppliedState::decode(loaded.applied.clone()?).ok()?;
+    let meta = wire::meta_from_pb(applied.raft?).ok()?;
+    Some(meta.last_log_id.map_or(0, |id| id.index))
+}
+
 /// Rebuilds the state from the backend's contents, or returns `None` if it is empty.
 pub(crate) fn decode_state(loaded: BackendContents) -> Result<Option<BackendState>, String> {
     let Some(applied) = loaded.applied else {
@@ -162,7 +169,7 @@ pub(crate) fn decode_state(loaded: BackendContents) -> Result<Option<BackendStat
     let mut key_history = KeyHistory::default();
     for (key, value) in loaded.kvs {
         if key.first() == Some(&KEY_HISTORY_PREFIX) {
-            load_part(&mut key_history, value).map_err(|error| text(&error))?;
+            load_part(&mut key_history, value, |_, _| ()).map_err(|error| text(&error))?;
             continue;
         }
         if key.first() == Some(&RECEIPT_PREFIX) {

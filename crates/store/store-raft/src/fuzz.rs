@@ -14,7 +14,7 @@ use store_disk::BackendContents;
 use store_mvcc::{Image, Machine};
 
 use crate::corruption_check::digest::{digest_from_pb, digest_to_pb};
-use crate::snapshot::{read_records, write_records};
+use crate::snapshot::{Values, read_records, write_records};
 use crate::status::voter_problem;
 use crate::{backend, convert, wire};
 
@@ -120,7 +120,8 @@ fn batch(bytes: &[u8]) {
 fn assert_round_trips(image: &Image) {
     let mut written = Vec::new();
     write_records(image, &mut written).expect("writing to a Vec cannot fail");
-    let (image, _) = read_records(blocks(&written)).expect("an encoded image decodes");
+    let (image, _) =
+        read_records(blocks(&written), Values::Copied).expect("an encoded image decodes");
     let mut again = Vec::new();
     write_records(&image, &mut again).expect("writing to a Vec cannot fail");
     assert!(written == again, "the state changed in a round trip");
@@ -182,7 +183,7 @@ fn stored_backend(bytes: &[u8]) {
 
 /// The records of a snapshot.
 fn stored_image(bytes: &[u8]) {
-    if let Ok((image, receipts)) = read_records(blocks(bytes)) {
+    if let Ok((image, receipts)) = read_records(blocks(bytes), Values::Copied) {
         receipts.find(
             &store_mvcc::Caller::Anonymous,
             &store_mvcc::ProposalId::default(),

@@ -35,7 +35,8 @@ mod types;
 mod wire;
 
 pub use backup::archive::{
-    ArchiveInfo, ArchivePosition, ArchiveReadError, PendingArchive, read_archive,
+    ArchiveInfo, ArchivePosition, ArchiveReadError, PendingArchive, copy_with_attachment,
+    read_archive, verify_archive,
 };
 pub use backup::recover::{RecoverError, SurvivingState, UncommittedEntry};
 pub use backup::restore::{

@@ -7,9 +7,10 @@ use std::io;
 
 use store_disk::{Backend, BackendError, CorruptionMarker, DataDir, SnapshotStore, Wal};
 
-use crate::backend::{BackendState, decode_state};
+use crate::backend::{BackendState, applied_index, decode_state};
 use crate::error::StartError;
 use crate::log::{last_index, truncated_at};
+use crate::snapshot::Values;
 use crate::state_machine::State;
 
 /// Where the state was loaded from at startup.
@@ -145,7 +146,7 @@ pub(crate) fn recover(
     let snapshot_index = snapshot.as_ref().map_or(0, store_disk::Snapshot::index);
     let is_redundant = log.is_some_and(|log| check_contiguous(snapshot_index, log).is_ok());
     let (backend, backend_state) = match has_backend {
-        true => open_backend(data, is_redundant, &mut corruption)?,
+        true => open_backend(data, snapshot_index, is_redundant, &mut corruption)?,
         false => (None, None),
     };
     let backend_index = backend_state
@@ -162,20 +163,18 @@ pub(crate) fn recover(
         );
     }
 
-    let (state, source, backend_state) = match (backend_state, snapshot) {
-        (Some(backend_state), _) if backend_index >= snapshot_index => (
-            backend_state.state.clone(),
-            RecoverySource::Backend,
-            Some(backend_state),
-        ),
-        // The backend holds an earlier state of the same log, so it can be updated incrementally.
-        (backend_state, Some(snapshot)) => (
-            State::from_snapshot(&snapshot)?,
+    let (state, source) = match (&backend_state, snapshot) {
+        (Some(found), _) => (found.state.clone(), RecoverySource::Backend),
+        (None, Some(snapshot)) => (
+            State::from_snapshot(&snapshot, Values::Copied)?,
             RecoverySource::Snapshot,
-            backend_state,
         ),
-        (_, None) => (State::empty(), RecoverySource::Empty, None),
+        (None, None) => (State::empty(), RecoverySource::Empty),
     };
+    // An outdated backend goes only once the snapshot has loaded. Its task rebuilds it.
+    if has_backend && backend.is_none() {
+        Backend::wipe(data)?;
+    }
     let index = state.applied_index();
     for reason in &corruption {
         tracing::warn!(fault = reason, "recovered from corruption on disk");
@@ -194,13 +193,18 @@ pub(crate) fn recover(
     })
 }
 
+/// A backend that ends before `snapshot_index` is closed again, so that only one state is in memory.
 /// `is_redundant` means that the snapshot and the log cover everything in the backend.
 fn open_backend(
     data: &DataDir,
+    snapshot_index: u64,
     is_redundant: bool,
     corruption: &mut Vec<String>,
 ) -> Result<(Option<Backend>, Option<BackendState>), RecoveryError> {
     let reason = match Backend::open(data) {
+        Ok((_, loaded)) if applied_index(&loaded).is_some_and(|it| it < snapshot_index) => {
+            return Ok((None, None));
+        }
         Ok((backend, loaded)) => match decode_state(loaded) {
             Ok(backend_state) => return Ok((Some(backend), backend_state)),
             Err(reason) => Some(reason),
@@ -210,11 +214,8 @@ fn open_backend(
     corruption
         .extend(reason.map(|reason| format!("{reason}; rebuilt it from the snapshot and the log")));
     Backend::wipe(data)?;
+    // The store must open on a full disk. The backend's task tries again, and reports a lasting error.
     let backend = Backend::open(data).ok().map(|(backend, _)| backend);
-    if backend.is_none() {
-        // The store must open on a full disk. The backend's task tries again, and reports a lasting error.
-        Backend::wipe(data)?;
-    }
     Ok((backend, None))
 }
 

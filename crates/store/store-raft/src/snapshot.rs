@@ -16,7 +16,8 @@ use store_mvcc::Image;
 
 use self::records::corrupt;
 pub(crate) use self::records::{
-    image_meta_from_pb, image_meta_to_pb, read_records, record_bytes, write_receipts, write_records,
+    Values, image_meta_from_pb, image_meta_to_pb, read_records, record_bytes, write_receipts,
+    write_records,
 };
 pub(crate) use self::transfer::{Checksum, chunks, receive};
 use crate::receipts::Receipts;
@@ -57,8 +58,8 @@ pub(crate) fn meta(snapshot: &Snapshot) -> io::Result<SnapshotMeta> {
 }
 
 /// Reads the image. Blocks.
-pub(crate) fn read(snapshot: &Snapshot) -> io::Result<(Image, Receipts)> {
-    read_records(snapshot.blocks())
+pub(crate) fn read(snapshot: &Snapshot, values: Values<'_>) -> io::Result<(Image, Receipts)> {
+    read_records(snapshot.blocks(), values)
 }
 
 /// Durably adds a snapshot to `store`, unless it is already there. Blocks.

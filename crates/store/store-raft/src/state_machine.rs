@@ -28,7 +28,7 @@ use crate::error::StartError;
 use crate::log::LogStore;
 use crate::messages as pb;
 use crate::receipts::recorder::Recorder;
-use crate::snapshot::{self, Received, SnapshotFile};
+use crate::snapshot::{self, Received, SnapshotFile, Values};
 use crate::types::{EncodedBatch, LogId, SnapshotMeta, StoredMembership, Types};
 
 /// openraft's node, with this crate's types and state machine.
@@ -344,9 +344,11 @@ impl RaftStateMachine<Types> for StateMachine {
         // Entries that conflict with the snapshot have been truncated. Make that durable, so that
         // they cannot reappear next to it after a crash.
         self.log.announce_snapshot(meta.last_log_id).await?;
-        let snapshots = self.snapshots.clone();
-        let installed =
-            blocking(move || State::from_snapshot(&snapshot::persist(&snapshots, file)?));
+        let (snapshots, old) = (self.snapshots.clone(), self.machine.image());
+        let installed = blocking(move || {
+            let snapshot = snapshot::persist(&snapshots, file)?;
+            State::from_snapshot(&snapshot, Values::SharedWith(&old))
+        });
         let state = installed.await?;
         check_version(self.version, &state.image).map_err(io::Error::other)?;
         tracing::info!(

@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use model::Version;
+use model::{ALARM_PREFIX, Version};
 use store_api::errors;
 use store_api::etcdserverpb::{AlarmMember, AlarmType};
 use store_api::verdict::Proposed;
@@ -16,7 +16,6 @@ use tonic::Status;
 
 use crate::request::response::auth_error;
 
-const PREFIX: &str = "/skein/alarms/";
 /// The first version with alarms. An older leader would neither store nor enforce one.
 const SINCE: Version = Version { major: 0, minor: 2 };
 /// The limit of active alarms. It is needed because alarms bypass the quota.
@@ -24,8 +23,9 @@ const ALARMS_MAX: usize = 256;
 
 /// The active alarms in `image`.
 pub(crate) fn active(image: &Image) -> impl Iterator<Item = AlarmMember> {
-    static KEYS: LazyLock<KeyRange> = LazyLock::new(|| KeyRange::prefix(PREFIX));
-    image.live(&KEYS).filter_map(|kv| parse(&kv.key))
+    static KEYS: LazyLock<KeyRange> = LazyLock::new(|| KeyRange::prefix(ALARM_PREFIX));
+    let keys = image.has_alarms().then(|| image.live(&KEYS));
+    keys.into_iter().flatten().filter_map(|kv| parse(&kv.key))
 }
 
 /// The command that raises `alarm`.
@@ -129,12 +129,12 @@ pub(crate) fn adds_data(command: &Command) -> bool {
 
 fn key(alarm: AlarmMember) -> String {
     let kind = alarm.alarm().as_str_name();
-    format!("{PREFIX}{kind}/{:x}", alarm.member_id)
+    format!("{ALARM_PREFIX}{kind}/{:x}", alarm.member_id)
 }
 
 /// The alarm whose key is exactly `bytes`.
 fn parse(bytes: &[u8]) -> Option<AlarmMember> {
-    let rest = str::from_utf8(bytes.strip_prefix(PREFIX.as_bytes())?).ok()?;
+    let rest = str::from_utf8(bytes.strip_prefix(ALARM_PREFIX.as_bytes())?).ok()?;
     let (kind, member) = rest.split_once('/')?;
     let kind = AlarmType::from_str_name(kind).filter(|kind| *kind != AlarmType::None)?;
     let alarm = AlarmMember {
@@ -161,7 +161,7 @@ mod tests {
             assert_eq!(parse(key(no_space(id)).as_bytes()), Some(no_space(id)));
         }
         for other in ["NOSPACE/0ab", "NOSPACE/AB", "NOSPACE/+1", "NONE/1", "X/1"] {
-            assert_eq!(parse(format!("{PREFIX}{other}").as_bytes()), None);
+            assert_eq!(parse(format!("{ALARM_PREFIX}{other}").as_bytes()), None);
         }
     }
 
@@ -191,6 +191,31 @@ mod tests {
         let clear = deactivate(&image, no_space(3)).unwrap();
         check_write(&image, &Caller::Anonymous, &clear).unwrap();
         assert_eq!(deactivate(&image, no_space(u64::MAX)), None);
+    }
+
+    #[test]
+    fn an_image_knows_whether_it_has_alarms_also_after_a_rebuild() {
+        let mut machine = Machine::new();
+        let raise = |id| Command::Put(PutOp::new(key(no_space(id)), ""));
+        let clear = |id| Command::Delete(DeleteOp::new(KeyRange::key(key(no_space(id)))));
+        for (command, count) in [
+            (Command::Put(PutOp::new("other", "")), 0),
+            (raise(1), 1),
+            (raise(1), 1),
+            (raise(2), 2),
+            (clear(2), 1),
+            (Command::Compact { revision: 6 }, 1),
+            (clear(1), 0),
+        ] {
+            machine.apply(&Proposal::new(command)).result.unwrap();
+            let image = machine.image();
+            assert_eq!(
+                (active(&image).count(), image.has_alarms()),
+                (count, count > 0)
+            );
+            let rebuilt = Image::from_key_values(image.meta(), image.key_values().cloned(), []);
+            assert_eq!(rebuilt.unwrap(), image);
+        }
     }
 
     #[test]

@@ -4,13 +4,14 @@
 //! readable, in any order. The versions in the history follow, in write order.
 
 use crc32fast::Hasher;
+use model::ALARM_PREFIX;
 
 use crate::auth::Auth;
 use crate::error::RebuildError;
 use crate::image::edit::Edit;
 use crate::image::gap::ends_gap;
 use crate::image::{Image, ImageMeta};
-use crate::key_value::SharedKeyValue;
+use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Lease;
 
 impl Image {
@@ -36,6 +37,7 @@ impl Image {
         if kv.lease != 0 {
             self.leases.attach(kv.lease, &kv.key);
         }
+        self.alarm_keys += usize::from(kv.key.starts_with(ALARM_PREFIX.as_bytes()));
         self.live.insert(&kv);
     }
 
@@ -48,6 +50,14 @@ impl Image {
     /// A checksum of all versions up to `revision`. It is equal on members with the same history,
     /// regardless of later writes. Temporarily allocates a few words per base version.
     pub fn hash(&self, revision: i64) -> u32 {
+        self.hash_with(revision, |hasher, kv| hash_bytes(hasher, &kv.value))
+    }
+
+    pub(super) fn hash_with(
+        &self,
+        revision: i64,
+        add_value: impl Fn(&mut Hasher, &KeyValue),
+    ) -> u32 {
         let is_included = |kv: &&SharedKeyValue| kv.mod_revision <= revision;
         // A version's position in the base changes when a later write replaces it.
         let mut base: Vec<&SharedKeyValue> = self.base().filter(is_included).collect();
@@ -57,12 +67,19 @@ impl Image {
             for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
                 hasher.update(&number.to_le_bytes());
             }
-            for bytes in [&kv.key, &kv.value] {
-                hasher.update(&(bytes.len() as u64).to_le_bytes());
-                hasher.update(bytes);
-            }
+            hash_bytes(&mut hasher, &kv.key);
+            add_value(&mut hasher, kv);
         }
         hasher.finalize()
+    }
+
+    /// This image's copy of `kv`, if that is a current version or in the history.
+    pub fn copy_of(&self, kv: &KeyValue) -> Option<&SharedKeyValue> {
+        let found = match self.changes(kv.mod_revision) {
+            Some(changes) => &changes.events.get(kv.sub as usize)?.kv,
+            None => self.get(&kv.key)?,
+        };
+        (**found == *kv).then_some(found)
     }
 
     /// The same image with a different auth state.
@@ -89,6 +106,11 @@ impl Image {
         }
         builder.finish()
     }
+}
+
+fn hash_bytes(hasher: &mut Hasher, bytes: &[u8]) {
+    hasher.update(&(bytes.len() as u64).to_le_bytes());
+    hasher.update(bytes);
 }
 
 /// Rebuilds an [`Image`] incrementally from a stream of key-values.
@@ -225,6 +247,7 @@ impl PartialEq for Image {
             && self.resident_bytes == other.resident_bytes
             && self.live_bytes == other.live_bytes
             && self.live == other.live
+            && self.alarm_keys == other.alarm_keys
             && self.tombstones == other.tombstones
             && self.milestones == other.milestones
             && self.history == other.history

@@ -9,7 +9,7 @@ use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use model::{CONFIG_PREFIX, ConfigRevision};
+use model::{ALARM_PREFIX, CONFIG_PREFIX, ConfigRevision};
 use smallvec::SmallVec;
 
 use crate::buffer::copy_key_and_value;
@@ -204,6 +204,10 @@ impl<'a> Edit<'a> {
             image.live_bytes += kv.resident_bytes();
             image.live.insert(&kv)
         };
+        if kv.key.starts_with(ALARM_PREFIX.as_bytes()) {
+            image.alarm_keys += usize::from(!kv.is_tombstone());
+            image.alarm_keys -= usize::from(prev.is_some());
+        }
         if self.revision > image.meta.compact_revision {
             if kv.is_tombstone() {
                 let created = prev.as_ref().map_or(self.revision, |it| it.create_revision);

@@ -13,13 +13,14 @@ use model::{MeshId, NodeId, Version};
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{Archive, ArchiveError, ArchiveWriter, archive_bytes};
-use store_mvcc::Image;
+use store_mvcc::{Image, Outline};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::convert;
+use crate::snapshot::{self, Values};
 use crate::store::Store;
-use crate::{convert, snapshot};
 
 /// The size of each streamed chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -43,7 +44,7 @@ pub struct ArchiveInfo {
     pub bytes: u64,
     /// The file's SHA-256 checksum.
     pub sha256: [u8; 32],
-    /// Opaque bytes that were added with [`PendingArchive::with_attachment`].
+    /// Opaque bytes that were added with [`copy_with_attachment`].
     pub attachment: Option<Bytes>,
     /// Opaque bytes from the node that took it: its encrypted data keys.
     pub envelope: Option<Bytes>,
@@ -80,6 +81,13 @@ struct Extensions {
     envelope: Option<Bytes>,
 }
 
+impl Extensions {
+    /// Concatenating protobuf messages merges their fields.
+    fn added_to(&self, meta: &[u8]) -> Bytes {
+        [meta, &self.encode_to_vec()].concat().into()
+    }
+}
+
 /// An error from reading an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveReadError {
@@ -104,9 +112,40 @@ pub enum ArchiveReadError {
 /// # Errors
 /// [`ArchiveReadError`], with the location of any corruption.
 pub fn read_archive(path: &Path) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
+    read(path, Values::Copied)
+}
+
+/// Like [`read_archive`], without the memory for the applications' values.
+///
+/// # Errors
+/// Those of [`read_archive`].
+pub fn verify_archive(path: &Path) -> Result<(ArchiveInfo, Outline), ArchiveReadError> {
+    read(path, Values::Abridged).map(|(info, image)| (info, Outline(image)))
+}
+
+fn read(path: &Path, values: Values<'_>) -> Result<(ArchiveInfo, Image), ArchiveReadError> {
     let archive = Archive::open(path)?;
     let info = ArchiveInfo::of(&archive)?;
-    Ok((info, snapshot::read(archive.snapshot()).map_err(corrupt)?.0))
+    let (image, _) = snapshot::read(archive.snapshot(), values).map_err(corrupt)?;
+    Ok((info, image))
+}
+
+/// Writes `archive` to `out`, with bytes that the store does not interpret under its checksum. Blocks.
+///
+/// # Errors
+/// An error from reading `archive`, or from `out`.
+pub fn copy_with_attachment<W: Write>(archive: &Archive, bytes: Bytes, out: W) -> io::Result<W> {
+    let contents = archive.snapshot();
+    let extensions = Extensions {
+        attachment: Some(bytes),
+        envelope: None,
+    };
+    let meta = extensions.added_to(contents.meta());
+    let mut writer = ArchiveWriter::begin(out, contents.index(), &meta)?;
+    for block in contents.blocks() {
+        writer.write_all(&block?)?;
+    }
+    writer.finish()
 }
 
 impl ArchiveInfo {
@@ -202,28 +241,14 @@ impl PendingArchive {
         }
     }
 
-    /// Adds bytes that the store does not interpret, under the archive's checksum.
+    /// Adds [`ArchiveInfo::envelope`].
     #[must_use]
-    pub fn with_attachment(self, bytes: Bytes) -> Self {
-        self.with(&Extensions {
-            attachment: Some(bytes),
-            envelope: None,
-        })
-    }
-
-    /// Adds [`ArchiveInfo::envelope`], likewise.
-    #[must_use]
-    pub fn with_envelope(self, envelope: Option<Bytes>) -> Self {
-        self.with(&Extensions {
+    pub fn with_envelope(mut self, envelope: Option<Bytes>) -> Self {
+        let extensions = Extensions {
             attachment: None,
             envelope,
-        })
-    }
-
-    /// Concatenating protobuf messages merges their fields.
-    fn with(mut self, extensions: &Extensions) -> Self {
-        let fields = extensions.encode_to_vec();
-        self.meta = [&self.meta[..], &fields].concat().into();
+        };
+        self.meta = extensions.added_to(&self.meta);
         self
     }
 
@@ -347,6 +372,10 @@ mod tests {
         assert_eq!(info.taken, UNIX_EPOCH + Duration::from_millis(1_234_567));
         assert_eq!((info.mesh_id, info.node_id), (Some(MeshId(7)), NodeId(9)));
         assert_eq!(info.bytes, outgoing.bytes());
+
+        let (verified, outline) = verify_archive(&path).unwrap();
+        assert_eq!((verified, outline.hash()), (info, image.hash(i64::MAX)));
+        assert!(outline.0.resident_bytes() < image.resident_bytes() / 100);
     }
 
     #[tokio::test]

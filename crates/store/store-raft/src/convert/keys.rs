@@ -104,7 +104,12 @@ pub(crate) fn version_part(key: &Bytes, version: &KeyVersion) -> Bytes {
     .into()
 }
 
-pub(crate) fn load_part(history: &mut KeyHistory, part: Bytes) -> Result<(), ConvertError> {
+/// `edit` gets the key and the value of a version before they are kept.
+pub(crate) fn load_part(
+    history: &mut KeyHistory,
+    part: Bytes,
+    edit: impl FnOnce(&[u8], &mut Bytes),
+) -> Result<(), ConvertError> {
     let unknown = ConvertError::Unknown("part of the key history");
     let Part {
         number,
@@ -131,7 +136,8 @@ pub(crate) fn load_part(history: &mut KeyHistory, part: Bytes) -> Result<(), Con
         (Some(change), false) => change,
         _ => return Err(unknown),
     };
-    let after = change.after.ok_or(unknown)?;
+    let mut after = change.after.ok_or(unknown)?;
+    edit(&change.key, &mut after.value);
     let content = match State::try_from(after.state) {
         Ok(State::Value) => Content::Value(Bytes::copy_from_slice(&after.value)),
         Ok(State::Absent) => Content::Absent,

@@ -205,7 +205,8 @@ impl Repair {
             .map_err(|error| error.to_string())?;
         let snapshots = self.snapshots.clone();
         let read = host::spawn_blocking(move || {
-            State::from_snapshot(&snapshot::persist(&snapshots, received.snapshot)?)
+            let snapshot = snapshot::persist(&snapshots, received.snapshot)?;
+            State::from_snapshot(&snapshot, snapshot::Values::Copied)
         });
         let read = read.await.map_err(|join_error| join_error.to_string())?;
         read.map_err(|error: io::Error| error.to_string())

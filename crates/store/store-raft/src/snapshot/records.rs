@@ -14,6 +14,7 @@ use prost::encoding::decode_varint;
 use store_api::skeinpb::snapshot_record::Kind;
 use store_mvcc::{
     AgreedVersion, Auth, Image, ImageBuilder, ImageMeta, Import, ImportMeta, KeyHistory, Lease,
+    Outline, SharedKeyValue,
 };
 
 use crate::convert;
@@ -135,12 +136,43 @@ fn records_of(image: &Image) -> impl Iterator<Item = Kind> {
     head.chain(leases).chain(kvs)
 }
 
+/// How the values of a snapshot are kept in memory.
+#[derive(Clone, Copy)]
+pub(crate) enum Values<'a> {
+    Copied,
+    /// Versions that this image has too are shared with it.
+    SharedWith(&'a Image),
+    /// For an [`Outline`].
+    Abridged,
+}
+
+impl Values<'_> {
+    fn edit(self, key: &[u8], value: &mut Bytes) {
+        if matches!(self, Self::Abridged) {
+            Outline::abridge(key, value);
+        }
+    }
+
+    fn load(self, mut row: pb::Row) -> io::Result<SharedKeyValue> {
+        if let Some(kv) = &mut row.kv {
+            self.edit(&kv.key, &mut kv.value);
+        }
+        let kv = convert::stored_kv_from_pb(row).map_err(corrupt)?;
+        Ok(match self {
+            Self::SharedWith(image) => image.copy_of(&kv).cloned().unwrap_or(kv),
+            Self::Copied | Self::Abridged => kv,
+        })
+    }
+}
+
 /// Decodes the output of [`write_records`], however it is split into blocks.
 pub(crate) fn read_records(
     blocks: impl Iterator<Item = io::Result<Bytes>>,
+    values: Values<'_>,
 ) -> io::Result<(Image, Receipts)> {
     let mut records = Records {
         blocks,
+        values,
         buffer: BytesMut::new(),
         receipts: Receipts::default(),
         key_history: KeyHistory::default(),
@@ -161,7 +193,7 @@ pub(crate) fn read_records(
 
 /// Reads one image, up to the end or to the position of an import.
 fn read_image(
-    records: &mut Records<impl Iterator<Item = io::Result<Bytes>>>,
+    records: &mut Records<'_, impl Iterator<Item = io::Result<Bytes>>>,
 ) -> io::Result<(ImageBuilder, Option<ImportMeta>)> {
     let Some(Kind::Image(meta)) = records.next()? else {
         return Err(corrupt("the first record is not the image metadata"));
@@ -173,8 +205,7 @@ fn read_image(
                 if let Some(import) = meta_from_row(&row).map_err(corrupt)? {
                     return Ok((builder, Some(import)));
                 }
-                let kv = convert::stored_kv_from_pb(row).map_err(corrupt)?;
-                builder.push(kv).map_err(corrupt)?;
+                builder.push(records.values.load(row)?).map_err(corrupt)?;
             }
             Kind::Leases(page) => {
                 for lease in leases_from_pb(&page).map_err(corrupt)? {
@@ -196,21 +227,25 @@ pub(super) fn corrupt(reason: impl ToString) -> io::Error {
 }
 
 /// The records in a snapshot's blocks; a record may span blocks.
-struct Records<B> {
+struct Records<'a, B> {
     blocks: B,
+    values: Values<'a>,
     buffer: BytesMut,
     receipts: Receipts,
     key_history: KeyHistory,
 }
 
-impl<B: Iterator<Item = io::Result<Bytes>>> Records<B> {
+impl<B: Iterator<Item = io::Result<Bytes>>> Records<'_, B> {
     /// The next record of an image. Receipts and the key history are collected on the way.
     fn next(&mut self) -> io::Result<Option<Kind>> {
         while let Some(record) = self.next_record()? {
             match (record.kind, record.receipts, record.key_history) {
                 (Some(kind), ..) => return Ok(Some(kind)),
                 (_, Some(part), _) => self.receipts.load(part).map_err(corrupt)?,
-                (.., Some(part)) => load_part(&mut self.key_history, part).map_err(corrupt)?,
+                (.., Some(part)) => {
+                    let edit = |key: &[u8], value: &mut Bytes| self.values.edit(key, value);
+                    load_part(&mut self.key_history, part, edit).map_err(corrupt)?;
+                }
                 _ => {
                     return Err(corrupt(
                         "unknown record type; run at least the version that wrote it",

@@ -1,5 +1,7 @@
 //! Tests of snapshot round trips, corruption and transfer.
 
+use std::sync::Arc;
+
 use futures_util::StreamExt;
 use store_disk::DataDir;
 use store_mvcc::{
@@ -66,9 +68,29 @@ fn an_image_round_trips_through_a_snapshot() {
             &Receipts::default(),
         )
         .unwrap();
-        let (back, _) = read(&snapshot).unwrap();
+        let (back, _) = read(&snapshot, Values::Copied).unwrap();
         assert_eq!(back, image);
         assert_eq!(meta(&snapshot).unwrap(), SnapshotMeta::default());
+    }
+}
+
+#[test]
+fn a_snapshot_shares_only_the_equal_versions_of_an_older_image() {
+    // Both write the same key at the same revision.
+    let [old, new] = ["old", "new"].map(|value| {
+        let mut machine = Machine::from_image(image());
+        apply(&mut machine, Command::Compact { revision: 45 });
+        apply(&mut machine, Command::Put(PutOp::new("differs", value)));
+        machine.image()
+    });
+    let mut bytes = Vec::new();
+    write_records(&new, &mut bytes).unwrap();
+    let blocks = std::iter::once(Ok(bytes.into()));
+    let (back, _) = read_records(blocks, Values::SharedWith(&old)).unwrap();
+    assert_eq!(back, new);
+    for kv in back.live(&KeyRange::prefix("")) {
+        let is_shared = Arc::ptr_eq(kv, old.get(&kv.key).unwrap());
+        assert_eq!(is_shared, kv.key != "differs", "{:?}", kv.key);
     }
 }
 
@@ -113,7 +135,7 @@ fn rejects_truncated_and_unknown_records() {
         writer.write_all(&bytes).unwrap();
         let snapshot = writer.finish().unwrap();
         assert_eq!(
-            read(&snapshot).unwrap_err().kind(),
+            read(&snapshot, Values::Copied).unwrap_err().kind(),
             io::ErrorKind::InvalidData
         );
     }
@@ -148,7 +170,13 @@ async fn a_received_snapshot_is_complete_on_disk_before_it_is_installed() {
     let whole = leader.newest().unwrap().path().metadata().unwrap().len();
     assert_eq!(files(&dirs[1]), [whole]);
     let kept = persist(&follower, received.snapshot).unwrap();
-    assert!(read(&kept).unwrap().0.key_values().eq(image().key_values()));
+    assert!(
+        read(&kept, Values::Copied)
+            .unwrap()
+            .0
+            .key_values()
+            .eq(image().key_values())
+    );
     assert_eq!(files(&dirs[1]), [whole]);
 }
 

@@ -9,7 +9,7 @@ use store_mvcc::{Image, SCAN_BUDGET};
 use tokio::sync::{Mutex, watch};
 
 use crate::receipts::Receipts;
-use crate::snapshot;
+use crate::snapshot::{self, Values};
 use crate::state_machine::uncompacted::Uncompacted;
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
@@ -43,10 +43,13 @@ impl State {
     }
 
     /// Reads the state from a snapshot. Blocks.
-    pub(crate) fn from_snapshot(snapshot: &store_disk::Snapshot) -> io::Result<Self> {
+    pub(crate) fn from_snapshot(
+        snapshot: &store_disk::Snapshot,
+        values: Values<'_>,
+    ) -> io::Result<Self> {
         let meta = snapshot::meta(snapshot)?;
         let base_index = meta.last_log_id.map_or(0, |id| id.index);
-        let (image, receipts) = snapshot::read(snapshot)?;
+        let (image, receipts) = snapshot::read(snapshot, values)?;
         Ok(Self {
             image,
             receipts,

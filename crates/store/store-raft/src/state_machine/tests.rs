@@ -356,5 +356,8 @@ async fn never_snapshots_a_state_that_was_replaced() {
     let SnapshotFile::Published(built) = built.snapshot else {
         panic!("a built snapshot is published");
     };
-    assert_eq!(State::from_snapshot(&built).unwrap().image, healthy.image);
+    assert_eq!(
+        State::from_snapshot(&built, Values::Copied).unwrap().image,
+        healthy.image
+    );
 }

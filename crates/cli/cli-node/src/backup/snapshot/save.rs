@@ -17,8 +17,8 @@ use node_trust::secrets::data_keys::DataKeyFile;
 use node_trust::secrets::missing::Undecryptable;
 use store_api::etcdserverpb::RangeRequest;
 use store_client::{Client, ClientError, Tried};
-use store_disk::PartialFile;
-use store_raft::{PendingArchive, read_archive};
+use store_disk::{Archive, PartialFile};
+use store_raft::{copy_with_attachment, verify_archive};
 
 use super::passphrase::{Passphrase, PassphraseSource};
 use super::status::{SnapshotReport, unreadable};
@@ -196,11 +196,11 @@ impl Save {
             output.progress("adding the keys");
             let encrypted = passphrase.encrypt(&keys);
             let (download, target) = (file.path().to_owned(), self.file.clone());
-            let archive = blocking(move || with_keys(&download, &target, &keys, encrypted)).await;
+            let archive = blocking(move || open_with(&download, &target, &keys)).await;
             let archive = archive.map_err(SaveError::Fatal)?;
             drop(file);
             file = PartialFile::create(&self.file).map_err(fatal)?;
-            file = archive.write(file).map_err(fatal)?;
+            file = copy_with_attachment(&archive, encrypted.into(), file).map_err(fatal)?;
         }
         output.progress("verifying");
         let file = blocking(move || file.sync().map(|()| file)).await;
@@ -222,24 +222,16 @@ impl Save {
     }
 }
 
-/// The downloaded snapshot with the `encrypted` form of `keys`, which must decrypt all of it.
-fn with_keys(
-    download: &Path,
-    target: &Path,
-    keys: &DataKeyFile,
-    encrypted: Vec<u8>,
-) -> Result<PendingArchive, CommandError> {
-    let (info, image) = read_archive(download).map_err(|error| unreadable(target, &error))?;
-    if let Some(missing) = Undecryptable::find(&image, Some(keys)).summary() {
+/// Opens the downloaded snapshot, if `keys` decrypt all of it.
+fn open_with(download: &Path, target: &Path, keys: &DataKeyFile) -> Result<Archive, CommandError> {
+    let (_, outline) = verify_archive(download).map_err(|error| unreadable(target, &error))?;
+    if let Some(missing) = Undecryptable::find(&outline.0, Some(keys)).summary() {
         return Err(CommandError::failed(format!(
             "the data keys do not decrypt {missing}, so nothing was saved; use current keys, or \
              try again if the key is being rotated"
         )));
     }
-    let archive = PendingArchive::new(image, info.index, info.mesh_id, info.node_id, info.taken);
-    Ok(archive
-        .with_envelope(info.envelope)
-        .with_attachment(encrypted.into()))
+    Archive::open(download).map_err(|error| unreadable(target, &error.into()))
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

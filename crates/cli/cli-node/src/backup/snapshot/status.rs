@@ -13,7 +13,7 @@ use node_trust::secrets::envelope::KeyEnvelope;
 use node_trust::secrets::missing::Undecryptable;
 use serde::Serialize;
 use store_mvcc::Image;
-use store_raft::{ArchiveInfo, ArchiveReadError, prepare_restore, read_archive};
+use store_raft::{ArchiveInfo, ArchiveReadError, prepare_restore, read_archive, verify_archive};
 
 use super::unlock::{advice, open_envelope, read_recovery_key, refused};
 
@@ -82,11 +82,12 @@ impl SnapshotReport {
         file: &Path,
         key: Option<&RecoveryKey>,
     ) -> Result<Self, CommandError> {
-        let read = read_archive(path).map_err(|error| unreadable(file, &error))?;
-        let (info, image) = read;
         if let Some(key) = key {
+            let (info, image) = read_archive(path).map_err(|error| unreadable(file, &error))?;
             test_restore(file, &info, &image, key)?;
         }
+        let (info, outline) = verify_archive(path).map_err(|error| unreadable(file, &error))?;
+        let image = &outline.0;
         let envelope = KeyEnvelope::of(&info);
         let ArchiveInfo {
             written_by,
@@ -108,7 +109,7 @@ impl SnapshotReport {
             keys: image.visible_len(),
             leases: image.lease_count(),
             bytes,
-            hash: image.hash(image.revision()),
+            hash: outline.hash(),
             sha256: sha256.iter().map(|byte| format!("{byte:02x}")).collect(),
             written_by,
             cluster_version: agreed.map(|agreed| agreed.version.to_string()),
@@ -116,7 +117,7 @@ impl SnapshotReport {
             mesh_id,
             node_id,
             has_keys: attachment.is_some(),
-            warning: key_warning(&image, envelope.as_ref()).filter(|_| attachment.is_none()),
+            warning: key_warning(image, envelope.as_ref()).filter(|_| attachment.is_none()),
             recovery_key: envelope.map(|envelope| envelope.recovery_key),
             restore_tested: key.is_some(),
         })
