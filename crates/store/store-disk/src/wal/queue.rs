@@ -34,8 +34,8 @@ pub const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(super) const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// How long a commit position waits to be written with another operation. It does not need to be
-/// durable, so it is not worth its own sync under load.
-const COMMITTED_LINGER: Duration = Duration::from_millis(100);
+/// durable, so it is not worth a sync that the next write would have to wait for.
+const COMMITTED_LINGER: Duration = Duration::from_secs(1);
 
 /// One queued operation.
 pub(super) struct Job {

@@ -39,8 +39,8 @@ async fn corrupt(mesh: &mut Mesh, index: usize, key: &str, value: &'static str) 
             mesh.settle().await;
             return;
         }
-        // Give the member time to write its backend.
-        tokio::time::sleep(Duration::from_millis(500)).await;
+        // Give the member time to save its commit index, up to which a restart writes the backend.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
     }
     panic!("{key} never reached the backend");
 }
