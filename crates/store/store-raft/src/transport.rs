@@ -174,7 +174,14 @@ impl Peer {
                 "this node has lost entries, so it cannot vote for itself",
             ));
         }
-        wire::vote_reply_from_pb(&reply).map_err(malformed)
+        let response = wire::vote_reply_from_pb(&reply).map_err(malformed)?;
+        // After a revert, a peer can know a later vote for this node. openraft would adopt it, and
+        // still win with the earlier one. The next pre-vote learns of that term instead.
+        let (own, known) = (&candidate.vote.leader_id, &response.vote.leader_id);
+        if !is_pre_vote && known.node_id == own.node_id && known.term > own.term {
+            return Err(unreachable("this node has forgotten a later election"));
+        }
+        Ok(response)
     }
 
     /// Prepares one heartbeat. Until the member has followed this leader, it also compares their logs.
