@@ -145,7 +145,8 @@ fn a_leader_whose_disk_hangs_hands_over_although_it_reaches_only_one_follower() 
             })
         })
         .await;
-        successor.put("k", "v").await.unwrap();
+        // A new leader refuses writes until a majority has acknowledged it.
+        until("a write", async || successor.put("k", "v").await.ok()).await;
     });
 }
 
