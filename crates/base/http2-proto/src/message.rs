@@ -28,8 +28,6 @@ pub struct Request {
 pub enum Flaw {
     /// Fields were dropped because of their size.
     TooLarge,
-    /// A field name is not a token (RFC 9110, 5.6.2), because it contains a quote.
-    QuoteInName,
     /// A value starts or ends with white space (RFC 9113, 8.2.1).
     PaddedValue,
 }

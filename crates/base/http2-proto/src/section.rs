@@ -29,7 +29,6 @@ pub struct Section {
     /// The size of all fields, including dropped ones (RFC 9113, 6.5.2).
     pub size: usize,
     is_truncated: bool,
-    has_quoted_name: bool,
     has_padded_value: bool,
     malformed: Option<&'static str>,
 }
@@ -96,12 +95,11 @@ impl Section {
     fn note_defect(&mut self, defect: Defect) -> bool {
         match defect {
             Defect::PaddedValue => self.has_padded_value = true,
-            Defect::QuoteInName => self.has_quoted_name = true,
             Defect::ConnectionSpecific => self.fail("a field is connection-specific"),
             Defect::InvalidValue => self.fail("a field value is invalid"),
             Defect::InvalidPseudoValue => self.fail("a pseudo-header is invalid"),
         }
-        !matches!(defect, Defect::PaddedValue | Defect::QuoteInName)
+        defect != Defect::PaddedValue
     }
 
     #[inline(always)]
@@ -196,11 +194,7 @@ impl Section {
             headers: self.fields.finish(),
             // The data of a CONNECT stream belongs to the tunnel, not to a body.
             content_length: self.content_length.filter(|_| !is_connect),
-            flaw: match (self.has_quoted_name, self.has_padded_value) {
-                (true, _) => Some(Flaw::QuoteInName),
-                (false, true) => Some(Flaw::PaddedValue),
-                (false, false) => None,
-            },
+            flaw: self.has_padded_value.then_some(Flaw::PaddedValue),
         })
     }
 
@@ -236,10 +230,7 @@ impl Section {
 
     /// Padded values are accepted, because gRPC error messages sometimes end with a space.
     fn check_fields(&self) -> Result<(), StreamError> {
-        let quote = self
-            .has_quoted_name
-            .then_some("a field name contains a quote");
-        match self.malformed.or(quote) {
+        match self.malformed {
             Some(cause) => Err(StreamError::Violation(cause)),
             None => Ok(()),
         }

@@ -26,7 +26,7 @@ impl Ca {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         parameters.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Self {
             pem: parameters.self_signed(&key).unwrap().pem(),
             issuer: Issuer::new(parameters, key),
@@ -56,7 +56,7 @@ impl Ca {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         change(&mut parameters);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Issued {
             certificate: parameters.signed_by(&key, &self.issuer).unwrap().pem(),
             key: key.serialize_pem(),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use instant_acme::CertificateIdentifier;
-use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, PKCS_ECDSA_P256_SHA256};
 use serde::{Deserialize, Serialize};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
@@ -41,7 +41,8 @@ impl CertificateKey {
     /// # Errors
     /// The system has no source of randomness.
     pub fn generate() -> Result<Self, Error> {
-        KeyPair::generate().map(Self).map_err(signing_failed)
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
+        key.map(Self).map_err(signing_failed)
     }
 
     /// Parses the result of [`CertificateKey::to_pem`].
@@ -162,6 +163,12 @@ pub(crate) fn signing_failed(error: rcgen::Error) -> Error {
 mod tests {
     use super::*;
     use crate::InternalRoot;
+
+    #[test]
+    fn a_generated_key_can_be_that_of_an_account() {
+        let key = CertificateKey::generate().unwrap().0.serialize_der();
+        assert!(instant_acme::Key::from_pkcs8_der(key.into()).is_ok());
+    }
 
     #[test]
     fn rejects_a_certificate_that_would_break_the_host() {

@@ -24,7 +24,7 @@ pub(crate) fn headers(fields: &[(&str, &str)]) -> HeaderList {
     for (name, value) in fields {
         headers.append(
             name.parse::<HeaderName>().unwrap(),
-            value.parse::<http::HeaderValue>().unwrap(),
+            http::HeaderValue::from_bytes(value.as_bytes()).unwrap(),
         );
     }
     headers

@@ -41,7 +41,7 @@ impl Root {
     }
 
     fn with(parameters: CertificateParams, previous: Option<&Self>) -> Self {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = parameters.self_signed(&key).unwrap().pem();
         let history = previous.map_or_else(
             || pem.clone(),
@@ -71,7 +71,7 @@ impl Root {
             .distinguished_name
             .push(DnType::CommonName, "root");
         parameters.not_after = date_time_ymd(year, 1, 1);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         Leaf {
             pem: parameters.signed_by(&key, &self.issuer).unwrap().pem(),
             key: key.serialize_pem(),

@@ -88,7 +88,7 @@ impl ChallengeContext {
         let mut parameters = CertificateParams::new([host.to_owned()])?;
         let digest = Sha256::digest(key_authorization);
         parameters.custom_extensions = vec![CustomExtension::new_acme_identifier(&digest)];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let chain = vec![parameters.self_signed(&key)?.der().clone()];
         let key = PrivatePkcs8KeyDer::from(key.serialize_der()).into();
         // `CertifiedKey::from_der` would reject the critical extension.

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use rustls::quic::{KeyChange, Keys, PacketKeySet, Secrets, ServerConnection, Version};
+use rustls::quic::{KeyChange, Keys, PacketKeySet, Secrets, ServerConnection, Space, Version};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{HandshakeKind, ServerConfig};
@@ -98,7 +98,13 @@ impl QuicSession {
     /// # Errors
     /// The handshake has failed, and [`Self::alert`] may have the code to send.
     pub fn read(&mut self, received: &[u8]) -> Result<(), TlsError> {
-        let result = self.connection.read_hs(received);
+        // The QUIC library passes on new data only from the space that the handshake has reached.
+        let space = match (self.is_handshaking(), &self.next_secrets) {
+            (true, None) => Space::Initial,
+            (true, Some(_)) => Space::Handshake,
+            (false, _) => Space::ApplicationData,
+        };
+        let result = self.connection.read_hs_in_space(received, space);
         result.map_err(|error| TlsError::from_rustls(&error))
     }
 

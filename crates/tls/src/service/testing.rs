@@ -30,7 +30,7 @@ impl TestCa {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name.push(DnType::CommonName, "CA");
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect(VALID);
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect(VALID);
         Self {
             pem: parameters.self_signed(&key).expect(VALID).pem(),
             issuer: Issuer::new(parameters, key),
@@ -74,7 +74,7 @@ impl TestCa {
         parameters.distinguished_name = holder.subject();
         parameters.subject_alt_names = vec![SanType::URI(uri.try_into().expect(VALID))];
         parameters.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(not_after);
-        let key = KeyPair::generate().expect(VALID);
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect(VALID);
         (parameters.signed_by(&key, &self.issuer).expect(VALID), key)
     }
 }

@@ -65,7 +65,6 @@ pub(crate) enum Defect {
     InvalidValue,
     InvalidPseudoValue,
     ConnectionSpecific,
-    QuoteInName,
     /// The value had white space around it, which was removed.
     PaddedValue,
 }
@@ -143,9 +142,9 @@ impl Field {
         start: usize,
         is_printable: bool,
     ) -> Self {
-        let (name, value) = out[start..].split_at(name_len + 2);
+        let value = &out[start + name_len + 2..];
         let size = name_len + value.len() + FIELD_OVERHEAD;
-        let mut defect = defect(kind, name, value, is_printable);
+        let mut defect = defect(kind, value, is_printable);
         if let (Kind::Regular(_), [b' ' | b'\t', ..] | [.., b' ' | b'\t']) = (kind, value) {
             trim(out, start + name_len + 2);
             defect = defect.or(Some(Defect::PaddedValue));
@@ -176,7 +175,7 @@ fn string(input: &mut &[u8], bits: u32, out: &mut Vec<u8>) -> Option<bool> {
 }
 
 #[inline(always)]
-fn defect(kind: Kind, name: &[u8], value: &[u8], is_printable: bool) -> Option<Defect> {
+fn defect(kind: Kind, value: &[u8], is_printable: bool) -> Option<Defect> {
     match kind {
         Kind::Regular(_) if !is_printable && Value::new(value).is_none() => {
             Some(Defect::InvalidValue)
@@ -184,12 +183,8 @@ fn defect(kind: Kind, name: &[u8], value: &[u8], is_printable: bool) -> Option<D
         Kind::Regular(class) if is_connection_specific(class.token, value) => {
             Some(Defect::ConnectionSpecific)
         }
-        // `HeaderName` refuses all other characters that a token cannot have.
-        Kind::Regular(class) => {
-            (class.is_unusual && name.contains(&b'"')).then_some(Defect::QuoteInName)
-        }
         Kind::Pseudo(name) => (!is_pseudo_value(name, value)).then_some(Defect::InvalidPseudoValue),
-        Kind::Invalid => None,
+        Kind::Regular(_) | Kind::Invalid => None,
     }
 }
 

@@ -36,7 +36,7 @@ impl<'a> Attributes<'a> {
         describe_request(&mut headers, request, &target, settings);
         if settings.request_headers.matches(CLIENT_CERT)
             && let Some(identity) = request.peer_identity()
-            && let Ok(element) = HeaderValue::try_from(identity.xfcc_element())
+            && let Ok(element) = HeaderValue::try_from(identity.xfcc_element().into_bytes())
         {
             headers.append(CLIENT_CERT, element);
         }
@@ -121,7 +121,7 @@ fn describe_request(
 }
 
 fn set(headers: &mut HeaderList, name: &'static str, value: &str) {
-    match HeaderValue::from_str(value) {
+    match HeaderValue::from_bytes(value.as_bytes()) {
         Ok(value) => headers.insert(name, value),
         Err(_) => drop(headers.remove(name)),
     };

@@ -45,5 +45,5 @@ fn with_return_page(page: &SignIn, request: &dyn Request) -> Option<HeaderValue>
         true => format!("/{}{query}", path.trim_start_matches(['/', '\\'])),
         false => format!("{}://{}{path}{query}", request.scheme(), request.host()),
     };
-    HeaderValue::try_from(format!("{prefix}{}", escape_value(&back))).ok()
+    HeaderValue::try_from(format!("{prefix}{}", escape_value(&back)).into_bytes()).ok()
 }

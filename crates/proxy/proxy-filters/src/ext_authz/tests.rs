@@ -102,7 +102,7 @@ fn header_map(headers: &[(&str, &str)]) -> HeaderList {
     let parse = |(name, value): &(&str, &str)| {
         (
             name.parse::<HeaderName>().unwrap(),
-            value.parse::<HeaderValue>().unwrap(),
+            HeaderValue::from_bytes(value.as_bytes()).unwrap(),
         )
     };
     headers.iter().map(parse).collect()

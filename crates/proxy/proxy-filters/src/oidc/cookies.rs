@@ -153,6 +153,7 @@ impl Cookies {
 
     fn set(&self, name: &str, value: &str, seconds: u64) -> Option<HeaderValue> {
         format!("{name}={value}; Max-Age={seconds}; {}", self.attributes)
+            .into_bytes()
             .try_into()
             .ok()
     }

@@ -45,9 +45,9 @@ async fn gateway(routes: &str) -> Gateway {
 fn call(method: &str, format: &str, data: &'static [u8]) -> http::Request<Body> {
     let request = http::Request::post(format!("/shop.Cart/{method}"))
         .header("origin", "https://app.example.com")
-        .header("x-request-id", method)
-        .header("content-type", format)
-        .header("accept", format);
+        .header("x-request-id", method.as_bytes())
+        .header("content-type", format.as_bytes())
+        .header("accept", format.as_bytes());
     request.body(body(data)).unwrap()
 }
 

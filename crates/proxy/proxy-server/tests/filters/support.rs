@@ -174,7 +174,7 @@ impl Gateway {
     ) -> Reply {
         let mut request = http::Request::get(target);
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         self.send(protocol, request.body(body("")).unwrap()).await
     }

@@ -218,6 +218,7 @@ async fn a_forbidden_field_resets_its_stream_wherever_the_head_is_split() {
         ("transfer-encoding", "evil"),
         ("upgrade", "evil"),
         (":path", "/evil"),
+        ("a\"", "evil"),
     ];
     for field in forbidden {
         let head = [block(&GET), block(&[field, ("a", "b")])].concat();
@@ -234,19 +235,6 @@ async fn a_forbidden_field_resets_its_stream_wherever_the_head_is_split() {
             assert_eq!((reset.kind, reset.code()), expected, "{field:?} {at}");
         }
     }
-    assert!(backend.seen().is_empty());
-}
-
-#[tokio::test]
-async fn rejects_a_quote_in_a_request_field_name() {
-    let (proxy, backend) = start_proxy().await;
-    let mut raw = Raw::connect(proxy.address("edge")).await;
-    raw.send(&[get_followed_by(&block(&[("a\"", "b")]))]).await;
-    let reply = raw.until(DATA).await.unwrap();
-    assert_eq!(reply.payload, b"a field name contains a quote\n");
-    proxy
-        .wait_for_metric("http_downstream_rq_refused_total", "malformed_head", 1.0)
-        .await;
     assert!(backend.seen().is_empty());
 }
 

@@ -136,7 +136,8 @@ impl Authority {
 
     /// A server that supports only TLS 1.2.
     pub(crate) fn tls12_server(&self, own: &Pair) -> TlsAcceptor {
-        let builder = ServerConfig::builder_with_protocol_versions(&[&TLS12]);
+        let builder = ServerConfig::builder_with_provider(aws_lc_rs::default_provider().into());
+        let builder = builder.with_protocol_versions(&[&TLS12]).unwrap();
         let (chain, key) = own.read();
         let config = builder.with_no_client_auth().with_single_cert(chain, key);
         Arc::new(config.unwrap()).into()
@@ -144,9 +145,12 @@ impl Authority {
 
     /// A server that presents `own`, and may require a client certificate from this CA.
     pub(crate) fn server(&self, own: &Pair, requires_client_certificate: bool) -> TlsAcceptor {
-        let builder = ServerConfig::builder();
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let builder = ServerConfig::builder_with_provider(provider.clone());
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
         let builder = if requires_client_certificate {
-            let verifier = WebPkiClientVerifier::builder(self.roots().into()).build();
+            let roots = self.roots().into();
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
             builder.with_client_cert_verifier(verifier.unwrap())
         } else {
             builder.with_no_client_auth()

@@ -104,7 +104,7 @@ impl Affinity {
         }
         text.extend(new.attributes.iter().map(|it| format!("; {it}")));
         text.push_str("; HttpOnly");
-        self.cookie = Some(HeaderValue::try_from(text).ok()?);
+        self.cookie = Some(HeaderValue::try_from(text.into_bytes()).ok()?);
         Some(hash(value.as_bytes(), 0))
     }
 }

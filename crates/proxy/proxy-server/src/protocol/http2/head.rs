@@ -63,7 +63,6 @@ impl From<Flaw> for HeadError {
     fn from(flaw: Flaw) -> Self {
         match flaw {
             Flaw::TooLarge => Self::TooLarge,
-            Flaw::QuoteInName => Self::Malformed("a field name contains a quote"),
             Flaw::PaddedValue => Self::Malformed("a header value starts or ends with white space"),
         }
     }
