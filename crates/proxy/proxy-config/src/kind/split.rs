@@ -431,8 +431,8 @@ impl Split {
         chosen.any(|key| **key == *cluster) || self.zero_weight.iter().any(|key| **key == *cluster)
     }
 
-    /// Whether a connection to `cluster` may stay open: the split names that cluster, or one that
-    /// replaces its address.
+    /// Whether a connection to `cluster` may stay open: the split names that cluster, or has
+    /// exchanged an address and a Cluster that lists it.
     pub fn leads_to(&self, cluster: &Cluster) -> bool {
         self.references_cluster(&cluster.key)
             || self.targets.iter().any(|it| it.cluster.replaces(cluster))

@@ -163,6 +163,24 @@ async fn the_built_in_upgrades_give_way_to_a_list_and_to_the_request_buffer() {
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
+async fn a_built_in_upgrade_that_http2_cannot_carry_is_ignored() {
+    let backend = http2::upstream(
+        h2::server::Builder::new(),
+        |(_, mut respond), _| async move {
+            respond
+                .send_response(http::Response::new(()), true)
+                .unwrap();
+        },
+    )
+    .await;
+    let proxy = TestProxy::start(&(config("", "http: h2", &[backend.address]) + EDITION)).await;
+    let mut client = proxy.connect().await;
+    let request = "DELETE / HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: tcp\r\n\r\n";
+    client.send(request).await;
+    assert_eq!(client.response().await.status, 200);
+}
+
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn a_client_that_reads_only_after_its_upload_gets_an_early_error() {
     let backend = application().await;
     let proxy = start("max_request_body: 4B", &backend).await;
@@ -178,27 +196,32 @@ async fn a_client_that_reads_only_after_its_upload_gets_an_early_error() {
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn replacing_an_address_with_its_cluster_ends_nothing() {
+async fn replacing_an_address_with_its_cluster_or_back_ends_nothing() {
     let backend = application().await;
-    let (address, raw) = (backend.address, fresh_address());
-    let yaml = |to: &str, endpoint: SocketAddr| {
+    let address = backend.address;
+    let yaml = |to: &str, raw: SocketAddr| {
         let tcp =
             format!("---\n{{kind: Listener, name: raw, bind: '{raw}', protocol: tcp, to: web}}\n");
-        (config("", "", &[endpoint]) + &tcp + EDITION).replace("to: web", &format!("to: '{to}'"))
+        (config("", "", &[address]) + &tcp + EDITION).replace("to: web", &format!("to: '{to}'"))
     };
-    let mut proxy = TestProxy::start(&yaml(&address.to_string(), address)).await;
-    let edge = proxy.address("edge");
-    let _events = open(edge, "/events", "").await;
-    let mut sessions = [tunnel(edge).await, tunnel(raw).await];
-    // Sessions drain once their route leads elsewhere, but a request in flight does not.
-    for (endpoint, stays_open, requests) in [(address, true, 2.0), (fresh_address(), false, 1.0)] {
-        proxy.apply(&yaml("web", endpoint)).await;
-        // Sessions learn of a change with the worker's next tick.
-        pass(Duration::from_secs(5)).await;
-        pass(Duration::from_secs(60)).await;
-        for session in &mut sessions {
-            assert_eq!(echoes(session).await, stays_open);
+    let direct = address.to_string();
+    for (before, after) in [(&*direct, "web"), ("web", &*direct)] {
+        let raw = fresh_address();
+        let mut proxy = TestProxy::start(&yaml(before, raw)).await;
+        let edge = proxy.address("edge");
+        let _events = open(edge, "/events", "").await;
+        let mut sessions = [tunnel(edge).await, tunnel(raw).await];
+        // Sessions drain once their route leads elsewhere, but a request in flight does not.
+        let elsewhere = fresh_address().to_string();
+        for (to, stays_open, requests) in [(after, true, 2.0), (&*elsewhere, false, 1.0)] {
+            proxy.apply(&yaml(to, raw)).await;
+            // Sessions learn of a change with the worker's next tick.
+            pass(Duration::from_secs(5)).await;
+            pass(Duration::from_secs(60)).await;
+            for session in &mut sessions {
+                assert_eq!(echoes(session).await, stays_open);
+            }
+            assert_eq!(active(&proxy), requests);
         }
-        assert_eq!(active(&proxy), requests);
     }
 }

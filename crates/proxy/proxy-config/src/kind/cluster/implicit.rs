@@ -33,15 +33,15 @@ impl Cluster {
         implicit_endpoint(&self.name.name).is_some()
     }
 
-    /// Whether `old` is an implicit cluster, whose address this one connects to in the same way.
+    /// Whether this cluster or `old` is implicit, and both connect to its address in the same way.
     pub(crate) fn replaces(&self, old: &Self) -> bool {
         let is_listed = |old: &Endpoint| {
             (self.endpoints.iter()).any(|it| it.address == old.address && it.socket == old.socket)
         };
         let is_looked_up =
             |old: &EndpointLookup| self.lookups.iter().any(|it| it.origin == old.origin);
-        old.is_implicit()
-            && self.tls.is_none()
+        (old.is_implicit() || self.is_implicit())
+            && (old.tls.is_none() && self.tls.is_none())
             && (old.endpoints.iter().any(is_listed) || old.lookups.iter().any(is_looked_up))
     }
 }

@@ -99,6 +99,14 @@ impl<'a> UpstreamRequest<'a> {
 
     /// Makes the request ask the upstream for `upgrade`.
     pub(crate) fn set_upgrade(&mut self, upgrade: Upgrade<'a>) {
+        // An HTTP/1.1 upgrade may be ignored, which is better than failing a route that lists none.
+        if self.context.route.upgrades.is_built_in()
+            && self.head.version < Version::HTTP_2
+            && self.http() == UpstreamHttp::H2
+            && !self.fits_extended_connect()
+        {
+            return;
+        }
         let rng = &mut *self.context.worker().rng();
         self.upgrade = Some(UpgradeHandshake::new(upgrade, self.head.version, rng));
     }
