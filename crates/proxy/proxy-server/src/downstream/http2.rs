@@ -294,7 +294,8 @@ pub(super) async fn serve(client: Rc<Http2Connection>, io: Stream, timer: &mut T
     finish_streams(&mut streams, timer).await;
     if lingers {
         let (reader, writer) = socket.split();
-        linger(reader, writer, LINGER_MAX, &client.info.listener, timer).await;
+        let listener = &client.info.listener;
+        linger(reader, writer, LINGER_MAX, LINGER_MAX, listener, timer).await;
     }
 }
 

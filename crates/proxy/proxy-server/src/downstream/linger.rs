@@ -24,11 +24,12 @@ pub(crate) const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// everything and is silent for [`LINGER`].
 ///
 /// This takes at most `duration_max`. During a drain, that time counts from when everything is
-/// sent, and the drain deadline applies as well.
+/// sent, and the drain deadline applies as well. The discarding then lasts `drain_max`.
 pub(super) async fn linger(
     mut reader: Reader,
     mut writer: Writer,
     duration_max: Duration,
+    drain_max: Duration,
     listener: &WorkerListener,
     timer: &mut Timer,
 ) {
@@ -52,8 +53,12 @@ pub(super) async fn linger(
     };
     if let Ok(Ok(())) = timer.until(deadline, finished).await {
         activity.mark();
-        let latest = activity.deadline(duration_max);
-        let idle_deadline = || earlier(deadline(), Some(activity.deadline(LINGER).min(latest)));
+        let sent = Instant::now();
+        let latest = || match listener.is_draining() {
+            true => sent + drain_max,
+            false => sent + duration_max,
+        };
+        let idle_deadline = || earlier(deadline(), Some(activity.deadline(LINGER).min(latest())));
         let _ = timer
             .until(idle_deadline, discard(&mut reader, &activity))
             .await;

@@ -64,6 +64,7 @@ impl Http1Connection {
             self.reader,
             self.writer,
             duration_max,
+            LINGER,
             listener,
             &mut self.timer,
         )
