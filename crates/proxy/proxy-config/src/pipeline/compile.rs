@@ -383,7 +383,7 @@ impl<'a> Projection<'a> {
         for id in self.touched(Kind::VirtualHost) {
             let host = self.output::<VirtualHostSpec>(&id.name);
             let has_files = (host.iter().flat_map(|it| it.routes()))
-                .any(|(_, route)| route.action.files().is_some());
+                .any(|(_, route)| route.action.files().is_some() || route.maintenance.is_some());
             match has_files {
                 true => config.file_hosts.insert(id.name.clone()),
                 false => config.file_hosts.remove(&id.name),

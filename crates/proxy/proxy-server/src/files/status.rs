@@ -100,16 +100,20 @@ impl FileRoots {
         let mut roots = self.roots.lock();
         let earlier = std::mem::take(&mut *roots);
         for route in routes {
-            let Some(files) = route.action.files() else {
-                continue;
-            };
-            let entry = roots.entry((route.virtual_host.clone(), files.root.clone()));
-            let root = entry.or_insert_with_key(|key| Root {
-                files: files.clone(),
-                is_required: false,
-                result: earlier.get(key).and_then(|it| it.result),
-            });
-            root.is_required |= route.action.split().is_none();
+            let own = route
+                .action
+                .files()
+                .map(|it| (it, route.action.split().is_none()));
+            let page = route.maintenance.as_ref().map(|it| (&it.file, false));
+            for (files, is_required) in own.into_iter().chain(page) {
+                let entry = roots.entry((route.virtual_host.clone(), files.root.clone()));
+                let root = entry.or_insert_with_key(|key| Root {
+                    files: files.clone(),
+                    is_required: false,
+                    result: earlier.get(key).and_then(|it| it.result),
+                });
+                root.is_required |= is_required;
+            }
         }
     }
 
@@ -131,7 +135,7 @@ impl FileRoots {
     }
 }
 
-/// The routes with `files` that a request to this node can reach.
+/// The routes with `files` or `maintenance` that a request to this node can reach.
 fn served(config: &CompiledConfig) -> Vec<&Arc<Route>> {
     let routes = config
         .file_hosts
@@ -141,7 +145,7 @@ fn served(config: &CompiledConfig) -> Vec<&Arc<Route>> {
     let mut routes = Vec::from_iter(
         routes
             .map(|it| it.1)
-            .filter(|it| it.action.files().is_some()),
+            .filter(|it| it.action.files().is_some() || it.maintenance.is_some()),
     );
     if !routes.is_empty() {
         let routers = config.listeners.values().filter_map(|it| it.router());

@@ -67,6 +67,8 @@ async fn start() -> (TestProxy, Backend, TempDir) {
         .replace("ROOT", root.path().to_str().unwrap());
     let options = ProxyOptions {
         files_roots: vec![root.path().into()],
+        // Each worker notices a new file at its own time.
+        workers: 1,
         ..ProxyOptions::default()
     };
     (TestProxy::start_with(options, &config).await, backend, root)

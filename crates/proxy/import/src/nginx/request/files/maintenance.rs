@@ -46,7 +46,7 @@ impl<'a> Request<'_, 'a> {
             .unwrap_or_default();
         self.report(
             Behavior,
-            &format!("nodes need --files-root {root} or a directory above it"),
+            &format!("nodes need a --files-root that contains {root} and the targets of its links, such as Capistrano's shared directory; otherwise the page is ignored"),
         );
         self.report(Behavior, "the maintenance page has `Cache-Control: no-store` and the headers of the request's location; a write gets it with a 503 instead of a 405, and no other 503 has it");
         Ok(false)
