@@ -15,9 +15,8 @@ use super::standalone;
 
 /// The user of the packaged service.
 const SERVICE_USER: &str = "skein";
-/// What a site needs sudo for: ports 80 and 443, and files that only root can read.
-const SITE_CAPABILITIES: CapabilitySet =
-    CapabilitySet::NET_BIND_SERVICE.union(CapabilitySet::DAC_READ_SEARCH);
+/// For ports 80 and 443. The owner chooses what is served, so root's files stay unreadable.
+const SITE_CAPABILITIES: CapabilitySet = CapabilitySet::NET_BIND_SERVICE;
 /// Entries of root that do not hinder the owner.
 const SHARED_ENTRIES: [&str; 3] = ["lost+found", "config-pin", "config-retry"];
 
