@@ -151,6 +151,7 @@ fn retries_hedging_hashing_and_timeouts_are_carried_over() {
             "non_idempotent": true,
             "hedge": true,
         },
+        "upgrades": [],
         "hash": [
             {"header": "x-user", "terminal": true},
             {"cookie": {"name": "id", "ttl": "1m", "path": "/"}},

@@ -165,7 +165,9 @@ impl Expectation {
             headers: &headers,
             client: self.client_ip,
         };
-        host.check_escaped_slashes(host.escaped_slashes, &[], &request)?;
+        // Without a setting, every edition responds with 400 to a slash that could evade a rule.
+        let default = (self.status == Some(INVALID_PATH)).then_some(EscapedSlashes::Keep);
+        host.check_escaped_slashes(host.escaped_slashes.or(default), &[], &request)?;
         let from = self
             .client_ip
             .map(|it| format!(" from {it}"))
