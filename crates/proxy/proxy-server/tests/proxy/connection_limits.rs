@@ -190,7 +190,7 @@ async fn an_overloaded_proxy_responds_503_immediately() {
     assert_eq!(proxy.get("/").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "local", start_paused = true)]
 async fn rejected_clients_that_stay_connected_do_not_accumulate() {
     let backend = Backend::with_body("x").await;
     let (proxy, _served, _) = overloaded_proxy(&backend).await;
