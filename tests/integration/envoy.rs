@@ -161,7 +161,7 @@ fn skein_config(upstream: &Upstream) -> String {
          ---\nkind: VirtualHost\nname: all\nlisteners: [web]\ndomains: [\"*\"]\nroutes:\n\
          - {{ match: {{ path_prefix: /stall }}, to: up, timeout: 500ms }}\n\
          - {{ match: {{ path: /socket }}, to: up, upgrades: [websocket] }}\n\
-         - {{ match: {{ path_prefix: /h2 }}, to: up2 }}\n- to: up\n\
+         - {{ match: {{ path_prefix: /h2 }}, to: up2 }}\n- {{ to: up, upgrades: [] }}\n\
          ---\nkind: Cluster\nname: up\nendpoints: [\"{}\"]\n\
          ---\nkind: Cluster\nname: up2\nendpoints: [\"{}\"]\nhttp: h2\n",
         upstream.address, upstream.http2
