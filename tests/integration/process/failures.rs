@@ -100,6 +100,17 @@ fn killing_the_leader_loses_no_request_and_no_acknowledged_write() {
     }
 }
 
+/// The index is saved with the next entry, which needs both nodes that are left.
+fn kill_after_the_second_node_saved_its_commit_index(mesh: &mut Mesh) {
+    mesh.wait_synced();
+    mesh.nodes[2].kill();
+    until("two of three can write", || {
+        mesh.nodes[1].skein(&["put", "next", "entry"]).code == 0
+    });
+    mesh.nodes[0].kill();
+    mesh.nodes[1].kill();
+}
+
 #[test]
 fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
     real_timeouts();
@@ -107,9 +118,7 @@ fn a_node_restarted_without_quorum_serves_and_reports_no_quorum() {
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
     let revision = mesh.nodes[0].status().unwrap()["config_revision"].clone();
-    for node in &mut mesh.nodes {
-        node.kill();
-    }
+    kill_after_the_second_node_saved_its_commit_index(&mut mesh);
     mesh.nodes[1].start();
     let alone = &mesh.nodes[1];
     until("the node serves its last-known-good config", || {
@@ -212,10 +221,7 @@ fn without_quorum_a_damaged_last_known_good_file_falls_back_to_the_local_store()
     let mut mesh = Mesh::start(3);
     let upstream = upstream(&mesh);
     mesh.apply(&upstream.config());
-    mesh.wait_synced();
-    for node in &mut mesh.nodes {
-        node.kill();
-    }
+    kill_after_the_second_node_saved_its_commit_index(&mut mesh);
     let file = mesh.nodes[1].data.join("last-known-good.json");
     std::fs::write(&file, "nonsense").unwrap();
     mesh.nodes[1].start();
