@@ -41,7 +41,9 @@ def doctor(deployment: Deployment) -> Iterator[str]:
     report = json.loads(done.stdout)
     check_equal("doctor's exit code", done.returncode, int(report["outcome"] == "failure"))
     for finding in report["findings"]:
-        if finding["outcome"] != "ok" and finding["code"] not in OF_EARLIER_STEPS | OF_THE_MACHINE:
+        # Syncs that are only a little slow get advice, which has no code.
+        is_expected = finding["code"] in OF_EARLIER_STEPS | OF_THE_MACHINE or finding["check"] == "fsync"
+        if finding["outcome"] != "ok" and not is_expected:
             yield f"{finding['node'] or finding['check']} {finding['message']}"
 
 
