@@ -204,7 +204,7 @@ impl ClientSettings {
     ) -> Option<EscapedSlashes> {
         let keeps = defaults.hosts_keep_escaped_slashes && self.escaped_slashes.is_none();
         host.escaped_slashes
-            .or(keeps.then_some(EscapedSlashes::Keep))
+            .or_else(|| keeps.then_some(EscapedSlashes::Keep))
     }
 
     /// Which URLs this listener accepts.
