@@ -262,8 +262,7 @@ async fn filter_and_forward<W: ResponseWriter, B: RequestBody>(
         latest = context.worker().routing().upstream(cluster);
     }
     let head = filters.upstream_head(context, &upstream.cluster);
-    let rewrite = &context.route.rewrite;
-    let Ok(mut target) = context.target.rewrite(rewrite, &head.headers) else {
+    let Ok(mut target) = (context.target).rewrite(&context.route.rewrite, &head.headers) else {
         return ReplyReason::InvalidRewrite.into();
     };
     if let Some(data) = &context.filter_data {

@@ -178,7 +178,7 @@ impl Protocol {
         let http = Some(self.http).filter(|it| *it == "h2" || (*it == "auto" && has_tls));
         let preserves_case = self.preserves_case && self.http != "h2";
         // Without the field, gRPC calls in plain text would use HTTP/2.
-        let version = http.or((!has_tls).then_some("h1"));
+        let version = http.or_else(|| (!has_tls).then_some("h1"));
         let mut settings =
             json!({ "http": version, "preserve_header_case": preserves_case.then_some(true) });
         extend(&mut settings, json!({ "http2": http.map(|_| &self.http2) }));

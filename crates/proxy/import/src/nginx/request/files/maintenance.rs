@@ -28,7 +28,9 @@ impl<'a> Request<'_, 'a> {
     ) -> Result<bool, String> {
         let (file, known) = (self.file_name(name)?, &self.state.maintenance);
         if let Some(assumed) = &known.assumed {
-            return (*assumed == file).then_some(true).ok_or(OTHER_TEST.into());
+            return (*assumed == file)
+                .then_some(true)
+                .ok_or_else(|| OTHER_TEST.into());
         }
         let is_repeated = known.test.is_some_and(|it| std::ptr::eq(it, test));
         if is_repeated || (self.state.is_error_page && self.location().is_none()) {
