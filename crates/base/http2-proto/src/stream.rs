@@ -1,5 +1,6 @@
 //! The handle of one stream.
 
+use std::borrow::Cow;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -120,6 +121,15 @@ impl<S: Sharing> Stream<S> {
 
     /// Ends the body, with these trailers if there are any.
     pub fn finish(&self, trailers: Option<HeaderList>) -> Result<(), StreamError> {
+        self.end(trailers.map(Cow::Owned))
+    }
+
+    /// Like [`Self::finish`], but copies the trailers only if they have to wait.
+    pub fn finish_with(&self, trailers: &HeaderList) -> Result<(), StreamError> {
+        self.end(Some(Cow::Borrowed(trailers)))
+    }
+
+    fn end(&self, trailers: Option<Cow<'_, HeaderList>>) -> Result<(), StreamError> {
         let mut state = self.shared.state();
         state.check_writable(self.key)?;
         match trailers {

@@ -7,6 +7,7 @@ mod blocking;
 mod executor;
 mod priority;
 mod shutdown;
+#[cfg(target_os = "linux")]
 pub mod supervisor;
 mod tasks;
 

@@ -17,6 +17,7 @@ use tonic::codegen::http::HeaderValue;
 use tonic::metadata::MetadataValue;
 
 use crate::framing::{PREFIX_BYTES, check_size};
+use crate::headers::header;
 use crate::memory::backlog::{BacklogGuard, tracked};
 use crate::service::Call;
 
@@ -25,7 +26,11 @@ const OFFLOAD_BYTES: usize = 128 << 10;
 
 /// Wraps `call` so that its messages are uncompressed and at most `limit` bytes each.
 pub fn decompressed(mut call: Call, limit: usize) -> Call {
-    match call.headers_mut().remove("grpc-encoding") {
+    const ENCODING: &str = "grpc-encoding";
+    if header(call.headers(), ENCODING).is_none() {
+        return call;
+    }
+    match call.headers_mut().remove(ENCODING) {
         Some(encoding) if encoding != "identity" => call.map(|body| {
             Body::new(Decompressed {
                 body,

@@ -10,6 +10,7 @@ mod framing;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gzip;
+mod headers;
 mod http2;
 mod identity;
 mod memory;
@@ -25,6 +26,7 @@ mod timeout;
 
 pub use connection::Protocols;
 pub use gzip::decompressed;
+pub use headers::header;
 pub use http2::client::{Channel, ChannelSettings};
 pub use http2::session::Session;
 pub use identity::{CommonName, peer};

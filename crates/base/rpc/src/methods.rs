@@ -13,7 +13,7 @@ use http_body_util::Full;
 use lifecycle::block_in_place;
 use prost::Message;
 use tonic::body::Body;
-use tonic::codegen::http::{self, HeaderMap, HeaderValue, header};
+use tonic::codegen::http::{self, HeaderValue, header};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
@@ -21,6 +21,7 @@ use crate::framing::{
     PREFIX_BYTES, append_message, read_framed_message, read_message, sendable_length,
 };
 use crate::gzip::decompressed;
+use crate::headers::{GRPC, OK};
 use crate::memory::backlog::tracked;
 use crate::memory::budget::reserve;
 use crate::observer::{Observer, observer};
@@ -52,6 +53,7 @@ where
             Err(status) => return status.into_http(),
         };
         let deadline = client_timeout(&head.headers);
+        GRPC.take(&mut head.headers);
         let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
         let handling = pin!(handler(Request::from_parts(
             metadata,
@@ -154,11 +156,13 @@ pub(crate) fn grpc_response(
     extensions: Extensions,
 ) -> http::Response<Body> {
     let mut response = http::Response::new(body);
-    *response.headers_mut() = metadata.into_headers();
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
+    let headers = response.headers_mut();
+    if metadata.is_empty() {
+        *headers = GRPC.map();
+    } else {
+        *headers = metadata.into_headers();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(GRPC.value));
+    }
     *response.extensions_mut() = extensions;
     response
 }
@@ -183,11 +187,7 @@ impl http_body::Body for UnaryBody {
                 *self = Self::Trailers;
                 Some(Ok(Frame::data(bytes)))
             }
-            Self::Trailers => {
-                let mut trailers = HeaderMap::with_capacity(1);
-                trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-                Some(Ok(Frame::trailers(trailers)))
-            }
+            Self::Trailers => Some(Ok(Frame::trailers(OK.map()))),
             Self::Done => None,
         })
     }

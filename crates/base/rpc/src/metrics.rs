@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use foldhash::fast::RandomState;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -75,7 +76,7 @@ pub struct CallMetrics(Arc<Methods>);
 #[derive(Debug)]
 struct Methods {
     in_order: Vec<Arc<Method>>,
-    by_path: HashMap<String, Arc<Method>>,
+    by_path: HashMap<String, Arc<Method>, RandomState>,
 }
 
 #[derive(Debug, Default)]

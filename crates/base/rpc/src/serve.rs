@@ -39,6 +39,7 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// `TCP_NOTSENT_LOWAT`: the socket is writable when at most this many bytes are unsent.
+#[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 128 << 10;
 
 /// How long a new connection is served despite a shutdown. Its client may already have sent a call,
@@ -210,6 +211,7 @@ impl Accepted {
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
         // Otherwise the socket becomes writable only when a third of a large buffer is free, and a
         // slow reader looks like a stalled one.
+        #[cfg(target_os = "linux")]
         let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
         match &self.port.tls {
             None => ServerStream::plain(stream),

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use tonic::codegen::http::HeaderMap;
 
+use crate::headers::header;
+
 /// The gRPC metadata key that carries the client's timeout.
 pub const TIMEOUT_HEADER: &str = "grpc-timeout";
 
@@ -14,7 +16,7 @@ pub fn response_timeout(headers: &HeaderMap) -> Option<Duration> {
 }
 
 pub(crate) fn client_timeout(headers: &HeaderMap) -> Option<Duration> {
-    parse_timeout(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
+    parse_timeout(header(headers, TIMEOUT_HEADER)?.to_str().ok()?)
 }
 
 /// Parses a `grpc-timeout` value: up to eight digits and a unit.

@@ -265,7 +265,11 @@ impl PendingHandshake {
 
 /// Asks the kernel, because a busy runtime learns of it late.
 fn has_hung_up(stream: &TcpStream) -> bool {
-    let mut sockets = [PollFd::new(stream, PollFlags::RDHUP)];
+    #[cfg(target_os = "linux")]
+    let events = PollFlags::RDHUP;
+    #[cfg(not(target_os = "linux"))]
+    let events = PollFlags::HUP;
+    let mut sockets = [PollFd::new(stream, events)];
     rustix::event::poll(&mut sockets, Some(&Timespec::default())) == Ok(1)
 }
 

@@ -3,6 +3,8 @@
 //! Heads go there at once. So does data while there is capacity and no other stream waits. Otherwise
 //! it joins its stream's backlog, and the streams take turns of one frame each.
 
+use std::borrow::Cow;
+
 use bytes::Buf;
 use http::{Method, StatusCode};
 use http_head::HeaderList;
@@ -89,18 +91,18 @@ impl State {
         self.close_if_done(key);
     }
 
-    pub(crate) fn send_trailers(&mut self, key: usize, trailers: HeaderList) {
+    pub(crate) fn send_trailers(&mut self, key: usize, trailers: Cow<'_, HeaderList>) {
         if self.peer.rejects_trailers {
             return self.send_data(key, &[], true);
         }
         let stream = &mut self.streams[key];
         stream.outbound.is_ended = true;
         if !stream.outbound.backlog.is_empty() {
-            stream.outbound.trailers = Some(Box::new(trailers));
+            stream.outbound.trailers = Some(Box::new(trailers.into_owned()));
             return;
         }
         self.output
-            .headers(stream.id, true, |fields| fields.forward_all(&trailers));
+            .headers(stream.id, true, |fields| fields.forward_all(&*trailers));
         self.close_if_done(key);
     }
 

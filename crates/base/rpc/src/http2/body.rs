@@ -9,6 +9,7 @@ use http2_proto::{Reason, StreamError};
 use tonic::body::Body;
 
 use super::Stream;
+use crate::headers::{OK, OK_LIST};
 use crate::memory::budget::RESERVED_BYTES_MIN;
 
 /// The next frame of the body that `stream` receives.
@@ -72,7 +73,7 @@ impl BodySender {
                     return Poll::Ready(());
                 }
             }
-            let trailers = match Pin::new(&mut self.body).poll_frame(context) {
+            let mut trailers = match Pin::new(&mut self.body).poll_frame(context) {
                 Poll::Pending => return stream.poll_error(context).map(drop),
                 Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                     Ok(data) => {
@@ -89,7 +90,10 @@ impl BodySender {
                 Poll::Ready(None) => None,
             };
             // This fails only if the stream has.
-            let _ = stream.finish(trailers.map(|it| it.iter().collect()));
+            let _ = match trailers.as_mut().is_some_and(|it| OK.take(it)) {
+                true => stream.finish_with(&OK_LIST),
+                false => stream.finish(trailers.map(|it| it.iter().collect())),
+            };
             return Poll::Ready(());
         }
     }

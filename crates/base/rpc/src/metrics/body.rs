@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 
 use super::{Method, Traffic};
 use crate::framing::MessageScanner;
+use crate::headers::header;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
@@ -43,7 +44,7 @@ impl Drop for Handling {
 }
 
 fn code_in(headers: &HeaderMap) -> Option<Code> {
-    let code = headers.get(Status::GRPC_STATUS)?;
+    let code = header(headers, "grpc-status")?;
     Some(Code::from_bytes(code.as_bytes()))
 }
 

@@ -5,11 +5,10 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, OFlags};
+use rustix::fs::{AtFlags, CWD};
 
 /// Sync after this many bytes, so that other users of the disk do not wait for the whole file.
 const SYNC_BYTES: usize = 4 * 1024 * 1024;
@@ -65,10 +64,7 @@ impl PartialFile {
     /// An I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_all()?;
-        let advice = rustix::fs::Advice::DontNeed;
-        if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, advice) {
-            tracing::debug!(%error, "verifying the file from the page cache");
-        }
+        super::evict(&self.file);
         Ok(())
     }
 
@@ -89,9 +85,16 @@ impl PartialFile {
     }
 }
 
+#[cfg(not(target_os = "linux"))]
+fn create_unnamed(_: OpenOptions, _: &Path) -> Option<(File, PathBuf)> {
+    None
+}
+
+#[cfg(target_os = "linux")]
 fn create_unnamed(mut options: OpenOptions, dir: &Path) -> Option<(File, PathBuf)> {
+    use std::os::fd::AsRawFd;
     let file = options
-        .custom_flags(OFlags::TMPFILE.bits().cast_signed())
+        .custom_flags(rustix::fs::OFlags::TMPFILE.bits().cast_signed())
         .open(dir)
         .ok()?;
     let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));

@@ -80,12 +80,8 @@ impl SnapshotWriter {
         };
         self.put(Kind::End, &codec::encode(END_FORMAT, &end))?;
         self.file.sync_all()?;
-        // Evict the page cache, so that verification reads the disk. This is only advice, and an
-        // in-memory file system ignores it.
-        let advice = rustix::fs::Advice::DontNeed;
-        if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, advice) {
-            tracing::debug!(%error, "verifying the snapshot from the page cache");
-        }
+        // Verification must read the disk.
+        crate::file::evict(&self.file);
         let snapshot = Snapshot::open(&self.temp)?;
         Ok(SealedSnapshot {
             writer: self,

@@ -125,11 +125,8 @@ impl Segment {
             .write(true)
             .open(&path)
             .map_err(fail)?;
-        // Evict the page cache, which may still hold data from a failed write. This is only advice,
-        // and an in-memory file system ignores it.
-        if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::debug!(%error, "reading the log from the page cache");
-        }
+        // The page cache may still hold data from a failed write.
+        crate::file::evict(&file);
         let actual = file.metadata().map_err(fail)?.len();
         let corrupt = |offset, reason: String| WalError::corrupt(&path, offset, reason);
         if actual < FIRST_RECORD {

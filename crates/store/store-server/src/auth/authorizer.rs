@@ -257,9 +257,7 @@ fn certificate_user(auth: &Auth, common_name: Option<&CommonName>) -> Option<Cal
 
 /// The token of a call. etcd's gateway sends it as `authorization`.
 fn token(headers: &HeaderMap) -> Option<&[u8]> {
-    let token = headers
-        .get(TOKEN)
-        .or_else(|| headers.get(header::AUTHORIZATION));
+    let token = rpc::header(headers, TOKEN).or_else(|| headers.get(header::AUTHORIZATION));
     token.map(|token| {
         let bytes = token.as_bytes();
         let bare = bytes.split_at_checked("bearer ".len());

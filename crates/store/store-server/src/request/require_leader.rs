@@ -25,7 +25,7 @@ pub(crate) fn grace_period(timings: Timings) -> Duration {
 
 /// Whether the client requires a leader.
 pub(crate) fn is_required(headers: &HeaderMap) -> bool {
-    headers.get(KEY).is_some_and(|value| value == "true")
+    rpc::header(headers, KEY).is_some_and(|value| value == "true")
 }
 
 /// Whether writes can succeed. A leader without quorum does not count; in etcd it would step down.

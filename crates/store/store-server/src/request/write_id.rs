@@ -11,7 +11,7 @@ use tonic::metadata::MetadataMap;
 /// # Errors
 /// The id is malformed.
 pub fn write_id_of(metadata: &MetadataMap) -> Result<Option<ProposalId>, Status> {
-    let Some(text) = metadata.get(ID_KEY) else {
+    let Some(text) = rpc::header(metadata.as_ref(), ID_KEY) else {
         return Ok(None);
     };
     let WriteId {

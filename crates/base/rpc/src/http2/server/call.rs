@@ -16,6 +16,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{self, StatusCode, Uri, header};
 
+use crate::headers::{self, GRPC};
 use crate::http2::Stream;
 use crate::http2::body::{self, BodySender};
 use crate::memory::backlog::{BacklogGuard, TrackedRequestBody};
@@ -177,10 +178,8 @@ fn call_of(mut request: Request, body: RequestBody) -> Result<Call, StatusCode> 
     if request.has_authority {
         request.headers.remove(Token::Host);
     }
-    let headers = request
-        .headers
-        .to_http()
-        .filter(|_| request.flaw != Some(Flaw::TooLarge));
+    let headers =
+        headers::of_request(&request.headers).filter(|_| request.flaw != Some(Flaw::TooLarge));
     let headers = headers.ok_or(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)?;
     let uri = Uri::try_from(request.path).map_err(|_| StatusCode::BAD_REQUEST)?;
     let body = TrackedRequestBody::new(body);
@@ -214,7 +213,10 @@ fn send_head(stream: &Stream, response: http::Response<Body>) -> Result<Option<B
         entry.or_insert_with(|| length.into());
     }
     stream.send_response(head.status, is_empty, |fields| {
-        fields.forward_all(&head.headers);
+        match GRPC.take(&mut head.headers) {
+            true => fields.add(Token::ContentType, GRPC.value.as_bytes()),
+            false => fields.forward_all(&head.headers),
+        }
     })?;
     Ok((!is_empty).then_some(body))
 }
