@@ -292,7 +292,7 @@ fn check_versions(image: &Image, command: &Command) -> Result<(), AdmissionError
         }
         Command::SetClusterVersion(op) => {
             for kv in image.live(&KeyRange::prefix(CONFIG_PREFIX)) {
-                check(op.version, &kv.key, &kv.value);
+                check(op.version, kv.key(), kv.value());
             }
         }
         _ => {}
@@ -416,8 +416,8 @@ fn delete_from(mut set: ConfigSet, image: &Image, delete: &DeleteOp) -> ConfigSe
     }
     let deleted: Vec<Bytes> = image
         .live(&delete.range)
-        .filter(|kv| is_config(&kv.key))
-        .map(|kv| kv.key.clone())
+        .filter(|kv| is_config(kv.key()))
+        .map(|kv| kv.shared_key())
         .collect();
     set.apply(deleted.iter().map(|key| Change {
         key,

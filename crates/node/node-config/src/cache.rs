@@ -153,11 +153,11 @@ impl CachedConfig {
             Ok(changes) if self.revision > 0 => {
                 let kvs = changes.flat_map(|changes| changes.events.iter());
                 let kvs = kvs.map(|changed| &changed.kv);
-                let config = kvs.filter(|kv| kv.key.starts_with(CONFIG_PREFIX.as_bytes()));
+                let config = kvs.filter(|kv| kv.key().starts_with(CONFIG_PREFIX.as_bytes()));
                 let config = config.filter(|kv| !planted::is(Bug::HalfConfig) || kv.id().sub == 0);
                 let changes = config.map(|kv| Change {
-                    key: &kv.key,
-                    value: (!kv.is_tombstone()).then_some(&kv.value[..]),
+                    key: kv.key(),
+                    value: (!kv.is_tombstone()).then_some(kv.value()),
                     mod_revision: kv.mod_revision,
                 });
                 self.set.apply_reusing(changes, expected.unwrap_or(&empty));
@@ -165,7 +165,7 @@ impl CachedConfig {
             _ => {
                 let config = KeyRange::prefix(CONFIG_PREFIX);
                 let kvs = image.live(&config);
-                let kvs = kvs.map(|kv| (kv.key.clone(), kv.value.clone(), kv.mod_revision));
+                let kvs = kvs.map(|kv| (kv.shared_key(), kv.shared_value(), kv.mod_revision));
                 self.set = expected.unwrap_or(&self.set).replaced(kvs);
             }
         }

@@ -108,21 +108,21 @@ fn examine(image: &Image, spec: &KeyPolicySpec, deadline: Instant) -> Vec<String
     }
     let check = LazyCell::new(|| check_of(spec));
     let range = KeyRange::prefix(spec.prefix.clone());
-    let mut keys = image.live(&range).filter(|kv| is_application_key(&kv.key));
+    let mut keys = image.live(&range).filter(|kv| is_application_key(kv.key()));
     let (mut examined, mut invalid, mut bytes) = (0_usize, 0, 0);
     while Instant::now() < deadline
         && let Some(kv) = keys.next()
     {
         examined += 1;
-        bytes += (kv.key.len() + kv.value.len()) as u64;
-        let is_lock = store_server::is_lock(&kv.key, &kv.value, kv.lease);
+        bytes += (kv.key().len() + kv.value().len()) as u64;
+        let is_lock = store_server::is_lock(kv.key(), kv.value(), kv.lease);
         if !is_lock
             && let Some(check) = &*check
-            && let Err(problem) = check(&kv.value)
+            && let Err(problem) = check(kv.value())
         {
             invalid += 1;
             if invalid <= LISTED_MAX {
-                let key = String::from_utf8_lossy(&kv.key[..kv.key.len().min(KEY_BYTES_MAX)]);
+                let key = String::from_utf8_lossy(&kv.key()[..kv.key().len().min(KEY_BYTES_MAX)]);
                 texts.push(format!(
                     "`{key}` breaks this policy: {problem}; fix or delete the value"
                 ));

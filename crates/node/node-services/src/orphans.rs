@@ -12,7 +12,7 @@ use node_base::leader::{Term, while_leader};
 use node_trust::identity::authority::Authority;
 use node_trust::identity::stored;
 use proxy_config::{Registration, parse_registration_key};
-use store_mvcc::{Caller, Command, Image, KeyRange, KeyValue};
+use store_mvcc::{Caller, Command, Image, KeyRange, SharedKeyValue};
 use store_server::LeaderDeadline;
 use tonic::Status;
 
@@ -62,13 +62,13 @@ fn orphaned_leases(image: &Image) -> BTreeSet<i64> {
     let current: BTreeSet<_> = nodes.map(|node| lease_id(&node.name)).collect();
     let range = KeyRange::prefix(ENDPOINT_PREFIX);
     let others = image.live(&range).filter(|kv| !current.contains(&kv.lease));
-    others.filter_map(|kv| lease_of_node(kv)).collect()
+    others.filter_map(lease_of_node).collect()
 }
 
 /// The lease of `kv`, if a node has registered it as an instance.
-fn lease_of_node(kv: &KeyValue) -> Option<i64> {
-    let (_, id) = parse_registration_key(str::from_utf8(&kv.key).ok()?).ok()?;
-    let instance = Registration::parse(&id, &kv.value)
+fn lease_of_node(kv: &SharedKeyValue) -> Option<i64> {
+    let (_, id) = parse_registration_key(str::from_utf8(kv.key()).ok()?).ok()?;
+    let instance = Registration::parse(&id, kv.value())
         .ok()?
         .endpoint
         .instance?;

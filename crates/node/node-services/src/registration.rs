@@ -181,7 +181,7 @@ fn commands(image: &Image, lease: i64, values: BTreeMap<Bytes, Bytes>) -> Vec<Co
     }
     let is_stored = |key: &Bytes, value: &Bytes| {
         let stored = image.get(key);
-        is_kept && stored.is_some_and(|it| it.lease == lease && it.value == *value)
+        is_kept && stored.is_some_and(|it| it.lease == lease && it.value() == *value)
     };
     let changed = values.iter().filter(|(key, value)| !is_stored(key, value));
     let puts = changed.map(|(key, value)| {

@@ -41,8 +41,8 @@ use crate::image::tree::{LATEST, Tree};
 use crate::key_history::KeyHistory;
 use crate::key_policy::KeyPolicy;
 use crate::key_range::{KeyRange, RangeEnd};
-use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Leases;
+use crate::stored::SharedKeyValue;
 
 /// The revision of an empty store, as etcd counts: the first write makes revision 2.
 const FIRST_REVISION: i64 = 1;
@@ -68,7 +68,7 @@ pub struct Image {
     /// which is not accounted.
     pub(crate) milestones: OrdMap<KeyAt, SharedKeyValue>,
     /// One entry for each revision from [`ImageMeta::history_start`] to the newest, apart from gaps.
-    pub(crate) history: Vector<Arc<Changes>>,
+    pub(crate) history: Vector<Changes>,
     pub(crate) leases: Leases,
     pub(crate) auth: Auth,
     pub(crate) import: Option<Arc<Import>>,
@@ -109,9 +109,9 @@ pub(crate) struct KeyAt {
 }
 
 impl KeyAt {
-    pub(crate) fn of(kv: &KeyValue) -> Self {
+    pub(crate) fn of(kv: &SharedKeyValue) -> Self {
         Self {
-            key: kv.key.clone(),
+            key: kv.shared_key(),
             revision: kv.mod_revision,
         }
     }
@@ -262,7 +262,7 @@ impl Image {
     pub fn changes_since(
         &self,
         from_revision: i64,
-    ) -> Result<impl Iterator<Item = &Arc<Changes>>, Compacted> {
+    ) -> Result<impl Iterator<Item = &Changes>, Compacted> {
         if from_revision < self.meta.compact_revision {
             return Err(Compacted {
                 compact_revision: self.meta.compact_revision,
@@ -281,7 +281,7 @@ impl Image {
     }
 
     /// The changes of one revision, if it is in the history.
-    pub fn changes(&self, revision: i64) -> Option<&Arc<Changes>> {
+    pub fn changes(&self, revision: i64) -> Option<&Changes> {
         self.history
             .get(self.position(revision))
             .filter(|changes| changes.revision == revision)

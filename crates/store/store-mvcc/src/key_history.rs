@@ -18,7 +18,7 @@ use crate::changes::KeyEvent;
 use crate::command::keys::Moment;
 use crate::key_policy::KeyPolicy;
 use crate::key_range::KeyRange;
-use crate::key_value::KeyValue;
+use crate::stored::SharedKeyValue;
 
 /// The memory accounted to a version besides its key, value and author.
 const VERSION_OVERHEAD: usize = 160;
@@ -79,11 +79,11 @@ pub enum Content {
 
 impl Content {
     /// The content of a version in the store.
-    pub fn of(kv: Option<&KeyValue>) -> Self {
+    pub fn of(kv: Option<&SharedKeyValue>) -> Self {
         match kv.filter(|kv| !kv.is_tombstone()) {
             None => Self::Absent,
             Some(kv) if kv.lease != 0 => Self::Leased,
-            Some(kv) => Self::Value(kv.value.clone()),
+            Some(kv) => Self::Value(kv.shared_value()),
         }
     }
 
@@ -194,11 +194,11 @@ impl KeyHistory {
 
     /// Records an event, if its key is in a scope.
     pub(crate) fn record(&mut self, event: &KeyEvent, since: Moment, author: Option<&Arc<str>>) {
-        let key = &event.kv.key[..];
+        let key = event.kv.key();
         let Some(limit) = self.scope_of(key).map(|scope| scope.versions) else {
             return;
         };
-        let previous = event.prev.as_deref().filter(|kv| kv.lease == 0);
+        let previous = event.prev.as_ref().filter(|kv| kv.lease == 0);
         let content = Content::of(Some(&event.kv));
         if !is_application_key(key) || previous.is_none() && content.value().is_none() {
             return;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use model::{KEY_POLICY_PREFIX, is_application_key};
 use serde_json::Value;
 
-use crate::key_value::SharedKeyValue;
+use crate::stored::SharedKeyValue;
 
 /// The default of `history.versions`. All releases must agree on it.
 const VERSIONS: u64 = 20;
@@ -25,7 +25,7 @@ pub struct KeyPolicy {
 impl KeyPolicy {
     /// The resource's name.
     pub fn name(&self) -> String {
-        String::from_utf8_lossy(&self.source.key[KEY_POLICY_PREFIX.len()..]).into_owned()
+        String::from_utf8_lossy(&self.source.key()[KEY_POLICY_PREFIX.len()..]).into_owned()
     }
 
     /// Whether the policy applies to `key`.
@@ -43,7 +43,7 @@ impl KeyPolicy {
 
     /// Leaves `size` at 0. Admission has validated the resource.
     pub(crate) fn parse(source: &SharedKeyValue) -> Option<Self> {
-        let resource: Value = serde_json::from_slice(&source.value).ok()?;
+        let resource: Value = serde_json::from_slice(source.value()).ok()?;
         let history = &resource["history"];
         Some(Self {
             source: source.clone(),

@@ -1,9 +1,4 @@
 //! One version of one key.
-//!
-//! Versions never point to each other, so dropping a long history does not recurse.
-
-use std::mem::size_of;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -11,13 +6,9 @@ use bytes::Bytes;
 /// on either side of one.
 pub(crate) const MILESTONE_INTERVAL: i64 = 64;
 
-/// A key-value shared by the history, the live keys and readers.
-pub type SharedKeyValue = Arc<KeyValue>;
-
-/// The memory accounted to a key-value besides its key and value: the struct, its reference counts,
-/// its slot in the live or tombstone tree, and the headers of its buffers. It decides whether a
-/// transaction reads too much, so members of all releases must agree on it.
-const KV_OVERHEAD: u64 = (size_of::<KeyValue>() + 2 * size_of::<usize>() + 64 + 64) as u64;
+/// The memory accounted to a key-value besides its key and value. It decides whether a transaction
+/// reads too much, so members of all releases must agree on it.
+const KV_OVERHEAD: u64 = 248;
 
 /// One version of one key. A tombstone (the version that a delete leaves) has `version` 0, no
 /// value, no lease and `create_revision` 0.
@@ -54,25 +45,7 @@ impl KeyValue {
         self.version == 0
     }
 
-    /// Whether this version is indexed for historical reads. Tombstones never are.
-    pub(crate) fn is_milestone(&self) -> bool {
-        self.version > 0 && self.version % MILESTONE_INTERVAL == 0
-    }
-
-    /// The version's unique id.
-    pub fn id(&self) -> KeyValueId {
-        KeyValueId {
-            revision: self.mod_revision,
-            sub: self.sub,
-        }
-    }
-
-    /// The estimated heap memory of this version, which is the same on every node.
-    pub fn resident_bytes(&self) -> u64 {
-        Self::bytes_of(&self.key, &self.value)
-    }
-
-    /// The same estimate for a given key and value.
+    /// The memory accounted to a version with this key and value.
     pub(crate) fn bytes_of(key: &[u8], value: &[u8]) -> u64 {
         KV_OVERHEAD + key.len() as u64 + value.len() as u64
     }

@@ -7,7 +7,6 @@
 //! key policies. The same log produces the same image on every member.
 
 mod auth;
-mod buffer;
 mod changes;
 mod command;
 pub mod config_history;
@@ -19,12 +18,12 @@ mod key_range;
 mod key_value;
 mod lease;
 mod machine;
+mod stored;
 
 pub use auth::{
     Access, Auth, AuthError, AuthOp, Caller, PasswordHash, Permission, Role, TokenKey, User,
 };
-pub use buffer::copy_key_and_value;
-pub use changes::{Changes, KeyEvent};
+pub use changes::{Changes, Events, KeyEvent};
 pub use command::history::{HistoryOp, VersionOp};
 pub use command::import::{
     ImportOp, ImportStep, ImportedChanges, ImportedLease, ImportedRole, ImportedUser,
@@ -51,7 +50,8 @@ pub use image::{AgreedVersion, Image, ImageMeta};
 pub use key_history::{Content, HistoryScope, KeyHistory, KeyVersion};
 pub use key_policy::KeyPolicy;
 pub use key_range::{KeyRange, RangeEnd};
-pub use key_value::{KeyValue, KeyValueId, SharedKeyValue};
+pub use key_value::{KeyValue, KeyValueId};
 pub use lease::{LEASE_TTL_MAX, Lease, LeaseDelta};
 pub use machine::Machine;
 pub use machine::leases::{LEASE_STEP_MAX_MS, TICK_LEASES_MAX};
+pub use stored::{SharedKeyValue, StoredKeyValue};

@@ -8,6 +8,8 @@ mod authorize;
 pub(crate) mod cluster_version;
 pub(crate) mod leases;
 
+use std::sync::LazyLock;
+
 use model::{CONFIG_PREFIX, Version};
 
 use crate::auth::Caller;
@@ -21,6 +23,7 @@ use crate::error::CommandError;
 use crate::image::edit::Edit;
 use crate::image::{Image, ImageMeta};
 use crate::key_value::KeyValue;
+use crate::stored::SharedKeyValue;
 
 /// A transaction's ranges may return the whole store once, and this much more.
 const TXN_EXTRA_BYTES: u64 = 64 << 20;
@@ -252,16 +255,19 @@ impl Image {
         let hides = skips_history && config_history::hides_keys(&compare.range);
         let kvs = self.live(&compare.range);
         let mut kvs = kvs
-            .filter(|kv| !hides || !config_history::is_protected(&kv.key))
+            .filter(|kv| !hides || !config_history::is_protected(kv.key()))
             .peekable();
         if kvs.peek().is_none() {
             // A missing value is not an empty value, so every value compare is false.
             let value = matches!(compare.target, CompareTarget::Value(_));
-            return !value && compare.matches(&KeyValue::default());
+            return !value && compare.matches(&ABSENT);
         }
         kvs.all(|kv| compare.matches(kv))
     }
 }
+
+/// What a compare sees of a missing key.
+static ABSENT: LazyLock<SharedKeyValue> = LazyLock::new(|| KeyValue::default().into());
 
 fn count_ranges(txn: &TxnOp) -> usize {
     let count = |op: &Op| match op {
@@ -273,12 +279,12 @@ fn count_ranges(txn: &TxnOp) -> usize {
 }
 
 impl Compare {
-    fn matches(&self, kv: &KeyValue) -> bool {
+    fn matches(&self, kv: &SharedKeyValue) -> bool {
         let order = match &self.target {
             CompareTarget::Version(version) => kv.version.cmp(version),
             CompareTarget::Create(revision) => kv.create_revision.cmp(revision),
             CompareTarget::Mod(revision) => kv.mod_revision.cmp(revision),
-            CompareTarget::Value(value) => kv.value.cmp(value),
+            CompareTarget::Value(value) => kv.value().cmp(value),
             CompareTarget::Lease(lease) => kv.lease.cmp(lease),
         };
         match self.result {

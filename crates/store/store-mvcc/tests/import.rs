@@ -119,10 +119,12 @@ fn tick(machine: &mut Machine) -> Result<(), CommandError> {
 
 /// What clients see of the key-values outside `/skein/`.
 fn outside<'a>(kvs: impl IntoIterator<Item = &'a SharedKeyValue>) -> Vec<KeyValue> {
-    let kvs = kvs.into_iter().filter(|kv| !kv.key.starts_with(b"/skein/"));
+    let kvs = kvs
+        .into_iter()
+        .filter(|kv| !kv.key().starts_with(b"/skein/"));
     let without_sub = |kv: &SharedKeyValue| KeyValue {
         sub: 0,
-        ..KeyValue::clone(kv)
+        ..kv.unpack()
     };
     kvs.map(without_sub).collect()
 }
@@ -213,8 +215,8 @@ proptest! {
         }
         prop_assert_eq!(after.config_revision(), before.config_revision());
         for kv in before.live(&KeyRange::all()) {
-            let kept = KeyValue::clone(after.get(&kv.key).unwrap());
-            prop_assert_eq!(&KeyValue { sub: kv.sub, ..kept }, &**kv);
+            let kept = after.get(kv.key()).unwrap().unpack();
+            prop_assert_eq!(KeyValue { sub: kv.sub, ..kept }, kv.unpack());
         }
 
         run(&mut machine, Command::Delete(DeleteOp::new(KeyRange::all()))).unwrap();

@@ -123,7 +123,7 @@ impl Run {
             self.states.push(
                 image
                     .unleased(&all)
-                    .map(|kv| (kv.key.clone(), kv.value.clone()))
+                    .map(|kv| (kv.shared_key(), kv.shared_value()))
                     .collect(),
             );
         }

@@ -89,7 +89,7 @@ fn a_lease_expires_on_time_and_deletes_its_keys_in_one_revision() {
     let gone: Vec<_> = changes
         .events
         .iter()
-        .map(|change| &change.kv.key[..])
+        .map(|change| change.kv.key())
         .collect();
     assert_eq!(gone, [b"a", b"c", b"d"], "in the order of the keys");
     for change in &changes.events {
@@ -121,11 +121,11 @@ fn leases_expire_in_order_of_expiry_then_id() {
     assert_eq!(tick(&mut machine, 1_000).expired, 1);
     let image = machine.image();
     let gone = (5..=7).map(|at| {
-        &image.changes(at).expect("three leases expired").events[0]
+        image.changes(at).expect("three leases expired").events[0]
             .kv
-            .key
+            .key()
     });
-    assert!(gone.eq(["minus", "three", "nine"]));
+    assert!(gone.eq(["minus", "three", "nine"].map(str::as_bytes)));
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn a_key_is_attached_to_the_lease_of_its_last_put() {
     let left: Vec<_> = machine
         .image()
         .live(&KeyRange::all())
-        .map(|kv| kv.key.clone())
+        .map(|kv| kv.shared_key())
         .collect();
     assert_eq!(left, ["deleted", "freed", "moves"]);
     assert!(image.get(b"kept").is_some(), "a reader's image changed");

@@ -49,7 +49,7 @@ fn agree(proposals: &[Proposal]) -> Result<Machine, TestCaseError> {
         let kept: Vec<_> = image
             .changes_since(from)
             .expect("it is readable")
-            .map(|it| (**it).clone())
+            .cloned()
             .collect();
         prop_assert_eq!(kept, model.changes_since(from), "changes since {}", from);
     }

@@ -35,9 +35,9 @@ fn at(revision: i64) -> RangeOp {
 }
 
 fn shown(kvs: &[SharedKeyValue]) -> Vec<String> {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     kvs.iter()
-        .map(|kv| format!("{}={}", text(&kv.key), text(&kv.value)))
+        .map(|kv| format!("{}={}", text(kv.key()), text(kv.value())))
         .collect()
 }
 
@@ -105,7 +105,7 @@ fn a_put_returns_the_previous_value_only_on_request() {
     else {
         panic!("expected a previous key-value")
     };
-    assert_eq!(&prev.value[..], b"1");
+    assert_eq!(prev.value(), b"1");
     let other = PutOp {
         key: "b".into(),
         ..with_prev
@@ -131,7 +131,7 @@ fn ignore_value_keeps_the_value_and_needs_the_key() {
     put(&mut machine, "a", "1");
     assert_eq!(apply(&mut machine, Command::Put(keep)).revision, 3);
     let kv = machine.image().get(b"a").cloned().expect("it was put");
-    assert_eq!((&kv.value[..], kv.version), (&b"1"[..], 2));
+    assert_eq!((kv.value(), kv.version), (&b"1"[..], 2));
 }
 
 #[test]
@@ -381,11 +381,11 @@ fn a_watch_from_the_past_sees_each_revision_once_and_in_order() {
     let keys: Vec<_> = changes
         .events
         .iter()
-        .map(|change| &change.kv.key[..])
+        .map(|change| change.kv.key())
         .collect();
     assert_eq!(keys, [b"b", b"a", b"c"], "in the order of the operations");
     assert_eq!(
-        changes.events[1].prev.as_ref().map(|kv| &kv.value[..]),
+        changes.events[1].prev.as_ref().map(|kv| kv.value()),
         Some(&b"1"[..])
     );
     assert!(changes.events[1].kv.is_tombstone());

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 use store_api::skeinpb as pb;
 use store_disk::{Backend, BackendBatch, BackendContents};
-use store_mvcc::{ImageBuilder, KeyHistory, KeyValue, KeyValueId, SharedKeyValue};
+use store_mvcc::{ImageBuilder, KeyHistory, KeyValueId, SharedKeyValue};
 
 use crate::backend::auth as auth_row;
 use crate::backend::leases::{LeasePages, PageReader};
@@ -95,7 +95,7 @@ fn applied_bytes(state: &State) -> Bytes {
     applied.encode_to_vec().into()
 }
 
-fn encode(kv: &Arc<KeyValue>) -> (Bytes, Bytes) {
+fn encode(kv: &SharedKeyValue) -> (Bytes, Bytes) {
     let value = convert::stored_kv_to_pb(kv).encode_to_vec();
     (key(kv.id()), value.into())
 }

@@ -397,13 +397,17 @@ fn compare_from_pb(compare: etcd::Compare) -> Result<Compare, ConvertError> {
 // ---- key-values
 
 /// Encodes a key-value for etcd clients.
-pub fn kv_to_pb(kv: &KeyValue) -> mvccpb::KeyValue {
+pub fn kv_to_pb(kv: &SharedKeyValue) -> mvccpb::KeyValue {
+    plain_kv_to_pb(kv.unpack())
+}
+
+fn plain_kv_to_pb(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
-        key: kv.key.clone(),
+        key: kv.key,
         create_revision: kv.create_revision,
         mod_revision: kv.mod_revision,
         version: kv.version,
-        value: kv.value.clone(),
+        value: kv.value,
         lease: kv.lease,
     }
 }
@@ -411,20 +415,12 @@ pub fn kv_to_pb(kv: &KeyValue) -> mvccpb::KeyValue {
 /// Decodes a key-value from a snapshot or the backend, which also store its sub-revision.
 pub(crate) fn stored_kv_from_pb(stored: pb::Row) -> Result<SharedKeyValue, ConvertError> {
     let kv = stored.kv.ok_or(ConvertError::Unknown("key-value"))?;
-    let (key, value) = store_mvcc::copy_key_and_value(&kv.key, &kv.value);
-    Ok(SharedKeyValue::new(KeyValue {
-        key,
-        value,
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: kv.lease,
-        sub: stored.sub,
-    }))
+    let (sub, kv) = (stored.sub, import::kv_from_pb(kv));
+    Ok(KeyValue { sub, ..kv }.detach())
 }
 
 /// The inverse of [`stored_kv_from_pb`].
-pub(crate) fn stored_kv_to_pb(kv: &KeyValue) -> pb::Row {
+pub(crate) fn stored_kv_to_pb(kv: &SharedKeyValue) -> pb::Row {
     pb::Row {
         kv: Some(kv_to_pb(kv)),
         sub: kv.sub,

@@ -25,7 +25,7 @@ const ALARMS_MAX: usize = 256;
 pub(crate) fn active(image: &Image) -> impl Iterator<Item = AlarmMember> {
     static KEYS: LazyLock<KeyRange> = LazyLock::new(|| KeyRange::prefix(ALARM_PREFIX));
     let keys = image.has_alarms().then(|| image.live(&KEYS));
-    keys.into_iter().flatten().filter_map(|kv| parse(&kv.key))
+    keys.into_iter().flatten().filter_map(|kv| parse(kv.key()))
 }
 
 /// The command that raises `alarm`.

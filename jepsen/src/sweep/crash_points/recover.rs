@@ -78,7 +78,7 @@ async fn verify(dir: &Path, recording: &Recording, acknowledged: i64) -> anyhow:
         let image = store.image();
         let below = KeyRange::prefix(ROOT);
         let rows = image.live(&below);
-        let rows = rows.map(|row| (row.key.to_vec(), row.value.to_vec()));
+        let rows = rows.map(|row| (row.key().to_vec(), row.value().to_vec()));
         recording.check(acknowledged, image.revision(), &rows.collect())
     };
     let verified = verified.await;

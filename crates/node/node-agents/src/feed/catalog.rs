@@ -10,7 +10,7 @@ use node_proxy::{acme, tickets};
 use node_trust::records;
 use proxy_config::compiled::Edition;
 use proxy_config::{ConfigSet, SelectorTerms, Validated};
-use store_mvcc::{Image, KeyRange, KeyValue};
+use store_mvcc::{Image, KeyRange, SharedKeyValue};
 
 use crate::feed::entry::{Endpoints, Entries, Entry};
 use crate::feed::samples::Samples;
@@ -47,7 +47,7 @@ pub(super) fn is_changed(before: &Image, after: &Image) -> bool {
         return true;
     };
     let mut events = changes.flat_map(|changes| &changes.events);
-    events.any(|event| event.kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()))
+    events.any(|event| event.kv.key().starts_with(ENDPOINT_PREFIX.as_bytes()))
         || records::changed(before, after, acme::PREFIX)
         || records::changed(before, after, tickets::KEY)
 }
@@ -121,11 +121,11 @@ impl Catalog {
             self.endpoints.clear();
             self.certificates.clear();
         }
-        let mut apply = |kv: &KeyValue| {
-            if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
+        let mut apply = |kv: &SharedKeyValue| {
+            if kv.key().starts_with(ENDPOINT_PREFIX.as_bytes()) {
                 set_endpoint(&mut self.endpoints, kv);
-            } else if kv.key.starts_with(certificates.as_bytes()) {
-                let key = String::from_utf8_lossy(&kv.key[INTERNAL_PREFIX.len()..]);
+            } else if kv.key().starts_with(certificates.as_bytes()) {
+                let key = String::from_utf8_lossy(&kv.key()[INTERNAL_PREFIX.len()..]);
                 let entry = records::get(image, &key).map(Entry::of_record);
                 set(&mut self.certificates, kv, entry);
             }
@@ -136,7 +136,7 @@ impl Catalog {
         }
         for prefix in [ENDPOINT_PREFIX, &certificates] {
             let range = KeyRange::prefix(prefix.to_owned());
-            image.live(&range).for_each(|kv| apply(kv));
+            image.live(&range).for_each(&mut apply);
         }
     }
 
@@ -146,28 +146,28 @@ impl Catalog {
         let plugins = config.of_kind(proxy_config::Kind::Plugin);
         for module in plugins.filter_map(|plugin| plugin.module()) {
             for chunk in image.live(&KeyRange::prefix(module.prefix())) {
-                let entry = known.get(&*String::from_utf8_lossy(&chunk.key)).cloned();
-                let entry = entry.unwrap_or_else(|| Entry::plain(chunk.value.clone(), 0));
+                let entry = known.get(&*String::from_utf8_lossy(chunk.key())).cloned();
+                let entry = entry.unwrap_or_else(|| Entry::plain(chunk.shared_value(), 0));
                 set(&mut self.modules, chunk, Some(entry));
             }
         }
     }
 }
 
-fn set_endpoint(endpoints: &mut Endpoints, kv: &KeyValue) {
-    let Some(service) = wire::service_of(&String::from_utf8_lossy(&kv.key)) else {
+fn set_endpoint(endpoints: &mut Endpoints, kv: &SharedKeyValue) {
+    let Some(service) = wire::service_of(&String::from_utf8_lossy(kv.key())) else {
         return;
     };
     let entries = endpoints.entry(service.clone()).or_default();
-    let entry = || Entry::plain(kv.value.clone(), kv.mod_revision);
+    let entry = || Entry::plain(kv.shared_value(), kv.mod_revision);
     set(entries, kv, (!kv.is_tombstone()).then(entry));
     if entries.is_empty() {
         endpoints.remove(&service);
     }
 }
 
-fn set(entries: &mut Entries, kv: &KeyValue, entry: Option<Entry>) {
-    let key: Arc<str> = String::from_utf8_lossy(&kv.key).into();
+fn set(entries: &mut Entries, kv: &SharedKeyValue, entry: Option<Entry>) {
+    let key: Arc<str> = String::from_utf8_lossy(kv.key()).into();
     match entry {
         Some(entry) => entries.insert(key, entry),
         None => entries.remove(&key),

@@ -90,7 +90,7 @@ impl DesiredState {
         for secret in self.resources_mut().filter(|it| it.kind() == Kind::Secret) {
             let key = secret.key().into_bytes();
             if access.controls(&key) {
-                keep_unchanged(keys, secret, image.get(key.as_slice()).map(|kv| &kv.value));
+                keep_unchanged(keys, secret, image.get(key.as_slice()).map(|kv| kv.value()));
             }
         }
     }
@@ -105,7 +105,7 @@ impl DesiredState {
         let mut skipped = Vec::new();
         for secret in self.resources_mut().filter(|it| it.kind() == Kind::Secret) {
             let key = secret.key().into_bytes();
-            let stored = image.get(key.as_slice()).map(|kv| &kv.value);
+            let stored = image.get(key.as_slice()).map(|kv| kv.value());
             if !access.controls(&key) && assume_unchanged(secret, stored) {
                 skipped.push(reference(&secret.id()));
             }
@@ -122,11 +122,11 @@ impl DesiredState {
                 result: CompareResult::Equal,
                 target: CompareTarget::Mod(kv.map_or(0, |kv| kv.mod_revision)),
             });
-            let before = kv.map(|kv| kv.value.clone());
+            let before = kv.map(|kv| kv.shared_value());
             let after = after
                 .clone()
                 .map(|after| after.with_fault_starts_of(before.as_deref()))
-                .map(|after| prepare_secret(keys, after, before.as_ref()));
+                .map(|after| prepare_secret(keys, after, before.as_deref()));
             let after = after.transpose();
             let after = after.map_err(|refusal| refused(&refusal.message))?;
             let shown = after

@@ -97,8 +97,8 @@ impl Past {
             .live(&previous)
             .filter(|kv| kv.create_revision > revision)
         {
-            if let Some(key) = config_history::config_key(&kv.key) {
-                existed.entry(key).or_insert(!kv.value.is_empty());
+            if let Some(key) = config_history::config_key(kv.key()) {
+                existed.entry(key).or_insert_with(|| !kv.value().is_empty());
             }
         }
         let notes = config_history::notes();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use store_mvcc::{Image, KeyRange, KeyValue};
+use store_mvcc::{Image, KeyRange, SharedKeyValue};
 
 use crate::state::records::{self, Record};
 
@@ -38,12 +38,15 @@ impl<T: DeserializeOwned> RecordCache<T> {
         known.reserve(before.len() + 1);
         let mut listed = Vec::with_capacity(before.len() + 1);
         for kv in image.live(&KeyRange::prefix(records::store_key(prefix))) {
-            while before.next_if(|it| !it.is(kv) && it.key < kv.key).is_some() {}
+            while before
+                .next_if(|it| !it.is(kv) && it.key < kv.key())
+                .is_some()
+            {}
             let same = before.next_if(|it| it.is(kv));
             let decode = || {
                 Some(Known {
-                    key: kv.key.clone(),
-                    stored: kv.value.clone(),
+                    key: kv.shared_key(),
+                    stored: kv.shared_value(),
                     value: Arc::new(Record::parse(kv)?.decode()?),
                 })
             };
@@ -59,8 +62,8 @@ impl<T: DeserializeOwned> RecordCache<T> {
 
 impl<T> Known<T> {
     /// Images share their bytes, and `self` keeps them alive, so equal addresses mean equal content.
-    fn is(&self, kv: &KeyValue) -> bool {
-        std::ptr::eq(&*self.stored, &*kv.value)
+    fn is(&self, kv: &SharedKeyValue) -> bool {
+        std::ptr::eq(&*self.stored, kv.value())
     }
 }
 

@@ -12,8 +12,8 @@ use proxy_config::compiled::ResourceName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store_mvcc::{
-    Command, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, KeyValue, Op, PutOp,
-    TxnOp,
+    Command, Compare, CompareResult, CompareTarget, DeleteOp, Image, KeyRange, Op, PutOp,
+    SharedKeyValue, TxnOp,
 };
 
 /// The record of the TLS ticket keys. A leader that cannot decrypt it replaces it.
@@ -39,10 +39,10 @@ impl Record {
         T::deserialize(&self.value).ok()
     }
 
-    pub(super) fn parse(kv: &KeyValue) -> Option<Self> {
+    pub(super) fn parse(kv: &SharedKeyValue) -> Option<Self> {
         Some(Self {
             revision: kv.mod_revision,
-            ..serde_json::from_slice(&kv.value).ok()?
+            ..serde_json::from_slice(kv.value()).ok()?
         })
     }
 }
@@ -65,7 +65,7 @@ pub fn get(image: &Image, key: &str) -> Option<Record> {
 pub fn list(image: &Image, prefix: &str) -> RecordSet {
     let range = KeyRange::prefix(store_key(prefix));
     let records = image.live(&range).filter_map(|kv| {
-        let key = str::from_utf8(&kv.key[INTERNAL_PREFIX.len()..]).ok()?;
+        let key = str::from_utf8(&kv.key()[INTERNAL_PREFIX.len()..]).ok()?;
         Some((key.to_owned(), Record::parse(kv)?))
     });
     records.collect()
@@ -78,7 +78,7 @@ pub fn changed(before: &Image, after: &Image, prefix: &str) -> bool {
     match after.changes_since(before.revision() + 1) {
         Ok(revisions) if before.revision() <= after.revision() => revisions
             .flat_map(|changes| &changes.events)
-            .any(|event| event.kv.key.starts_with(prefix.as_bytes())),
+            .any(|event| event.kv.key().starts_with(prefix.as_bytes())),
         _ => {
             let range = KeyRange::prefix(prefix);
             !before.live(&range).eq(after.live(&range))

@@ -15,7 +15,7 @@ pub fn of(image: &Image, revision: ConfigRevision) -> Option<u64> {
         image.oldest_config_revision() < revision && revision <= image.config_revision();
     // A write that changed nothing has no note.
     let note = image.get(&config_history::note_key(revision));
-    is_covered.then(|| note.map_or(0, |kv| u64::from(crc32fast::hash(&kv.value))))
+    is_covered.then(|| note.map_or(0, |kv| u64::from(crc32fast::hash(kv.value()))))
 }
 
 /// Whether `image` is known to have another stamp for `revision`.

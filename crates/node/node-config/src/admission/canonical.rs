@@ -97,7 +97,7 @@ fn start_faults_of_put(image: &Image, put: &mut PutOp, now: SystemTime) {
     let Ok(written) = parse_value(&String::from_utf8_lossy(&put.key), &put.value) else {
         return;
     };
-    let stored = image.get(&put.key).map(|kv| &*kv.value);
+    let stored = image.get(&put.key).map(|kv| kv.value());
     let started = written.clone().with_fault_starts_of(stored);
     let started = started.with_faults_started(now);
     if started != written {

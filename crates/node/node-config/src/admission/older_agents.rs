@@ -39,7 +39,7 @@ pub(super) fn check(peers: &Peers, image: &Image, ops: &[Op]) -> Vec<Diagnostic>
         let is_known = || {
             image
                 .get(&put.key)
-                .is_none_or(|it| newer_than(version, &key, &it.value).is_empty())
+                .is_none_or(|it| newer_than(version, &key, it.value()).is_empty())
         };
         if matches!(
             kind,

@@ -216,17 +216,17 @@ fn differences(image: &Image, ops: &[Op]) -> Vec<Difference> {
                 written.insert(put.key.clone(), Some(put.value.clone()));
             }
             Op::Delete(delete) if delete.range.intersects(&config) => {
-                let keys = image.live(&delete.range).map(|kv| &kv.key);
+                let keys = image.live(&delete.range).map(|kv| kv.key());
                 written.extend(
                     keys.filter(|key| is_config(key))
-                        .map(|key| (key.clone(), None)),
+                        .map(|key| (Bytes::copy_from_slice(key), None)),
                 );
             }
             Op::Range(_) | Op::Put(_) | Op::Delete(_) | Op::Txn(_) => {}
         }
     }
     let differences = written.into_iter().map(|(key, after)| Difference {
-        before: image.get(&key).map(|kv| kv.value.clone()),
+        before: image.get(&key).map(|kv| kv.shared_value()),
         key,
         after,
     });

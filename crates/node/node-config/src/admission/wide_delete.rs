@@ -16,7 +16,7 @@ pub(super) fn check(image: &Image, config: &ConfigSet, ops: &[Op]) -> Result<(),
     let is_wide = |range: &KeyRange| {
         // A range that starts before all resources covers the first one if it covers any.
         !range.start().starts_with(RESERVED_PREFIX.as_bytes())
-            && (image.live(&resources).next()).is_some_and(|first| range.contains(&first.key))
+            && (image.live(&resources).next()).is_some_and(|first| range.contains(first.key()))
     };
     let deletes_config = |op: &Op| matches!(op, Op::Delete(delete) if is_wide(&delete.range));
     if ops.iter().any(deletes_config) && edition::of(image, config) >= Edition::V0_3 {

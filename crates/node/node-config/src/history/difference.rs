@@ -119,7 +119,7 @@ pub fn diff(
     let (older, newer) = (from.min(to), from.max(to));
     let mut at_newer = undone(image, newer, image.config_revision());
     let differences = undone(image, older, newer).into_iter().map(|(key, old)| {
-        let current = || image.get(&key).map(|kv| kv.value.clone());
+        let current = || image.get(&key).map(|kv| kv.shared_value());
         let new = at_newer.remove(&key).unwrap_or_else(current);
         let (before, after) = if from <= to { (old, new) } else { (new, old) };
         Difference { key, before, after }
@@ -144,7 +144,7 @@ pub fn config_at(image: &Image, number: ConfigRevision) -> Result<BTreeMap<Bytes
     let range = KeyRange::prefix(CONFIG_PREFIX);
     let current = image.live(&range);
     let mut config: BTreeMap<_, _> = current
-        .map(|kv| (kv.key.clone(), kv.value.clone()))
+        .map(|kv| (kv.shared_key(), kv.shared_value()))
         .collect();
     for (key, value) in undone(image, number, image.config_revision()) {
         match value {
@@ -173,7 +173,7 @@ pub(crate) fn changed_since(image: &Image, number: ConfigRevision, store_revisio
     match image.changes_since(store_revision + 1) {
         Ok(revisions) => revisions
             .flat_map(|changes| &changes.events)
-            .any(|event| range.contains(&event.kv.key)),
+            .any(|event| range.contains(event.kv.key())),
         Err(_) => image
             .live(&range)
             .any(|kv| kv.mod_revision > store_revision),
@@ -188,8 +188,8 @@ fn undone(
 ) -> BTreeMap<Bytes, Option<Bytes>> {
     let mut values = BTreeMap::new();
     for kv in image.live(&config_history::previous_values(older, newer)) {
-        if let Some(key) = config_history::config_key(&kv.key) {
-            let value = (!kv.value.is_empty()).then(|| kv.value.clone());
+        if let Some(key) = config_history::config_key(kv.key()) {
+            let value = (!kv.value().is_empty()).then(|| kv.shared_value());
             // Versions come oldest first.
             values.entry(key).or_insert(value);
         }

@@ -30,13 +30,17 @@ impl Recorder {
     ) {
         let image = self.machine.image();
         let range = KeyRange::prefix(CONFIG_PREFIX);
-        let deleted = image.live(&range).map(|kv| &kv.key);
+        let deleted = image.live(&range).map(|kv| kv.key());
         let deleted = deleted.filter(|key| !config.contains_key(*key));
-        let differences = config.keys().chain(deleted).map(|key| Difference {
-            key: key.clone(),
-            before: image.get(key).map(|kv| kv.value.clone()),
-            after: config.get(key).cloned(),
-        });
+        let differences = config
+            .keys()
+            .map(|key| &key[..])
+            .chain(deleted)
+            .map(|key| Difference {
+                key: Bytes::copy_from_slice(key),
+                before: image.get(key).map(|kv| kv.shared_value()),
+                after: config.get(key).cloned(),
+            });
         let differences: Vec<_> = differences.collect();
         let request = ChangeRequest::default();
         let version = Version::next(&image, &request, &differences, SystemTime::UNIX_EPOCH);

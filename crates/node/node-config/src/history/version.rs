@@ -114,8 +114,8 @@ impl Version {
 
     fn parse(kv: &SharedKeyValue) -> Option<Self> {
         Some(Self {
-            number: config_history::number_of_note(&kv.key)?,
-            ..serde_json::from_slice(&kv.value).ok()?
+            number: config_history::number_of_note(kv.key())?,
+            ..serde_json::from_slice(kv.value()).ok()?
         })
     }
 }

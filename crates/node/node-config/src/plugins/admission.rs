@@ -59,12 +59,16 @@ fn put_error(image: &Image, put: &PutOp, config: &ConfigSet) -> Option<Diagnosti
     if put.lease != 0 {
         return reject("a chunk cannot have a lease; write it without one");
     }
-    if put.ignore_value || image.get(&put.key).is_some_and(|kv| kv.value == put.value) {
+    if put.ignore_value
+        || image
+            .get(&put.key)
+            .is_some_and(|kv| kv.value() == put.value)
+    {
         return None;
     }
     let range = KeyRange::prefix(module.prefix());
-    let others = image.live(&range).filter(|kv| kv.key != put.key);
-    if others.map(|kv| kv.value.len()).sum::<usize>() + put.value.len() > MODULE_BYTES_MAX {
+    let others = image.live(&range).filter(|kv| kv.key() != put.key);
+    if others.map(|kv| kv.value().len()).sum::<usize>() + put.value.len() > MODULE_BYTES_MAX {
         return reject(&format!(
             "the module would be larger than {} MiB; build a smaller one",
             MODULE_BYTES_MAX >> 20
@@ -77,7 +81,7 @@ fn delete_error(image: &Image, delete: &DeleteOp, config: &ConfigSet) -> Option<
     in_use_error(image, config, |used| {
         let range = KeyRange::prefix(used.prefix());
         let mut chunks = image.live(&range);
-        chunks.any(|kv| delete.range.contains(&kv.key))
+        chunks.any(|kv| delete.range.contains(kv.key()))
     })
 }
 

@@ -33,7 +33,7 @@ pub(super) fn digest_of(module: &[u8]) -> ModuleDigest {
 /// Assembles a module and verifies its digest, which is too slow for the control runtime.
 pub(super) fn read(image: &Image, module: &ModuleId) -> Result<Vec<u8>, ReadError> {
     let range = KeyRange::prefix(module.prefix());
-    let chunks: Vec<&[u8]> = image.live(&range).map(|kv| &kv.value[..]).collect();
+    let chunks: Vec<&[u8]> = image.live(&range).map(|kv| kv.value()).collect();
     if chunks.is_empty() {
         return Err(ReadError::Missing);
     }
@@ -51,9 +51,9 @@ pub(super) fn read(image: &Image, module: &ModuleId) -> Result<Vec<u8>, ReadErro
 pub(super) fn list(image: &Image) -> BTreeMap<ModuleId, Stored> {
     let mut modules = BTreeMap::<_, Stored>::new();
     for kv in image.live(&KeyRange::prefix(MODULE_PREFIX)) {
-        if let Some(module) = ModuleId::of_chunk(&kv.key) {
+        if let Some(module) = ModuleId::of_chunk(kv.key()) {
             let stored = modules.entry(module).or_default();
-            stored.bytes += kv.value.len();
+            stored.bytes += kv.value().len();
             stored.mod_revision = stored.mod_revision.max(kv.mod_revision);
         }
     }

@@ -109,10 +109,10 @@ fn replaced_modules(
 ) -> Vec<ModuleId> {
     let range = config_history::previous_values(after, through);
     let modules = image.live(&range).filter_map(|kv| {
-        let key = config_history::config_key(&kv.key)?;
+        let key = config_history::config_key(kv.key())?;
         let key = String::from_utf8_lossy(&key);
         ResourceId::from_key(&key).filter(|id| id.kind == Kind::Plugin)?;
-        parse_value(&key, &kv.value).ok()?.module()
+        parse_value(&key, kv.value()).ok()?.module()
     });
     modules.collect()
 }

@@ -66,7 +66,7 @@ pub fn stages_by_default(image: &Image) -> bool {
 
 fn stored_policy(image: &Image) -> Option<Resource> {
     let key = RolloutPolicySpec::id().key();
-    parse_value(&key, &image.get(key.as_bytes())?.value).ok()
+    parse_value(&key, image.get(key.as_bytes())?.value()).ok()
 }
 
 /// Rejects a downgrade during a roll-out, to a version that could not continue it.

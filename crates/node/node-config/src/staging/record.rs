@@ -74,7 +74,7 @@ pub fn find(image: &Image, version: u64) -> Option<Rollout> {
 /// The completed roll-out that is watched for late harm. Only the last one can be.
 pub fn watched(image: &Image) -> Option<Watched> {
     let range = KeyRange::prefix(format!("{INTERNAL_PREFIX}{FINISHED}"));
-    let key = image.live(&range).map(|kv| &kv.key).max()?;
+    let key = image.live(&range).map(|kv| kv.key()).max()?;
     let record = records::get(image, str::from_utf8(&key[INTERNAL_PREFIX.len()..]).ok()?)?;
     Some(Watched {
         revision: record.revision,

@@ -301,11 +301,11 @@ impl State {
             Ok(changes) if is_incremental => {
                 let mut touched = BTreeSet::new();
                 for kv in changes.flat_map(|changes| changes.events.iter().map(|event| &event.kv)) {
-                    if kv.key.starts_with(ENDPOINT_PREFIX.as_bytes()) {
-                        let value = (!kv.is_tombstone()).then_some(&kv.value[..]);
-                        let was_invalid = self.registry.error(&kv.key).is_some();
-                        touched.extend(self.apply(&kv.key, value, kv.mod_revision));
-                        errors_changed |= was_invalid || self.registry.error(&kv.key).is_some();
+                    if kv.key().starts_with(ENDPOINT_PREFIX.as_bytes()) {
+                        let value = (!kv.is_tombstone()).then_some(kv.value());
+                        let was_invalid = self.registry.error(kv.key()).is_some();
+                        touched.extend(self.apply(kv.key(), value, kv.mod_revision));
+                        errors_changed |= was_invalid || self.registry.error(kv.key()).is_some();
                     }
                 }
                 touched
@@ -323,7 +323,7 @@ impl State {
     fn read_all(&mut self, image: &Image) -> BTreeSet<ResourceName> {
         let before = std::mem::take(&mut self.registry);
         for kv in image.live(&KeyRange::prefix(ENDPOINT_PREFIX)) {
-            self.apply(&kv.key, Some(&kv.value), kv.mod_revision);
+            self.apply(kv.key(), Some(kv.value()), kv.mod_revision);
         }
         let services = before.services().chain(self.registry.services());
         services.cloned().collect()

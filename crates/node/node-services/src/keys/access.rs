@@ -187,13 +187,13 @@ impl KeyAccess {
         let mut parsed = self.parsed.lock();
         if parsed
             .get(service)
-            .is_none_or(|(value, _)| *value != stored.value)
+            .is_none_or(|(value, _)| *value != stored.value())
         {
             if parsed.len() >= PARSED_MAX {
                 parsed.clear();
             }
-            let config = ConfigSet::default().replaced([(&stored.key, &stored.value, 0)]);
-            parsed.insert(service.clone(), (stored.value.clone(), config));
+            let config = ConfigSet::default().replaced([(stored.key(), stored.value(), 0)]);
+            parsed.insert(service.clone(), (stored.shared_value(), config));
         }
         let (_, config) = &parsed[service];
         // A server is trusted, and has checked `nodes` against labels that only it knows.

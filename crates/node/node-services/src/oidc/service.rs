@@ -19,7 +19,7 @@ use node_base::state::event_log::now_ms;
 use node_trust::records::{self, Change, Records};
 use proxy_config::filter::oidc::LIFETIME_MAX;
 use proxy_filters::session_store::{SessionId, realm_name};
-use store_mvcc::{Image, KeyRange, KeyValue};
+use store_mvcc::{Image, KeyRange, SharedKeyValue};
 use store_raft::Store;
 use tokio::runtime::Handle;
 use tonic::{Request, Response, Status};
@@ -213,15 +213,15 @@ fn survey(image: &Image, now: u64) -> (usize, Vec<String>) {
         if is_expired {
             expired.push(key.to_owned());
         } else {
-            bytes += kv.value.len() + RECORD_BYTES;
+            bytes += kv.value().len() + RECORD_BYTES;
             previous = key;
         }
     }
     (bytes, expired)
 }
 
-fn key_of(kv: &KeyValue) -> &str {
-    str::from_utf8(&kv.key[INTERNAL_PREFIX.len()..]).unwrap_or_default()
+fn key_of(kv: &SharedKeyValue) -> &str {
+    str::from_utf8(&kv.key()[INTERNAL_PREFIX.len()..]).unwrap_or_default()
 }
 
 fn id_of(key: &str) -> Option<SessionId> {

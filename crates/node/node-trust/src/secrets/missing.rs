@@ -25,9 +25,9 @@ impl Undecryptable {
         };
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let secrets = image.live(&config).filter_map(|entry| {
-            let key = str::from_utf8(&entry.key).ok()?;
+            let key = str::from_utf8(entry.key()).ok()?;
             let id = ResourceId::from_key(key).filter(|id| id.kind == Kind::Secret)?;
-            let secret = parse_value(key, &entry.value).ok()?;
+            let secret = parse_value(key, entry.value()).ok()?;
             secret.any_sealed_part(is_missing).then(|| id.to_string())
         });
         let records = records::list(image, "").into_iter();

@@ -105,7 +105,7 @@ fn seal_put(
     {
         return Ok(());
     }
-    let stored = image.get(&put.key).map(|kv| &kv.value);
+    let stored = image.get(&put.key).map(|kv| kv.value());
     let mut secret = prepare_secret(keys, secret, stored)?;
     if purpose == Purpose::Store {
         values::keep_unchanged(keys, &mut secret, stored);
@@ -158,9 +158,9 @@ fn is_restored_by_revert(image: &Image, key: &Bytes, value: &Bytes) -> bool {
     let version = rollout.change.version;
     let [before, staged] = [version.saturating_sub(1), version].map(ConfigRevision);
     let range = config_history::previous_values(before, staged);
-    image
-        .live(&range)
-        .any(|kv| kv.value == *value && config_history::config_key(&kv.key).as_ref() == Some(key))
+    image.live(&range).any(|kv| {
+        kv.value() == *value && config_history::config_key(kv.key()).as_ref() == Some(key)
+    })
 }
 
 /// Validates a Secret. If the stored version `before` has the same certificate, its sealed key is
@@ -171,7 +171,7 @@ fn is_restored_by_revert(image: &Image, key: &Bytes, value: &Bytes) -> bool {
 pub fn prepare_secret(
     keys: &DataKeys,
     mut secret: Resource,
-    before: Option<&Bytes>,
+    before: Option<&[u8]>,
 ) -> Result<Resource, AdmissionError> {
     let Spec::Secret(spec) = &secret.spec else {
         return Ok(secret);

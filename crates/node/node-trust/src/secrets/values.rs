@@ -1,6 +1,5 @@
 //! Checks the values of a Secret that is about to be written, and finds those that did not change.
 
-use bytes::Bytes;
 use proxy_config::compiled::ResourceName;
 use proxy_config::resource::Spec;
 use proxy_config::secret::{SecretValue, SecretValueSource};
@@ -36,7 +35,7 @@ pub(super) fn check_sealed(
 /// Replaces each plain value that equals the `stored` one with its sealed form, so that writing it
 /// again changes nothing. The result confirms a guess, so call this only for a caller that may
 /// write the Secret.
-pub fn keep_unchanged(keys: &DataKeys, secret: &mut Resource, stored: Option<&Bytes>) {
+pub fn keep_unchanged(keys: &DataKeys, secret: &mut Resource, stored: Option<&[u8]>) {
     let id = secret.id();
     let Spec::Secret(spec) = &mut secret.spec else {
         return;
@@ -57,7 +56,7 @@ pub fn keep_unchanged(keys: &DataKeys, secret: &mut Resource, stored: Option<&By
 
 /// Replaces `secret` with the `stored` one, and returns `true`, if it has plain values and differs in
 /// nothing else. The result does not depend on those values.
-pub fn assume_unchanged(secret: &mut Resource, stored: Option<&Bytes>) -> bool {
+pub fn assume_unchanged(secret: &mut Resource, stored: Option<&[u8]>) -> bool {
     let Some(stored) = stored.and_then(|json| parse_value(&secret.key(), json).ok()) else {
         return false;
     };

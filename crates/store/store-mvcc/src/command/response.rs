@@ -3,7 +3,7 @@
 use model::ConfigRevision;
 
 use crate::error::CommandError;
-use crate::key_value::SharedKeyValue;
+use crate::stored::SharedKeyValue;
 
 /// The result of applying a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]

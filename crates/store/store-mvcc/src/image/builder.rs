@@ -11,8 +11,8 @@ use crate::error::RebuildError;
 use crate::image::edit::Edit;
 use crate::image::gap::ends_gap;
 use crate::image::{Image, ImageMeta};
-use crate::key_value::{KeyValue, SharedKeyValue};
 use crate::lease::Lease;
+use crate::stored::SharedKeyValue;
 
 impl Image {
     /// All versions in this image, current and past: the base, then the history in write order.
@@ -35,9 +35,9 @@ impl Image {
         self.resident_bytes += kv.resident_bytes();
         self.live_bytes += kv.resident_bytes();
         if kv.lease != 0 {
-            self.leases.attach(kv.lease, &kv.key);
+            self.leases.attach(kv.lease, kv.key());
         }
-        self.alarm_keys += usize::from(kv.key.starts_with(ALARM_PREFIX.as_bytes()));
+        self.alarm_keys += usize::from(kv.key().starts_with(ALARM_PREFIX.as_bytes()));
         self.live.insert(&kv);
     }
 
@@ -50,13 +50,13 @@ impl Image {
     /// A checksum of all versions up to `revision`. It is equal on members with the same history,
     /// regardless of later writes. Temporarily allocates a few words per base version.
     pub fn hash(&self, revision: i64) -> u32 {
-        self.hash_with(revision, |hasher, kv| hash_bytes(hasher, &kv.value))
+        self.hash_with(revision, |hasher, kv| hash_bytes(hasher, kv.value()))
     }
 
     pub(super) fn hash_with(
         &self,
         revision: i64,
-        add_value: impl Fn(&mut Hasher, &KeyValue),
+        add_value: impl Fn(&mut Hasher, &SharedKeyValue),
     ) -> u32 {
         let is_included = |kv: &&SharedKeyValue| kv.mod_revision <= revision;
         // A version's position in the base changes when a later write replaces it.
@@ -67,19 +67,19 @@ impl Image {
             for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
                 hasher.update(&number.to_le_bytes());
             }
-            hash_bytes(&mut hasher, &kv.key);
+            hash_bytes(&mut hasher, kv.key());
             add_value(&mut hasher, kv);
         }
         hasher.finalize()
     }
 
     /// This image's copy of `kv`, if that is a current version or in the history.
-    pub fn copy_of(&self, kv: &KeyValue) -> Option<&SharedKeyValue> {
+    pub fn copy_of(&self, kv: &SharedKeyValue) -> Option<&SharedKeyValue> {
         let found = match self.changes(kv.mod_revision) {
             Some(changes) => &changes.events.get(kv.sub as usize)?.kv,
-            None => self.get(&kv.key)?,
+            None => self.get(kv.key())?,
         };
-        (**found == *kv).then_some(found)
+        (found == kv).then_some(found)
     }
 
     /// The same image with a different auth state.
@@ -146,7 +146,7 @@ impl ImageBuilder {
             revision: kv.mod_revision,
             sub: kv.sub,
         };
-        if kv.key.is_empty() || kv.mod_revision > self.meta.revision {
+        if kv.key().is_empty() || kv.mod_revision > self.meta.revision {
             return Err(misplaced);
         }
         if kv.mod_revision < self.meta.history_start() {
@@ -225,7 +225,7 @@ impl ImageBuilder {
 
     fn push_base(&mut self, kv: SharedKeyValue) -> bool {
         let history_began = !self.pending.is_empty() || !self.image.history.is_empty();
-        if history_began || kv.is_tombstone() || self.image.get(&kv.key).is_some() {
+        if history_began || kv.is_tombstone() || self.image.get(kv.key()).is_some() {
             return false;
         }
         self.image.insert_base(kv);

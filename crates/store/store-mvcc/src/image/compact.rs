@@ -4,9 +4,7 @@
 //! and milestones up to it. The events *of* the compact revision are kept, without their previous
 //! values, so that a watch can start there. The cost is proportional to what is removed.
 
-use std::sync::Arc;
-
-use crate::changes::Changes;
+use crate::changes::{Changes, KeyEvent};
 use crate::error::{CommandError, Compacted};
 use crate::image::{Image, KeyAt};
 
@@ -52,12 +50,9 @@ impl Image {
             && changes.revision == to
         {
             self.drop_replaced(&changes);
-            let mut first = Changes::clone(&changes);
-            first
-                .events
-                .iter_mut()
-                .for_each(|change| change.prev = None);
-            self.history.set(0, Arc::new(first));
+            let kvs = changes.events.iter().map(|change| change.kv.clone());
+            let events = kvs.map(|kv| KeyEvent { kv, prev: None }).collect();
+            self.history.set(0, Changes { events, ..changes });
         }
     }
 

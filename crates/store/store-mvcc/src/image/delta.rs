@@ -4,7 +4,8 @@
 //! case all key-values are compared.
 
 use crate::image::{Image, ImageMeta};
-use crate::key_value::{KeyValueId, SharedKeyValue};
+use crate::key_value::KeyValueId;
+use crate::stored::SharedKeyValue;
 
 /// The changes from one image's key-values to a later image's.
 #[derive(Debug, Clone, PartialEq, Eq)]

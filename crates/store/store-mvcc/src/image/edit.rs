@@ -6,20 +6,19 @@
 mod history;
 
 use std::slice;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{ALARM_PREFIX, CONFIG_PREFIX, ConfigRevision};
 use smallvec::SmallVec;
 
-use crate::buffer::copy_key_and_value;
 use crate::changes::{Changes, KeyEvent};
 use crate::command::history::HistoryOp;
 use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, TxnResult};
 use crate::command::{DeleteOp, Op, PutOp, RangeOp, TxnOp};
 use crate::config_history;
 use crate::image::{Image, KeyAt, query};
-use crate::key_value::{KeyValue, SharedKeyValue};
+use crate::key_value::KeyValue;
+use crate::stored::SharedKeyValue;
 
 /// A revision being built.
 pub(crate) struct Edit<'a> {
@@ -56,7 +55,7 @@ impl<'a> Edit<'a> {
         image.resident_bytes -= newest.resident_bytes();
         image.meta.revision -= 1;
         Self {
-            events: Arc::unwrap_or_clone(newest).events,
+            events: newest.events.iter().cloned().collect(),
             ..Self::begin(image)
         }
     }
@@ -67,7 +66,7 @@ impl<'a> Edit<'a> {
     }
 
     fn changes_config(&self) -> bool {
-        let in_config = |change: &KeyEvent| change.kv.key.starts_with(CONFIG_PREFIX.as_bytes());
+        let in_config = |change: &KeyEvent| change.kv.key().starts_with(CONFIG_PREFIX.as_bytes());
         self.is_version || self.events.iter().any(in_config)
     }
 
@@ -79,10 +78,10 @@ impl<'a> Edit<'a> {
         let config_changed = self.changes_config();
         let changes = Changes {
             revision: self.revision,
-            events: self.events,
+            events: self.events.into_iter().collect(),
         };
         self.image.resident_bytes += changes.resident_bytes();
-        self.image.history.push_back(Arc::new(changes));
+        self.image.history.push_back(changes);
         self.image.meta.revision = self.revision;
         if config_changed {
             let ConfigRevision(count) = self.image.meta.config_revision;
@@ -92,16 +91,22 @@ impl<'a> Edit<'a> {
 
     pub(crate) fn put(&mut self, op: &PutOp) -> PutResult {
         let current = self.image.live.get(&op.key[..]);
-        let (key, value) = match current {
-            Some(kv) if op.ignore_value => (kv.key.clone(), kv.value.clone()),
-            _ => copy_key_and_value(&op.key, &op.value),
-        };
         let lease = match current {
             Some(kv) if op.ignore_lease => kv.lease,
             _ => op.lease,
         };
-        let kv = self.successor(current, key);
-        self.replace(Arc::new(KeyValue { value, lease, ..kv }));
+        let mut kv = self.successor(current, op.key.clone());
+        kv.lease = lease;
+        self.replace(match current {
+            Some(current) if op.ignore_value => {
+                let KeyValue { key, value, .. } = current.unpack();
+                KeyValue { key, value, ..kv }.into()
+            }
+            _ => {
+                kv.value = op.value.clone();
+                kv.detach()
+            }
+        });
         let event = self.events.last().filter(|_| op.prev_kv);
         PutResult {
             prev: event.and_then(|event| event.prev.clone()),
@@ -127,10 +132,10 @@ impl<'a> Edit<'a> {
     pub(crate) fn delete(&mut self, op: &DeleteOp) -> DeleteResult {
         let mut matching: Vec<SharedKeyValue> = self.image.live(&op.range).cloned().collect();
         if self.history.is_some() {
-            matching.retain(|kv| !config_history::is_protected(&kv.key));
+            matching.retain(|kv| !config_history::is_protected(kv.key()));
         }
         for kv in &matching {
-            self.delete_key(&kv.key);
+            self.delete_key(kv.key());
         }
         let deleted = matching.len();
         DeleteResult {
@@ -142,8 +147,7 @@ impl<'a> Edit<'a> {
     /// Deletes a key that exists.
     pub(crate) fn delete_key(&mut self, key: &[u8]) {
         let (mod_revision, sub) = (self.revision, self.next_sub());
-        self.replace(Arc::new(KeyValue {
-            // A clone would pin the deleted value.
+        self.replace(SharedKeyValue::from(KeyValue {
             key: Bytes::copy_from_slice(key),
             mod_revision,
             sub,
@@ -199,12 +203,12 @@ impl<'a> Edit<'a> {
         let image = &mut *self.image;
         image.resident_bytes += kv.resident_bytes();
         let prev = if kv.is_tombstone() {
-            image.live.remove(&kv.key[..])
+            image.live.remove(kv.key())
         } else {
             image.live_bytes += kv.resident_bytes();
             image.live.insert(&kv)
         };
-        if kv.key.starts_with(ALARM_PREFIX.as_bytes()) {
+        if kv.key().starts_with(ALARM_PREFIX.as_bytes()) {
             image.alarm_keys += usize::from(!kv.is_tombstone());
             image.alarm_keys -= usize::from(prev.is_some());
         }
@@ -220,10 +224,10 @@ impl<'a> Edit<'a> {
         let old_lease = prev.as_ref().map_or(0, |prev| prev.lease);
         if old_lease != kv.lease {
             if old_lease != 0 {
-                image.leases.detach(old_lease, &kv.key);
+                image.leases.detach(old_lease, &kv.shared_key());
             }
             if kv.lease != 0 {
-                image.leases.attach(kv.lease, &kv.key);
+                image.leases.attach(kv.lease, kv.key());
             }
         }
         self.events.push(KeyEvent { kv, prev });

@@ -12,7 +12,7 @@ use crate::config_history::{RESTORE_KEY, REVERT_KEY};
 use crate::image::edit::Edit;
 use crate::image::{AgreedVersion, Image};
 use crate::key_range::KeyRange;
-use crate::key_value::KeyValue;
+use crate::stored::SharedKeyValue;
 
 impl TxnOp {
     /// Skips to revision `to`, unless [`Image::last_skip`] has reached `covered_from`. It needs an
@@ -45,7 +45,7 @@ impl Image {
     /// The target of the latest [`TxnOp::skip`].
     pub fn last_revert(&self) -> Option<i64> {
         let record = self.get(REVERT_KEY.as_bytes())?;
-        str::from_utf8(&record.value).ok()?.parse().ok()
+        str::from_utf8(record.value()).ok()?.parse().ok()
     }
 
     /// Makes the gap if `txn`, which has just succeeded, is a [`TxnOp::skip`].
@@ -109,8 +109,8 @@ impl Image {
 }
 
 /// Whether `kv` ends a gap that follows revision `last`.
-pub(super) fn ends_gap(kv: &KeyValue, last: i64) -> bool {
-    kv.key == RESTORE_KEY && kv.value == last.to_string()
+pub(super) fn ends_gap(kv: &SharedKeyValue, last: i64) -> bool {
+    kv.key() == RESTORE_KEY.as_bytes() && kv.value() == last.to_string().as_bytes()
 }
 
 #[cfg(test)]
@@ -145,7 +145,7 @@ mod tests {
             compact_to in 0..60_i64,
         ) {
             let (mut image, mut revisions) = history(&steps);
-            let puts = image.key_values().filter(|kv| kv.key == "k");
+            let puts = image.key_values().filter(|kv| kv.key() == b"k");
             let puts = BTreeSet::from_iter(puts.map(|kv| kv.mod_revision));
             if image.compact(compact_to).is_ok() {
                 revisions = revisions.split_off(&compact_to);

@@ -42,7 +42,7 @@ impl Image {
         let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         match self.get(&put.key) {
             Some(_) if put.ignore_value => 0,
-            Some(kv) => bytes(put.value.len() as u64) - bytes(kv.value.len() as u64),
+            Some(kv) => bytes(put.value.len() as u64) - bytes(kv.value().len() as u64),
             None => bytes(KeyValue::bytes_of(&put.key, &put.value)),
         }
     }

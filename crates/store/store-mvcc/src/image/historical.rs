@@ -13,7 +13,7 @@ use crate::changes::KeyEvent;
 use crate::image::cost::SCAN_BUDGET;
 use crate::image::{Image, KeyAt};
 use crate::key_range::KeyRange;
-use crate::key_value::{KeyValue, SharedKeyValue};
+use crate::stored::SharedKeyValue;
 
 /// An image's key-values at revision `at`, which must not be compacted.
 #[derive(Clone, Copy)]
@@ -59,7 +59,7 @@ impl<'a> HistoricalView<'a> {
         let mut deleted = self.deleted(range).peekable();
         // At most one generation of a key existed at `at`, so the two iterators share no key.
         std::iter::from_fn(move || match (surviving.peek(), deleted.peek()) {
-            (Some(left), Some(right)) => match left.key.cmp(&right.key) {
+            (Some(left), Some(right)) => match left.key().cmp(right.key()) {
                 Ordering::Less | Ordering::Equal => surviving.next(),
                 Ordering::Greater => deleted.next(),
             },
@@ -104,7 +104,7 @@ impl<'a> HistoricalView<'a> {
             }
             let is_milestone = kv.is_milestone();
             self.before(if is_milestone {
-                self.first_milestone(&kv.key)?
+                self.first_milestone(kv.shared_key())?
             } else {
                 kv
             })
@@ -112,9 +112,9 @@ impl<'a> HistoricalView<'a> {
     }
 
     /// The key's first milestone after `at`.
-    fn first_milestone(self, key: &Bytes) -> Option<&'a SharedKeyValue> {
+    fn first_milestone(self, key: Bytes) -> Option<&'a SharedKeyValue> {
         let first = KeyAt {
-            key: key.clone(),
+            key,
             revision: self.at + 1,
         };
         let (_, kv) = self.image.milestones.get_next(&first)?;
@@ -122,7 +122,7 @@ impl<'a> HistoricalView<'a> {
     }
 
     /// The version that `kv` replaced.
-    fn before(self, kv: &KeyValue) -> Option<&'a SharedKeyValue> {
+    fn before(self, kv: &SharedKeyValue) -> Option<&'a SharedKeyValue> {
         let events = if kv.mod_revision > self.image.revision() {
             self.pending
         } else {

@@ -92,8 +92,8 @@ impl Import {
     }
 
     /// The greatest key in the copy.
-    pub fn last_key(&self) -> Option<&bytes::Bytes> {
-        self.copy.live.last().map(|kv| &kv.key)
+    pub fn last_key(&self) -> Option<&[u8]> {
+        self.copy.live.last().map(|kv| kv.key())
     }
 
     fn begin(session: u64, source_id: u64, base_revision: i64) -> Result<Self, ImportError> {
@@ -130,7 +130,7 @@ impl Image {
     pub fn finished_import(&self) -> Option<FinishedImport> {
         let record = self.get(IMPORT_KEY.as_bytes())?;
         Some(FinishedImport {
-            session: str::from_utf8(&record.value).ok()?.parse().ok()?,
+            session: str::from_utf8(record.value()).ok()?.parse().ok()?,
             revision: record.mod_revision,
         })
     }
@@ -250,8 +250,8 @@ impl Image {
         }
         // The reserved keys are contiguous, so any other key is before or after all of them.
         let ends = [self.live.values().next(), self.live.last()];
-        match ends.into_iter().flatten().find(|kv| !is_reserved(&kv.key)) {
-            Some(kv) => Err(ImportError::NotEmpty(printable(&kv.key))),
+        match ends.into_iter().flatten().find(|kv| !is_reserved(kv.key())) {
+            Some(kv) => Err(ImportError::NotEmpty(printable(kv.key()))),
             None => Ok(()),
         }
     }
@@ -279,10 +279,13 @@ impl Image {
 
         // The backend stores a version under its revision and sub-revision, and both stores have
         // used the same revisions. The copy counts sub-revisions upwards, so these count downwards.
-        let own_keys = self.live.values().filter(|kv| kv.key != IMPORT_KEY);
+        let own_keys = self
+            .live
+            .values()
+            .filter(|kv| kv.key() != IMPORT_KEY.as_bytes());
         for (kv, sub) in own_keys.zip((0..=u32::MAX).rev()) {
-            let kv = KeyValue::clone(kv);
-            merged.insert_base(Arc::new(KeyValue { sub, ..kv }));
+            let kv = kv.unpack();
+            merged.insert_base(KeyValue { sub, ..kv }.into());
         }
         let clock_ms = self.meta.lease_clock_ms;
         let imported = copy.leases().map(|lease| Lease {

@@ -12,7 +12,7 @@ use crate::command::keys::Moment;
 use crate::image::Image;
 use crate::key_history::Content;
 use crate::key_range::KeyRange;
-use crate::key_value::KeyValue;
+use crate::stored::SharedKeyValue;
 
 /// One change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl Image {
         }
         for generation in self.generations(range) {
             for kv in generation {
-                let position = (Reverse(kv.mod_revision), &kv.key[..]);
+                let position = (Reverse(kv.mod_revision), kv.key());
                 if page.ends_before(position) {
                     break;
                 }
@@ -122,7 +122,7 @@ impl Image {
                     page.add(
                         position,
                         KeyChange {
-                            key: kv.key.clone(),
+                            key: kv.shared_key(),
                             at,
                             author: None,
                             before,
@@ -168,20 +168,20 @@ impl Image {
     pub(super) fn generations<'a>(
         &'a self,
         range: &'a KeyRange,
-    ) -> impl Iterator<Item = impl Iterator<Item = &'a KeyValue>> {
+    ) -> impl Iterator<Item = impl Iterator<Item = &'a SharedKeyValue>> {
         let newest = self
             .live(range)
             .chain(self.tombstones.tombstones_from(range, i64::MIN));
         newest
-            .filter(|kv| is_application_key(&kv.key))
-            .map(|kv| successors(Some(&**kv), |kv| self.predecessor(kv)))
+            .filter(|kv| is_application_key(kv.key()))
+            .map(|kv| successors(Some(kv), |kv| self.predecessor(kv)))
     }
 
-    fn predecessor(&self, kv: &KeyValue) -> Option<&KeyValue> {
+    fn predecessor(&self, kv: &SharedKeyValue) -> Option<&SharedKeyValue> {
         self.changes(kv.mod_revision)?
             .events
             .get(kv.sub as usize)?
             .prev
-            .as_deref()
+            .as_ref()
     }
 }

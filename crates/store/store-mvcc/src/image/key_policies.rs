@@ -12,7 +12,7 @@ use crate::image::{Image, ImageMeta};
 use crate::key_history::KeyHistory;
 use crate::key_policy::KeyPolicy;
 use crate::key_range::KeyRange;
-use crate::key_value::SharedKeyValue;
+use crate::stored::SharedKeyValue;
 
 impl Image {
     /// The policies, ordered by name.
@@ -41,7 +41,7 @@ impl Image {
     /// The current application keys in `range` that have no lease.
     pub fn unleased(&self, range: &KeyRange) -> impl Iterator<Item = &SharedKeyValue> {
         self.live(range)
-            .filter(|kv| kv.lease == 0 && is_application_key(&kv.key))
+            .filter(|kv| kv.lease == 0 && is_application_key(kv.key()))
     }
 
     /// Checks or applies the operation that accompanies a command.
@@ -85,7 +85,7 @@ impl Image {
         let mut count = 0;
         for kv in self.unleased(&KeyRange::prefix(unchanged.prefix.clone())) {
             if kv.mod_revision > unchanged.revision {
-                return changed(&kv.key);
+                return changed(kv.key());
             }
             count += 1;
         }
@@ -130,7 +130,7 @@ impl Image {
             for event in &changes.events {
                 self.key_history.record(event, moment, author.as_ref());
                 let policies = Arc::make_mut(&mut self.key_policies).iter_mut();
-                for policy in policies.filter(|it| it.covers(&event.kv.key)) {
+                for policy in policies.filter(|it| it.covers(event.kv.key())) {
                     policy.size += size(&event.kv);
                     policy.size -= event.prev.as_ref().map_or(0, size);
                 }
@@ -151,7 +151,7 @@ impl Image {
                 Some(earlier) => earlier.size,
                 None => self
                     .live(&range)
-                    .filter(|kv| policy.covers(&kv.key))
+                    .filter(|kv| policy.covers(kv.key()))
                     .map(size)
                     .sum(),
             };
@@ -168,6 +168,6 @@ impl Image {
 fn size(kv: &SharedKeyValue) -> u64 {
     match kv.is_tombstone() {
         true => 0,
-        false => (kv.key.len() + kv.value.len()) as u64,
+        false => (kv.key().len() + kv.value().len()) as u64,
     }
 }

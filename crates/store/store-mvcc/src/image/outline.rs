@@ -26,8 +26,8 @@ impl Outline {
     /// The [`Image::hash`] of the complete image, at its newest revision.
     pub fn hash(&self) -> u32 {
         self.0.hash_with(self.0.revision(), |hasher, kv| {
-            let mut value = &kv.value[..];
-            let (checksum, length) = match is_abridged(&kv.key, value) {
+            let mut value = kv.value();
+            let (checksum, length) = match is_abridged(kv.key(), value) {
                 true => (value.get_u32(), value.get_u64()),
                 false => (crc32fast::hash(value), value.len() as u64),
             };
@@ -48,7 +48,7 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::{Command, DeleteOp, KeyRange, KeyValue, Machine, Proposal, PutOp};
+    use crate::{Command, DeleteOp, KeyRange, Machine, Proposal, PutOp};
 
     const KEYS: &[&str] = &["a", "b", "/skein/keys/a", "/skein/endpoints/a"];
 
@@ -67,7 +67,7 @@ mod tests {
             }
             let image = machine.image();
             let abridged = image.key_values().map(|kv| {
-                let mut kv = KeyValue::clone(kv);
+                let mut kv = kv.unpack();
                 Outline::abridge(&kv.key, &mut kv.value);
                 kv
             });

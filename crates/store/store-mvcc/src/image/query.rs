@@ -2,7 +2,6 @@
 //! count only. Their meaning, also in combination, is etcd's.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -13,7 +12,8 @@ use crate::config_history;
 use crate::image::Image;
 use crate::image::tree::LATEST;
 use crate::key_range::KeyRange;
-use crate::key_value::{KeyValue, SharedKeyValue};
+use crate::key_value::KeyValue;
+use crate::stored::SharedKeyValue;
 
 /// Evaluates `op`, whose revision must be readable. `pending` is as in [`Image::view_at`].
 pub(crate) fn run(image: &Image, op: &RangeOp, pending: &[KeyEvent]) -> RangeResult {
@@ -53,7 +53,7 @@ fn collect<'a>(
     let wanted = fetch_limit(op);
     let mut scanned = 0;
     let mut kvs: Vec<SharedKeyValue> = in_range
-        .filter(|kv| !hides || !config_history::is_protected(&kv.key))
+        .filter(|kv| !hides || !config_history::is_protected(kv.key()))
         .inspect(|_| scanned += 1)
         .filter(|kv| passes(op, kv))
         .take(wanted)
@@ -102,7 +102,7 @@ fn is_filtered(op: &RangeOp) -> bool {
         || op.max_create_revision != 0
 }
 
-fn passes(op: &RangeOp, kv: &KeyValue) -> bool {
+fn passes(op: &RangeOp, kv: &SharedKeyValue) -> bool {
     let within =
         |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(kv.mod_revision, op.min_mod_revision, op.max_mod_revision)
@@ -126,21 +126,19 @@ fn sort(op: &RangeOp, kvs: &mut [SharedKeyValue]) {
     }
 }
 
-fn by_target(target: SortTarget, left: &KeyValue, right: &KeyValue) -> Ordering {
+fn by_target(target: SortTarget, left: &SharedKeyValue, right: &SharedKeyValue) -> Ordering {
     match target {
-        SortTarget::Key => left.key.cmp(&right.key),
+        SortTarget::Key => left.key().cmp(right.key()),
         SortTarget::Version => left.version.cmp(&right.version),
         SortTarget::Create => left.create_revision.cmp(&right.create_revision),
         SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
-        SortTarget::Value => left.value.cmp(&right.value),
+        SortTarget::Value => left.value().cmp(right.value()),
     }
 }
 
 fn strip_value(kv: &mut SharedKeyValue) {
-    if !kv.value.is_empty() {
-        *kv = Arc::new(KeyValue {
-            value: Bytes::new(),
-            ..KeyValue::clone(kv)
-        });
+    if !kv.value().is_empty() {
+        let (value, unpacked) = (Bytes::new(), kv.unpack());
+        *kv = KeyValue { value, ..unpacked }.into();
     }
 }

@@ -89,7 +89,10 @@ impl Image {
             _ => self.recorded_values(range, revision)?,
         };
         values.retain(|key, value| {
-            self.get(key).filter(|kv| kv.lease == 0).map(|kv| &kv.value) != value.as_ref()
+            self.get(key)
+                .filter(|kv| kv.lease == 0)
+                .map(|kv| kv.value())
+                != value.as_deref()
         });
         Ok(Restored { revision, values })
     }
@@ -121,10 +124,10 @@ impl Image {
     /// The earlier values of the keys that may have changed, from the store's revisions.
     fn stored_values(&self, range: &KeyRange, revision: i64) -> BTreeMap<Bytes, Option<Bytes>> {
         let written = self.unleased(range).filter(|kv| kv.mod_revision > revision);
-        let mut values = BTreeMap::from_iter(written.map(|kv| (kv.key.clone(), None)));
+        let mut values = BTreeMap::from_iter(written.map(|kv| (kv.shared_key(), None)));
         for kv in self.view_at(revision, &[]).kvs(range) {
-            if kv.lease == 0 && is_application_key(&kv.key) && self.get(&kv.key) != Some(kv) {
-                values.insert(kv.key.clone(), Some(kv.value.clone()));
+            if kv.lease == 0 && is_application_key(kv.key()) && self.get(kv.key()) != Some(kv) {
+                values.insert(kv.shared_key(), Some(kv.shared_value()));
             }
         }
         values
@@ -143,7 +146,7 @@ impl Image {
             let version = version.filter(|it| revision >= oldest || !it.is_placeholder());
             match version.map_or(&Content::Unknown, |it| &it.content) {
                 Content::Unknown | Content::Erased => {
-                    lacking.insert(key);
+                    lacking.insert(&key[..]);
                 }
                 content => {
                     values.insert(key.clone(), content.value().cloned());
@@ -160,18 +163,18 @@ impl Image {
             let changed = newest.filter(|kv| kv.mod_revision > revision && kv.lease == 0);
             lacking.extend(
                 changed
-                    .map(|kv| &kv.key)
+                    .map(|kv| kv.key())
                     .filter(|key| !values.contains_key(*key)),
             );
             return Err(RestoreError::TooOld {
                 oldest,
-                lacking: lacking.into_iter().cloned().collect(),
+                lacking: lacking.into_iter().map(Bytes::copy_from_slice).collect(),
             });
         }
         match lacking.is_empty() {
             true => Ok(values),
             false => Err(RestoreError::Lacking(
-                lacking.into_iter().cloned().collect(),
+                lacking.into_iter().map(Bytes::copy_from_slice).collect(),
             )),
         }
     }

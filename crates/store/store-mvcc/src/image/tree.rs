@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use self::counts::NEVER;
 use self::node::{Child, Entry, Node, Position, WIDTH_MAX, child_index};
 use crate::key_range::{KeyRange, RangeEnd};
-use crate::key_value::{KeyValue, SharedKeyValue};
+use crate::stored::SharedKeyValue;
 
 /// A revision at which exactly the live keys exist.
 pub(crate) const LATEST: i64 = NEVER - 1;
@@ -78,7 +78,7 @@ impl Tree {
     /// Sets the live version of a key, and returns the previous one.
     pub(crate) fn insert(&mut self, kv: &SharedKeyValue) -> Option<SharedKeyValue> {
         let entry = Entry::new(kv, kv.create_revision..NEVER);
-        self.set((&kv.key, NEVER), Some(entry))
+        self.set((kv.key(), NEVER), Some(entry))
     }
 
     /// Removes and returns the live version of `key`.
@@ -89,11 +89,11 @@ impl Tree {
     /// Adds the tombstone of a key that had existed since revision `created`.
     pub(crate) fn insert_tombstone(&mut self, kv: &SharedKeyValue, created: i64) {
         let entry = Entry::new(kv, created..kv.mod_revision);
-        self.set((&kv.key, kv.mod_revision), Some(entry));
+        self.set((kv.key(), kv.mod_revision), Some(entry));
     }
 
-    pub(crate) fn remove_tombstone(&mut self, kv: &KeyValue) {
-        self.set((&kv.key, kv.mod_revision), None);
+    pub(crate) fn remove_tombstone(&mut self, kv: &SharedKeyValue) {
+        self.set((kv.key(), kv.mod_revision), None);
     }
 
     fn set(&mut self, position: Position<'_>, new: Option<Entry>) -> Option<SharedKeyValue> {

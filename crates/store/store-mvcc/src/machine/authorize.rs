@@ -100,7 +100,7 @@ impl Image {
         if self
             .key_policies()
             .iter()
-            .any(|policy| range.contains(&policy.source.key))
+            .any(|policy| range.contains(policy.source.key()))
             && self.cluster_version() >= KeysOp::SINCE
         {
             privileges.require_all()?;

@@ -1,7 +1,6 @@
 //! The reference model: a list of all states and changes, with the rules written out plainly.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, Version};
@@ -76,7 +75,7 @@ impl Model {
 
     fn keys_of(&self, lease: i64) -> Vec<Bytes> {
         let kvs = self.now().values().filter(|kv| kv.lease == lease);
-        kvs.map(|kv| kv.key.clone()).collect()
+        kvs.map(|kv| kv.shared_key()).collect()
     }
 
     pub(crate) fn apply(&mut self, proposal: &Proposal) -> Outcome {
@@ -116,7 +115,7 @@ impl Model {
                 .iter()
                 .map(|kv| KeyEvent {
                     kv: kv.clone(),
-                    prev: before(revision, &kv.key),
+                    prev: before(revision, &kv.shared_key()),
                 })
                 .collect(),
         })
@@ -199,7 +198,7 @@ impl Model {
     /// Creates a revision, unless nothing changed.
     fn keep(&mut self, state: State, changed: Vec<SharedKeyValue>) {
         if !changed.is_empty() {
-            let config = |kv: &SharedKeyValue| kv.key.starts_with(CONFIG_PREFIX.as_bytes());
+            let config = |kv: &SharedKeyValue| kv.key().starts_with(CONFIG_PREFIX.as_bytes());
             self.config_revision += u64::from(changed.iter().any(config));
             self.states.push(state);
             self.changes.push(changed);
@@ -330,9 +329,9 @@ impl Model {
                 if matches!(compare.target, CompareTarget::Value(_)) {
                     return false;
                 }
-                kvs.push(SharedKeyValue::default());
+                kvs.push(KeyValue::default().into());
             }
-            kvs.iter().all(|kv| relates(compare, kv))
+            kvs.iter().all(|kv| relates(compare, &kv.unpack()))
         })
     }
 
@@ -357,7 +356,7 @@ impl Draft<'_> {
             Op::Delete(delete) => {
                 let prev: Vec<SharedKeyValue> =
                     within(&self.state, &delete.range).cloned().collect();
-                prev.iter().for_each(|kv| self.delete_key(kv.key.clone()));
+                prev.iter().for_each(|kv| self.delete_key(kv.shared_key()));
                 let deleted = prev.len();
                 Response::Delete(DeleteResult {
                     deleted,
@@ -378,7 +377,7 @@ impl Draft<'_> {
 
     fn put(&mut self, put: &PutOp) -> PutResult {
         let prev = self.state.get(&put.key).cloned();
-        let old = prev.clone().unwrap_or_default();
+        let old = prev.as_ref().map(|it| it.unpack()).unwrap_or_default();
         let next = self.model.revision() + 1;
         let kv = self.change(KeyValue {
             key: put.key.clone(),
@@ -416,7 +415,7 @@ impl Draft<'_> {
 
     fn change(&mut self, kv: KeyValue) -> SharedKeyValue {
         let mod_revision = self.model.revision() + 1;
-        let kv = Arc::new(KeyValue {
+        let kv = SharedKeyValue::from(KeyValue {
             mod_revision,
             sub: self.changed.len() as u32,
             ..kv
@@ -429,9 +428,9 @@ impl Draft<'_> {
 fn within<'a>(state: &'a State, range: &'a KeyRange) -> impl Iterator<Item = &'a SharedKeyValue> {
     let (start, end) = range.to_etcd();
     state.values().filter(move |kv| match &end[..] {
-        b"" => kv.key == start,
-        b"\0" => kv.key >= start,
-        _ => kv.key >= start && kv.key < end,
+        b"" => kv.key() == start,
+        b"\0" => kv.key() >= start,
+        _ => kv.key() >= start && kv.key() < end,
     })
 }
 
@@ -473,11 +472,11 @@ fn select(state: &State, op: &RangeOp) -> RangeResult {
     if let Some((target, order)) = op.order {
         kvs.sort_by(|left, right| {
             let ascending = match target {
-                SortTarget::Key => left.key.cmp(&right.key),
+                SortTarget::Key => left.key().cmp(right.key()),
                 SortTarget::Version => left.version.cmp(&right.version),
                 SortTarget::Create => left.create_revision.cmp(&right.create_revision),
                 SortTarget::Mod => left.mod_revision.cmp(&right.mod_revision),
-                SortTarget::Value => left.value.cmp(&right.value),
+                SortTarget::Value => left.value().cmp(right.value()),
             };
             if order == SortOrder::Descend {
                 ascending.reverse()
@@ -492,9 +491,9 @@ fn select(state: &State, op: &RangeOp) -> RangeResult {
     }
     if op.keys_only {
         let strip = |kv: &SharedKeyValue| {
-            Arc::new(KeyValue {
+            SharedKeyValue::from(KeyValue {
                 value: Bytes::new(),
-                ..(**kv).clone()
+                ..kv.unpack()
             })
         };
         kvs = kvs.iter().map(strip).collect();

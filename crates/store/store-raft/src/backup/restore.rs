@@ -137,7 +137,9 @@ fn bumped(image: &Image, bump: i64) -> Result<Image, RestoreError> {
         ..KeyValue::default()
     };
     let everything = KeyRange::all();
-    let current = image.live(&everything).filter(|kv| kv.key != RESTORED_KEY);
+    let current = image
+        .live(&everything)
+        .filter(|kv| kv.key() != RESTORED_KEY.as_bytes());
     let kvs = current.cloned().chain([SharedKeyValue::from(marker)]);
     let leases = image.leases().copied();
     let bumped = Image::from_key_values(meta, kvs, leases);

@@ -14,7 +14,7 @@ use store_mvcc::{
 };
 
 use super::auth::{permission_from_pb, permission_to_pb};
-use super::{ConvertError, kv_to_pb};
+use super::{ConvertError, plain_kv_to_pb};
 
 /// Encodes a step as the put that stands for it in a proposal. `ignore_value` tells it from
 /// a put that merely lacks a key.
@@ -47,7 +47,7 @@ fn step_to_pb(op: &ImportOp) -> pb::Step {
         }),
         &ImportStep::Resume { source_id } => Action::Resume(pb::Resume { source_id }),
         ImportStep::Keys(kvs) => Action::Keys(pb::Keys {
-            kvs: kvs.iter().map(kv_to_pb).collect(),
+            kvs: kvs.iter().cloned().map(plain_kv_to_pb).collect(),
         }),
         ImportStep::Changes(changes) => Action::Changes(pb::Changes {
             after: changes.after,
@@ -126,7 +126,7 @@ fn role_from_pb(role: pb::Role) -> Result<ImportedRole, ConvertError> {
     })
 }
 
-fn kv_from_pb(kv: mvccpb::KeyValue) -> KeyValue {
+pub(super) fn kv_from_pb(kv: mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: kv.key,
         value: kv.value,
@@ -145,7 +145,7 @@ fn event_to_pb(kv: &KeyValue) -> mvccpb::Event {
     };
     mvccpb::Event {
         r#type: kind.into(),
-        kv: Some(kv_to_pb(kv)),
+        kv: Some(plain_kv_to_pb(kv.clone())),
         prev_kv: None,
     }
 }

@@ -220,7 +220,7 @@ impl Stored {
         };
         stored.set_kind(kind);
         for kv in kvs {
-            *budget = budget.checked_sub(KV_BYTES + kv.key.len() + kv.value.len())?;
+            *budget = budget.checked_sub(KV_BYTES + kv.key().len() + kv.value().len())?;
             stored.kvs.push(convert::stored_kv_to_pb(kv));
         }
         Some(stored)

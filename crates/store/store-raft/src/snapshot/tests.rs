@@ -89,8 +89,8 @@ fn a_snapshot_shares_only_the_equal_versions_of_an_older_image() {
     let (back, _) = read_records(blocks, Values::SharedWith(&old)).unwrap();
     assert_eq!(back, new);
     for kv in back.live(&KeyRange::prefix("")) {
-        let is_shared = Arc::ptr_eq(kv, old.get(&kv.key).unwrap());
-        assert_eq!(is_shared, kv.key != "differs", "{:?}", kv.key);
+        let is_shared = Arc::ptr_eq(kv, old.get(kv.key()).unwrap());
+        assert_eq!(is_shared, kv.key() != b"differs", "{:?}", kv.key());
     }
 }
 

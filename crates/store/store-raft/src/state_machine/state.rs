@@ -129,7 +129,7 @@ fn is_only_client_write(before: &Image, after: &Image) -> bool {
     after.revision() > before.revision()
         && after.meta().version == before.meta().version
         && events.all(|(at, event)| {
-            at < SCAN_BUDGET && !event.kv.key.starts_with(RESERVED_PREFIX.as_bytes())
+            at < SCAN_BUDGET && !event.kv.key().starts_with(RESERVED_PREFIX.as_bytes())
         })
 }
 

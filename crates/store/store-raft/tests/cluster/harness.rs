@@ -151,7 +151,7 @@ impl Node {
         let image = self.store.image();
         image
             .get(key.as_bytes())
-            .map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
+            .map(|kv| String::from_utf8(kv.value().to_vec()).unwrap())
     }
 
     /// Waits until the node has `value` for `key`.

@@ -134,7 +134,7 @@ fn status_of(image: &Image) -> pb::ImportStatus {
         let (meta, copy) = (import.meta(), import.copy());
         let last_key = import.last_key().filter(|_| !meta.is_following);
         pb::Progress {
-            last_key: last_key.cloned().unwrap_or_default(),
+            last_key: last_key.unwrap_or_default().to_vec().into(),
             keys: copy.visible_len() as u64,
             leases: copy.lease_count() as u64,
             bytes: copy.resident_bytes(),
@@ -153,7 +153,7 @@ fn page(copy: &Image, after: &[u8]) -> pb::ReadKeysResponse {
     let rest = KeyRange::from_etcd([after, b"\0"].concat().into(), "\0".into());
     let (mut page, mut bytes) = (pb::ReadKeysResponse::default(), 0);
     let kvs = copy.live(&rest);
-    for kv in kvs.filter(|kv| !kv.key.starts_with(RESERVED_PREFIX.as_bytes())) {
+    for kv in kvs.filter(|kv| !kv.key().starts_with(RESERVED_PREFIX.as_bytes())) {
         let kv = convert::kv_to_pb(kv);
         bytes += kv.encoded_len();
         if bytes > PAGE_BYTES && !page.kvs.is_empty() {

@@ -391,7 +391,7 @@ fn take_chunk(
     let mut kvs = Vec::new();
     while bytes < CHUNK_BYTES && kvs.len() < keys_max {
         let Some(kv) = remaining.next() else { break };
-        bytes += kv.key.len() + kv.value.len();
+        bytes += kv.key().len() + kv.value().len();
         kvs.push(convert::kv_to_pb(&kv));
     }
     kvs

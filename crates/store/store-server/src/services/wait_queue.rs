@@ -187,7 +187,7 @@ impl WaitQueues {
             let Some(predecessor) = predecessor_of(&image, &queue, &entry) else {
                 break;
             };
-            let filter = deletes(KeyRange::key(predecessor.key.clone()));
+            let filter = deletes(KeyRange::key(predecessor.shared_key()));
             self.hub.wait_after(&filter, image.revision()).await?;
         }
         // The lease may have expired while waiting, which deletes the entry.
@@ -256,7 +256,10 @@ impl WaitQueues {
                 else {
                     return Ok(());
                 };
-                compares.push(is_created(&predecessor.key, predecessor.create_revision));
+                compares.push(is_created(
+                    &predecessor.shared_key(),
+                    predecessor.create_revision,
+                ));
             }
             let delete = Op::Delete(DeleteOp::new(KeyRange::key(entry.key.clone())));
             let (is_deleted, _) = self

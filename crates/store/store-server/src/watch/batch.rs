@@ -32,7 +32,7 @@ impl WatchFilter {
         } else {
             self.puts
         };
-        let key = &changed.kv.key;
+        let key = changed.kv.key();
         let is_hidden =
             || config_history::is_protected(key) && config_history::hides_keys(&self.range);
         kind && self.range.contains(key) && !is_hidden()
@@ -211,6 +211,6 @@ fn event(filter: &WatchFilter, changed: &KeyEvent) -> Event {
     Event {
         r#type: kind.into(),
         kv: Some(store_raft::convert::kv_to_pb(&changed.kv)),
-        prev_kv: prev.map(|kv| store_raft::convert::kv_to_pb(kv)),
+        prev_kv: prev.map(store_raft::convert::kv_to_pb),
     }
 }

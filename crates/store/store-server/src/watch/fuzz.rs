@@ -40,12 +40,12 @@ pub(crate) fn requests(bytes: &[u8]) {
         .expect("the watcher read this history")
         .flat_map(|change| change.events.iter());
     let wanted =
-        kvs.filter(|changed| is_wanted(&request, &changed.kv.key, changed.kv.is_tombstone()));
+        kvs.filter(|changed| is_wanted(&request, changed.kv.key(), changed.kv.is_tombstone()));
     let wanted = wanted.map(|changed| {
         let kv = &changed.kv;
         (
             kv.mod_revision,
-            kv.key.clone(),
+            kv.shared_key(),
             request.prev_kv && changed.prev.is_some(),
         )
     });

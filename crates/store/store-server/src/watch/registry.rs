@@ -112,14 +112,14 @@ impl Registry {
         changed: &KeyEvent,
         touched: &mut HashSet<IndexKey>,
     ) -> usize {
-        let prev_bytes = changed.prev.as_ref().map_or(0, |prev| prev.value.len());
+        let prev_bytes = changed.prev.as_ref().map_or(0, |prev| prev.value().len());
         let mut bytes = 0;
-        for index_key in index_keys(&self.lengths, &changed.kv.key) {
+        for index_key in index_keys(&self.lengths, &changed.kv.shared_key()) {
             let groups = self.groups.get_mut(&index_key).into_iter().flatten();
             let wanted = groups.filter(|(filter, _)| filter.matches(changed));
             let mut is_wanted = false;
             for (filter, group) in wanted {
-                bytes += changed.kv.value.len() + if filter.prev_kv { prev_bytes } else { 0 };
+                bytes += changed.kv.value().len() + if filter.prev_kv { prev_bytes } else { 0 };
                 group.matched.push((revision, changed.clone()));
                 is_wanted = true;
             }
@@ -296,7 +296,7 @@ mod tests {
             version: 1,
             ..KeyValue::default()
         };
-        let (kv, prev) = (Arc::new(kv), None);
+        let (kv, prev) = (kv.into(), None);
         let changed = KeyEvent { kv, prev };
         let mut touched = HashSet::new();
         for _ in 0..100 {

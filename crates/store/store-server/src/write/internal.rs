@@ -79,8 +79,8 @@ fn check_delete(image: &Image, delete: &DeleteOp) -> Result<(), AdmissionError> 
     let internal = KeyRange::prefix(INTERNAL_PREFIX);
     if image
         .live(&internal)
-        .filter(|kv| !config_history::is_protected(&kv.key))
-        .any(|kv| delete.range.contains(&kv.key))
+        .filter(|kv| !config_history::is_protected(kv.key()))
+        .any(|kv| delete.range.contains(kv.key()))
     {
         return Err(AdmissionError {
             message: format!(

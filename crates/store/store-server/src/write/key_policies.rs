@@ -63,10 +63,10 @@ impl KeyPolicies {
     /// The rules of one of the image's policies. Blocks.
     pub(crate) fn rules(&self, image: &Image, policy: &KeyPolicy) -> KeyRules {
         self.cached(policy).unwrap_or_else(|| {
-            let rules = self.admission.key_rules(&policy.source.value);
+            let rules = self.admission.key_rules(policy.source.value());
             let mut compiled = self.compiled.lock();
             compiled.retain(|it| {
-                it.source.key != policy.source.key && image.get(&it.source.key).is_some()
+                it.source.key() != policy.source.key() && image.get(it.source.key()).is_some()
             });
             compiled.push(Compiled {
                 source: policy.source.clone(),
@@ -183,11 +183,9 @@ fn value_to_check<'a>(image: &'a Image, put: &'a PutOp) -> Option<&'a [u8]> {
         .map_or(put.lease, |kv| kv.lease);
     let value: &[u8] = match put.ignore_value {
         // A value that stays needs a check only if it was exempt.
-        true => {
-            &current
-                .filter(|kv| is_lock(&kv.key, &kv.value, kv.lease))?
-                .value
-        }
+        true => current
+            .filter(|kv| is_lock(kv.key(), kv.value(), kv.lease))?
+            .value(),
         false => &put.value,
     };
     (!is_lock(&put.key, value, lease)).then_some(value)

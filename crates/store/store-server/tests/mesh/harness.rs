@@ -294,7 +294,7 @@ impl Node {
         self.store
             .image()
             .get(key.as_bytes())
-            .map(|kv| kv.value.clone())
+            .map(|kv| kv.shared_value())
     }
 
     /// Requests shutdown, and returns whether the client port closed in time.

@@ -82,8 +82,8 @@ fn read_backup(file: &Path, selection: &Selection) -> Result<(Values, i64), Comm
     };
     let values: Values = image
         .live(&range)
-        .filter(|kv| kv.lease == 0 && is_application_key(&kv.key))
-        .map(|kv| (kv.key.clone(), kv.value.clone()))
+        .filter(|kv| kv.lease == 0 && is_application_key(kv.key()))
+        .map(|kv| (kv.shared_key(), kv.shared_value()))
         .collect();
     if values.is_empty() {
         let problem = format!(

@@ -172,20 +172,28 @@ impl<'a> Base<'a> {
         Ok(Self { image, undone })
     }
 
-    fn get(&self, key: &[u8]) -> Option<&Bytes> {
+    fn get(&self, key: &[u8]) -> Option<&[u8]> {
         match self.undone.get(key) {
-            Some(previous) => previous.as_ref(),
-            None => self.image.get(key).map(|kv| &kv.value),
+            Some(previous) => previous.as_deref(),
+            None => self.image.get(key).map(|kv| kv.value()),
         }
     }
 
     fn owned_keys(&self, prune: &Prune) -> Vec<Bytes> {
         let range = KeyRange::prefix(prune.prefix.clone());
-        let committed = self.image.live(&range).map(|kv| &kv.key);
-        let undone = self.undone.keys().filter(|key| range.contains(key));
+        let committed = self.image.live(&range).map(|kv| kv.key());
+        let undone = self
+            .undone
+            .keys()
+            .map(|key| &key[..])
+            .filter(|key| range.contains(key));
         let is_owned =
-            |key: &&Bytes| self.get(key).and_then(owner_of).as_ref() == Some(&prune.owner);
-        committed.chain(undone).filter(is_owned).cloned().collect()
+            |key: &&[u8]| self.get(key).and_then(owner_of).as_ref() == Some(&prune.owner);
+        committed
+            .chain(undone)
+            .filter(is_owned)
+            .map(Bytes::copy_from_slice)
+            .collect()
     }
 }
 
@@ -206,7 +214,7 @@ fn name(field: &str, text: &str) -> Result<Option<Name>, Status> {
 }
 
 /// The owner of a stored resource, without parsing the rest.
-fn owner_of(value: &Bytes) -> Option<Name> {
+fn owner_of(value: &[u8]) -> Option<Name> {
     #[derive(Deserialize)]
     struct Owned {
         owner: Name,

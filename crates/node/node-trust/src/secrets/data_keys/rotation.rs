@@ -18,8 +18,8 @@ use node_base::state::saved_certificates;
 use proxy_config::{Kind, PrivateKey, ResourceId, parse_value};
 use proxy_secrets::PrivateKeys;
 use store_mvcc::{
-    Caller, Command, Compare, CompareResult, CompareTarget, HistoryOp, Image, KeyRange, KeyValue,
-    Op, PutOp, TxnOp, config_history,
+    Caller, Command, Compare, CompareResult, CompareTarget, HistoryOp, Image, KeyRange, Op, PutOp,
+    SharedKeyValue, TxnOp, config_history,
 };
 use store_server::{LeaderDeadline, StoreServer};
 
@@ -104,20 +104,20 @@ impl DataKeys {
             return Vec::new();
         }
         let sealing = self.state().sealing.clone();
-        let reseal = |kv: &KeyValue| {
-            let key = config_history::config_key(&kv.key)?;
+        let reseal = |kv: &SharedKeyValue| {
+            let key = config_history::config_key(kv.key())?;
             let key = String::from_utf8_lossy(&key);
-            if !self.needs_resealing(&key, &kv.value) {
+            if !self.needs_resealing(&key, kv.value()) {
                 return None;
             }
             let Some(sealing) = &sealing else {
                 return Some(Command::Txn(TxnOp::default()));
             };
-            Some(replace(kv, self.resealed(sealing, &key, &kv.value)?))
+            Some(replace(kv, self.resealed(sealing, &key, kv.value())?))
         };
         let (oldest, newest) = (image.oldest_config_revision(), image.config_revision());
         let range = config_history::previous_values(oldest, newest);
-        image.live(&range).filter_map(|kv| reseal(kv)).collect()
+        image.live(&range).filter_map(reseal).collect()
     }
 
     /// A stored Secret under `sealing`. Equal Secrets stay equal, which is how a node recognizes
@@ -150,9 +150,9 @@ impl DataKeys {
         let config = KeyRange::prefix(CONFIG_PREFIX);
         let kvs = image.live(&config);
         let stale =
-            kvs.filter(|kv| self.needs_resealing(&String::from_utf8_lossy(&kv.key), &kv.value));
+            kvs.filter(|kv| self.needs_resealing(&String::from_utf8_lossy(kv.key()), kv.value()));
         // Put the same value again: admission reseals it under the current key.
-        let commands = stale.map(|kv| replace(kv, kv.value.clone()));
+        let commands = stale.map(|kv| replace(kv, kv.shared_value()));
         let commands = commands.chain(self.reseal_history(image));
         commands.chain(self.reseal_records(image)).collect()
     }
@@ -178,15 +178,15 @@ impl DataKeys {
 }
 
 /// Puts `value`, unless the key has changed since `kv`.
-fn replace(kv: &KeyValue, value: Bytes) -> Command {
+fn replace(kv: &SharedKeyValue, value: Bytes) -> Command {
     let unchanged = Compare {
-        range: KeyRange::key(kv.key.clone()),
+        range: KeyRange::key(kv.shared_key()),
         result: CompareResult::Equal,
         target: CompareTarget::Mod(kv.mod_revision),
     };
     Command::Txn(TxnOp {
         compares: vec![unchanged],
-        success: vec![Op::Put(PutOp::new(kv.key.clone(), value))],
+        success: vec![Op::Put(PutOp::new(kv.shared_key(), value))],
         failure: Vec::new(),
     })
 }
@@ -347,7 +347,7 @@ mod tests {
         };
         let value = |image: &Image| {
             let kv = image.get(KEY.as_bytes()).unwrap();
-            String::from_utf8(kv.value.to_vec()).unwrap()
+            String::from_utf8(kv.value().to_vec()).unwrap()
         };
         let before = write(secret());
         assert!(keys.reseal_commands(&before).is_empty());

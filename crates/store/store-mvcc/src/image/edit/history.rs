@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use model::{CONFIG_PREFIX, ConfigRevision, INTERNAL_PREFIX};
 
@@ -22,7 +20,7 @@ impl Image {
         let internal = KeyRange::prefix(INTERNAL_PREFIX);
         let hidden = self
             .live(&internal)
-            .filter(|kv| config_history::is_protected(&kv.key))
+            .filter(|kv| config_history::is_protected(kv.key()))
             .count();
         self.len() - hidden
     }
@@ -31,7 +29,7 @@ impl Image {
     /// current one if the latest change was not recorded.
     pub fn oldest_config_revision(&self) -> ConfigRevision {
         let span = self.get(SPAN_KEY.as_bytes());
-        match span.and_then(|kv| Span::parse(&kv.value)) {
+        match span.and_then(|kv| Span::parse(kv.value())) {
             Some(span) if span.through == self.config_revision() => span.since,
             _ => self.config_revision(),
         }
@@ -66,7 +64,7 @@ impl Edit<'_> {
 
     fn add_version(&mut self, number: ConfigRevision, version: &VersionOp) {
         for range in config_history::keys_through(version.trim_through) {
-            let keys: Vec<Bytes> = self.image.live(&range).map(|kv| kv.key.clone()).collect();
+            let keys: Vec<Bytes> = self.image.live(&range).map(|kv| kv.shared_key()).collect();
             keys.into_iter().for_each(|key| self.delete_key(&key));
         }
         if version.trim_through < number {
@@ -81,11 +79,11 @@ impl Edit<'_> {
 
     fn copy_previous_values(&mut self, number: ConfigRevision) {
         let changed = self.events.iter().filter_map(|event| {
-            let resource = event.kv.key.strip_prefix(CONFIG_PREFIX.as_bytes())?;
-            let previous = event.prev.as_ref().map(|kv| kv.value.clone());
+            let resource = event.kv.key().strip_prefix(CONFIG_PREFIX.as_bytes())?;
+            let previous = event.prev.as_ref().map(|kv| kv.shared_value());
             let previous = previous.unwrap_or_default();
             let key = config_history::previous_key(number, resource);
-            (previous != event.kv.value).then_some((key, previous))
+            (previous != event.kv.value()).then_some((key, previous))
         });
         for (key, previous) in changed.collect::<Vec<_>>() {
             self.write(key, previous);
@@ -96,7 +94,7 @@ impl Edit<'_> {
     fn write_record(&mut self, op: &Op) {
         let is_writable = |key: &Bytes| {
             key.starts_with(RECORD_PREFIX.as_bytes())
-                && self.events.iter().all(|event| event.kv.key != *key)
+                && self.events.iter().all(|event| event.kv.key() != *key)
         };
         match op {
             Op::Put(put) if is_writable(&put.key) => {
@@ -106,7 +104,7 @@ impl Edit<'_> {
                 if let Some(key) = self
                     .image
                     .get(delete.range.start())
-                    .map(|kv| kv.key.clone())
+                    .map(|kv| kv.shared_key())
                 {
                     self.delete_key(&key);
                 }
@@ -115,9 +113,9 @@ impl Edit<'_> {
         }
     }
 
-    /// Puts a key without copying it or `value`, which must not share a request's buffer.
+    /// Puts a key. A large `value` is not copied, so it must not share a request's buffer.
     fn write(&mut self, key: Bytes, value: Bytes) {
         let kv = self.successor(self.image.get(&key), key);
-        self.replace(Arc::new(KeyValue { value, ..kv }));
+        self.replace(KeyValue { value, ..kv }.into());
     }
 }

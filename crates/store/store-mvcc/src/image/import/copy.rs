@@ -3,16 +3,14 @@
 //! Everything is checked against what the copy already has, because reads of earlier revisions rely
 //! on unbroken chains of versions. That also reveals most events that an importer has missed.
 
-use std::sync::Arc;
-
 use super::{COUNTER_MAX, Import, is_reserved, printable};
-use crate::buffer::copy_key_and_value;
 use crate::command::import::{ImportedChanges, ImportedLease};
 use crate::error::ImportError;
 use crate::image::Image;
 use crate::image::edit::Edit;
-use crate::key_value::{KeyValue, SharedKeyValue};
+use crate::key_value::KeyValue;
 use crate::lease::{LEASE_TTL_MAX, Lease};
+use crate::stored::SharedKeyValue;
 
 /// The most revisions without events that one step adds to the history. A longer gap ends the
 /// history instead.
@@ -38,7 +36,7 @@ impl Import {
             if !is_possible {
                 return Err(key_error(&kv.key, "has impossible revisions"));
             }
-            if self.last_key().is_some_and(|last| kv.key <= *last) {
+            if self.last_key().is_some_and(|last| *kv.key <= *last) {
                 continue;
             }
             // etcd does not reveal sub-revisions. Below the history they only have to be unique.
@@ -159,13 +157,7 @@ impl Import {
 
 /// Copies a key-value, so that the store does not pin the request's buffer.
 fn detached(kv: &KeyValue, sub: u32) -> SharedKeyValue {
-    let (key, value) = copy_key_and_value(&kv.key, &kv.value);
-    Arc::new(KeyValue {
-        key,
-        value,
-        sub,
-        ..*kv
-    })
+    KeyValue { sub, ..kv.clone() }.detach()
 }
 
 fn check_key(key: &[u8]) -> Result<(), ImportError> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::counts::Counts;
 use super::key::{self, TreeKey};
-use crate::key_value::SharedKeyValue;
+use crate::stored::SharedKeyValue;
 
 /// The most entries or children in a node. Wider nodes make each write copy more.
 pub(super) const WIDTH_MAX: usize = 16;
@@ -65,13 +65,13 @@ impl Entry {
     /// A copy for the leaf that starts at the key `base`.
     fn rebased(&self, base: &[u8]) -> Self {
         Self {
-            code: key::code(base, &self.kv.key),
+            code: key::code(base, self.kv.key()),
             ..self.clone()
         }
     }
 
     pub(super) fn position(&self) -> Position<'_> {
-        (&self.kv.key, self.lifetime.end)
+        (self.kv.key(), self.lifetime.end)
     }
 }
 
@@ -202,7 +202,7 @@ impl Node {
                     Self::Leaf(
                         right
                             .iter()
-                            .map(|it| it.rebased(&right[0].kv.key))
+                            .map(|it| it.rebased(right[0].kv.key()))
                             .collect(),
                     ),
                 )

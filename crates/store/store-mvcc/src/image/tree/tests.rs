@@ -87,8 +87,14 @@ fn assert_matches(image: &Image, op: &RangeOp, model: &BTreeMap<Bytes, i64>) {
         (all.len(), all.len() > op.limit),
         "{op:?}"
     );
-    let found = page.kvs.iter().map(|kv| (&kv.key, &kv.mod_revision));
-    assert!(found.eq(all.into_iter().take(op.limit)), "{op:?}");
+    let found = page.kvs.iter().map(|kv| (kv.key(), &kv.mod_revision));
+    assert!(
+        found.eq(all
+            .into_iter()
+            .take(op.limit)
+            .map(|(key, at)| (&key[..], at))),
+        "{op:?}"
+    );
 }
 
 proptest! {
@@ -122,9 +128,9 @@ proptest! {
             }
             let image = machine.image();
             prop_assert_eq!(image.len(), model.len());
-            prop_assert!(image.live.values().map(|kv| &kv.key).eq(model.keys()));
-            prop_assert_eq!(image.live.last().map(|kv| &kv.key), model.keys().next_back());
-            prop_assert!(model.keys().all(|key| image.get(key).is_some_and(|kv| kv.key == key)));
+            prop_assert!(image.live.values().map(|kv| kv.key()).eq(model.keys()));
+            prop_assert_eq!(image.live.last().map(|kv| kv.key()), model.keys().next_back().map(|key| &key[..]));
+            prop_assert!(model.keys().all(|key| image.get(key).is_some_and(|kv| kv.key() == key)));
             prop_assert!(height(&image.live.root).max(height(&image.tombstones.root)) <= 5);
             // The oldest revision is read last too, so that its counts are cached during writes.
             for (old, model) in past.iter().chain(&past[..1]) {
@@ -164,7 +170,7 @@ fn visits_of_list(keys: u32) -> usize {
         let (page, visits) = read(&machine, &op);
         assert_eq!(page.count, remaining);
         total += visits;
-        let next = [&page.kvs.last().unwrap().key[..], b"\0"].concat();
+        let next = [page.kvs.last().unwrap().key(), b"\0"].concat();
         op.range = KeyRange::from_etcd(next.into(), "\0".into());
         write(&mut machine, 5);
     }

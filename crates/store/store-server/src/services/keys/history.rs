@@ -82,8 +82,8 @@ pub(super) fn plan_restore(
     };
     let (mut writes, mut bytes) = (Vec::new(), 0);
     for (key, value) in restored.values {
-        let kv = image.get(&key).map(|kv| &**kv);
-        bytes += kv.map_or(0, |kv| kv.value.len());
+        let kv = image.get(&key);
+        bytes += kv.map_or(0, |kv| kv.value().len());
         plan.current.push(match Content::of(kv) {
             Content::Leased => {
                 plan.leased.push(key);

@@ -31,7 +31,7 @@ pub(super) fn search(
     let from = successor(&request.last_key).max(request.prefix.clone());
     let ranges = readable_ranges(image, caller, from);
     let mut keys = (ranges.iter().flat_map(|range| image.live(range)))
-        .take_while(|kv| kv.key.starts_with(&request.prefix))
+        .take_while(|kv| kv.key().starts_with(&request.prefix))
         .peekable();
     let mut response = keyspb::SearchResponse {
         revision: image.revision(),
@@ -40,24 +40,24 @@ pub(super) fn search(
     let (mut searched_bytes, mut matched_bytes) = (0, 0);
     while let Some(kv) = keys.next() {
         searched_bytes += kv.resident_bytes();
-        if model::is_application_key(&kv.key)
-            && (contains(&kv.key, &text) || contains(&kv.value, &text))
+        if model::is_application_key(kv.key())
+            && (contains(kv.key(), &text) || contains(kv.value(), &text))
         {
-            matched_bytes += kv.key.len();
+            matched_bytes += kv.key().len();
             response.matches.push(keyspb::Match {
-                key: kv.key.clone(),
+                key: kv.shared_key(),
                 create_revision: kv.create_revision,
                 mod_revision: kv.mod_revision,
                 version: kv.version,
                 lease: kv.lease,
-                value_bytes: kv.value.len() as u64,
+                value_bytes: kv.value().len() as u64,
             });
         }
         let is_full = response.matches.len() >= limit
             || searched_bytes >= SEARCHED_BYTES_MAX
             || matched_bytes >= MATCHED_BYTES_MAX;
         if is_full && keys.peek().is_some() {
-            response.last_key = kv.key.clone();
+            response.last_key = kv.shared_key();
             break;
         }
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use model::SERVICE_KEYS_PREFIX;
 use store_api::keyspb;
-use store_mvcc::{Caller, Image, KeyRange, KeyValue};
+use store_mvcc::{Caller, Image, KeyRange, SharedKeyValue};
 
 use super::search::readable_ranges;
 use crate::services::wait_queue::{entry_suffix, queue_range};
@@ -34,8 +34,7 @@ pub(super) fn usage(
     // Part of a queue does not show who is first in it.
     let is_readable = |name: &Bytes| image.auth().check_read(caller, &queue_range(name)).is_ok();
     for kv in ranges.iter().flat_map(|range| image.live(range)) {
-        let kv: &KeyValue = kv;
-        groups.add(&kv.key, kv.resident_bytes());
+        groups.add(kv.key(), kv.resident_bytes());
         let Some(name) = lock_name(kv).filter(is_readable) else {
             continue;
         };
@@ -58,7 +57,7 @@ pub(super) fn usage(
     }
     let locks = queues.iter().map(|(name, queue)| keyspb::Lock {
         name: truncated(name),
-        holder: truncated(&queue.holder.value),
+        holder: truncated(&queue.holder.shared_value()),
         lease: queue.holder.lease,
         ttl_seconds: image.lease(queue.holder.lease).map_or(0, |lease| lease.ttl),
         token: queue.holder.create_revision,
@@ -80,16 +79,16 @@ pub(super) fn usage(
 }
 
 struct Queue<'a> {
-    holder: &'a KeyValue,
+    holder: &'a SharedKeyValue,
     waiters: u64,
 }
 
-fn lock_name(kv: &KeyValue) -> Option<Bytes> {
-    if kv.lease == 0 || !model::is_application_key(&kv.key) {
+fn lock_name(kv: &SharedKeyValue) -> Option<Bytes> {
+    if kv.lease == 0 || !model::is_application_key(kv.key()) {
         return None;
     }
-    let name = kv.key.strip_suffix(entry_suffix(kv.lease).as_bytes())?;
-    Some(kv.key.slice(..name.len()))
+    let name = kv.key().strip_suffix(entry_suffix(kv.lease).as_bytes())?;
+    Some(kv.shared_key().slice(..name.len()))
 }
 
 fn watched(

@@ -44,7 +44,7 @@ fn internal(machine: &Machine) -> Vec<String> {
     let image = machine.image();
     let range = KeyRange::prefix("/skein/internal/");
     let lines = image.live(&range).map(|kv| {
-        let line = String::from_utf8([&kv.key[16..], b"=", &kv.value[..]].concat()).unwrap();
+        let line = String::from_utf8([&kv.key()[16..], b"=", kv.value()].concat()).unwrap();
         line.replace("history/", "").replace(&"0".repeat(19), "")
     });
     lines.collect()
