@@ -6,6 +6,8 @@ mod arguments;
 mod config;
 mod help;
 mod namespace;
+#[cfg_attr(not(feature = "node"), path = "cli/without_node.rs")]
+pub(crate) mod node;
 mod usage;
 
 use std::ffi::OsString;
@@ -18,19 +20,15 @@ use cli_config::apply::Apply;
 use cli_config::authz::AuthzCommand;
 use cli_config::plugin::PluginCommand;
 use cli_config::secret::SecretCommand;
-use cli_demo::Demo;
-use cli_demo::upstream::Upstream;
 use cli_migrate::export::ExportCommand;
 use cli_migrate::import::ImportCommand;
 use cli_migrate::xds::XdsCommand;
-use cli_node::backup::recover::Recover;
-use cli_node::backup::snapshot::SnapshotCommand;
-use cli_node::node::{Init, Join, Node, Provision, Serve};
 use cli_observe::doctor::DoctorCommand;
 use cli_observe::endpoints::EndpointsCommand;
 use cli_observe::errors::ErrorsCommand;
 use cli_observe::events::EventsCommand;
 use cli_observe::explain::Explain;
+use cli_observe::forward::Forward;
 use cli_observe::graph::GraphCommand;
 use cli_observe::peers::Peers;
 use cli_observe::restart::RestartCommand;
@@ -60,11 +58,6 @@ use cli_trust::leave::Leave;
 use cli_trust::login::{Login, Logout};
 use cli_trust::registry::IdentityCommand;
 use cli_trust::token::TokenCommand;
-use cli_workload::docker::Docker;
-use cli_workload::forward::Forward;
-use cli_workload::lock::Lock;
-use cli_workload::register::Register;
-use cli_workload::run::Run;
 
 use crate::completions::Completions;
 use crate::man::Man;
@@ -101,15 +94,9 @@ pub(crate) struct Cli {
     reason = "only one value is created per process"
 )]
 pub(crate) enum Command {
-    Serve(Serve),
-    Init(Init),
-    Join(Join),
-    Node(Node),
-    Provision(Provision),
+    #[command(flatten)]
+    OnNode(node::Command),
     Leave(Leave),
-    Demo(Demo),
-    #[command(hide = true)]
-    Upstream(Upstream),
     Login(Login),
     Logout(Logout),
     #[command(subcommand)]
@@ -120,7 +107,6 @@ pub(crate) enum Command {
     Del(Remote<Del>),
     Watch(Remote<Watch>),
     Render(Remote<Render>),
-    Lock(Lock),
     #[command(subcommand)]
     Kv(KvCommand),
     Apply(Remote<Apply>),
@@ -140,9 +126,6 @@ pub(crate) enum Command {
     Ca(CaCommand),
     #[command(subcommand)]
     Gossip(GossipCommand),
-    #[command(subcommand)]
-    Snapshot(SnapshotCommand),
-    Recover(Recover),
     #[command(subcommand)]
     Downgrade(DowngradeCommand),
     #[command(subcommand)]
@@ -168,9 +151,6 @@ pub(crate) enum Command {
     Doctor(Remote<DoctorCommand>),
     Graph(Remote<GraphCommand>),
     Explain(Remote<Explain>),
-    Register(Remote<Register>),
-    Run(Run),
-    Docker(Docker),
     Forward(Remote<Forward>),
     #[command(subcommand)]
     Authz(AuthzCommand),
@@ -194,14 +174,8 @@ impl Command {
     /// Runs the command and returns the exit code.
     pub(crate) fn run(self) -> ExitCode {
         match self {
-            Self::Serve(command) => command.run(),
-            Self::Init(command) => command.run(),
-            Self::Join(command) => command.run(),
-            Self::Node(command) => command.run(&mut Output::standard(Format::Text)),
-            Self::Provision(command) => command.run(),
+            Self::OnNode(command) => command.run(),
             Self::Leave(command) => command.run(),
-            Self::Demo(command) => run_local(Format::Text, |output| command.run(output)),
-            Self::Upstream(command) => run_local(Format::Text, |_| Ok(command.run()?)),
             Self::Login(command) => run_local(command.format.output, |output| command.run(output)),
             Self::Logout(command) => {
                 run_local(command.options.output, |output| command.run(output))
@@ -213,7 +187,6 @@ impl Command {
             Self::Del(command) => command.run(),
             Self::Watch(command) => command.run(),
             Self::Render(command) => command.run(),
-            Self::Lock(command) => command.run(),
             Self::Kv(command) => command.run(),
             Self::Apply(command) => command.run(),
             Self::Config(command) => command.run(),
@@ -225,8 +198,6 @@ impl Command {
             Self::Identity(command) => command.run(),
             Self::Ca(command) => command.run(),
             Self::Gossip(command) => command.run(),
-            Self::Snapshot(command) => command.run(),
-            Self::Recover(command) => run_local(command.output, |output| command.run(output)),
             Self::Downgrade(command) => command.run(),
             Self::Auth(command) => command.run(),
             Self::Authz(command) => command.run(),
@@ -246,9 +217,6 @@ impl Command {
             Self::Doctor(command) => command.run(),
             Self::Graph(command) => command.run(),
             Self::Explain(command) => command.run(),
-            Self::Register(command) => command.run(),
-            Self::Run(command) => command.run(),
-            Self::Docker(command) => command.run(),
             Self::Forward(command) => command.run(),
             Self::Xds(command) => command.run(),
             Self::Keygen(command) => run_local(Format::Text, |output| command.run(output)),
@@ -272,10 +240,7 @@ pub(crate) fn run(arguments: &[OsString]) -> ExitCode {
         Ok(parsed) => parsed,
         Err(error) => return usage::report(&error, arguments),
     };
-    // The descriptors that `skein run` and `skein lock` inherit are meant for the child.
-    if !matches!(command, Command::Run(_) | Command::Lock(_)) {
-        socket_store::inherit();
-    }
+    node::inherit_sockets(&command);
     if let Some(warning) = warning {
         Output::standard(usage::requested_format(arguments)).note(&warning);
     }
@@ -302,7 +267,7 @@ fn tree() -> clap::Command {
     let root = namespace::hide_where_unused(Cli::command(), "skein");
     // Not at the top level, where `skein remove n1` would delete a key.
     let root = root.mut_subcommands(|noun| noun.mut_subcommands(alias_deletions));
-    help::group_commands(help::shorten_init_and_join(root))
+    help::group_commands(node::shorten_help(root))
 }
 
 /// Makes `del`, `delete` and `remove` interchangeable.

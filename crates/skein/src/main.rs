@@ -12,7 +12,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    cli_workload::run::dispatch(&arguments)
-        .or_else(|| cli_workload::lock::guard::dispatch(&arguments))
-        .unwrap_or_else(|| cli::run(&arguments))
+    cli::node::run_helper(&arguments).unwrap_or_else(|| cli::run(&arguments))
 }

@@ -8,5 +8,6 @@
 pub mod client;
 pub mod error;
 pub mod output;
+#[cfg(target_os = "linux")]
 pub mod parent;
 pub mod prompt;

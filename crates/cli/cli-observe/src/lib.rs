@@ -1,4 +1,4 @@
-//! Commands that show the state of the mesh, follow and steer roll-outs, and restart instances.
+//! Commands that show the state of the mesh, steer roll-outs, and restart or reach instances.
 
 #![allow(missing_docs, reason = "items are public only for the crates above")]
 
@@ -8,6 +8,7 @@ pub mod errors;
 pub mod events;
 pub mod explain;
 mod figures;
+pub mod forward;
 pub mod graph;
 pub mod peers;
 pub mod restart;

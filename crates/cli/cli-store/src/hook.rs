@@ -8,7 +8,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use cli_base::error::CommandError;
-use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 
@@ -33,7 +32,7 @@ impl Hook {
     pub(crate) async fn run_with_input(mut self, input: &[u8]) -> Result<(), CommandError> {
         let run = async {
             // Unlike a pipe, a file need not be read, and is complete even if this process dies.
-            let file = File::from(memfd_create("skein-value", MemfdFlags::CLOEXEC)?);
+            let file = unnamed_file()?;
             file.write_all_at(input, 0)?;
             self.0.stdin(file).status().await
         };
@@ -73,4 +72,16 @@ impl Hook {
             Err(error) => format!("failed to run `{program}`: {error}"),
         }))
     }
+}
+
+/// A file in memory, so that a value is written to no disk.
+#[cfg(target_os = "linux")]
+fn unnamed_file() -> io::Result<File> {
+    use rustix::fs::{MemfdFlags, memfd_create};
+    Ok(memfd_create("skein-value", MemfdFlags::CLOEXEC)?.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn unnamed_file() -> io::Result<File> {
+    tempfile::tempfile()
 }

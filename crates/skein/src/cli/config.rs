@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use cli_base::client::runner::{Remote, run_local};
 use cli_base::output::Format;
 use cli_config::{diff, edit, history, resources, rollback, validate};
-use cli_node::local_config;
 use cli_observe::rollout::steer::Confirm;
+
+use super::node::{self, local_config};
 
 /// Inspect, edit and validate the config, and use its history
 #[derive(Debug, clap::Subcommand)]
@@ -21,8 +22,8 @@ pub(crate) enum ConfigCommand {
     Show(Remote<history::Show>),
     Rollback(Remote<rollback::Rollback>),
     Confirm(Remote<Confirm>),
-    Pin(local_config::Pin),
-    Unpin(local_config::Unpin),
+    #[command(flatten)]
+    OnNode(node::ConfigCommand),
     Validate(validate::Validate),
     Schema(validate::Schema),
 }
@@ -51,8 +52,7 @@ impl ConfigCommand {
             }
             Self::Rollback(command) => command.run(),
             Self::Confirm(command) => command.run(),
-            Self::Pin(command) => run_local(command.options.output, |output| command.run(output)),
-            Self::Unpin(command) => run_local(command.options.output, |output| command.run(output)),
+            Self::OnNode(command) => command.run(),
             Self::Validate(command) => run_local(command.output, |output| command.run(output)),
             Self::Schema(_) => run_local(Format::Text, validate::write_schema),
         }

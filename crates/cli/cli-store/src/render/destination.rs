@@ -20,7 +20,10 @@ const LINKS_MAX: usize = 40;
 /// Linux's limit on the value of an extended attribute.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// The extended attributes that control access: the ACL and the SELinux label.
-const ACCESS_ATTRIBUTES: [&str; 2] = ["system.posix_acl_access", "security.selinux"];
+const ACCESS_ATTRIBUTES: &[&str] = match cfg!(target_os = "linux") {
+    true => &["system.posix_acl_access", "security.selinux"],
+    false => &[],
+};
 
 pub(super) struct Destination {
     path: PathBuf,
@@ -149,7 +152,7 @@ fn without_path(error: io::Error) -> io::Error {
 fn copy_access(path: &Path, old: &Metadata, new: &File) -> io::Result<()> {
     fchown(new, Some(old.uid()), Some(old.gid()))?;
     let mut value = vec![0_u8; ATTRIBUTE_BYTES_MAX];
-    for name in ACCESS_ATTRIBUTES {
+    for &name in ACCESS_ATTRIBUTES {
         let copied = match getxattr(path, name, &mut value[..]) {
             Ok(length) => fsetxattr(new, name, &value[..length], XattrFlags::empty()),
             // The new file may have inherited the directory's default ACL.
