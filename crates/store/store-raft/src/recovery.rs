@@ -171,10 +171,6 @@ pub(crate) fn recover(
         ),
         (None, None) => (State::empty(), RecoverySource::Empty),
     };
-    // An outdated backend goes only once the snapshot has loaded. Its task rebuilds it.
-    if has_backend && backend.is_none() {
-        Backend::wipe(data)?;
-    }
     let index = state.applied_index();
     for reason in &corruption {
         tracing::warn!(fault = reason, "recovered from corruption on disk");
@@ -194,6 +190,7 @@ pub(crate) fn recover(
 }
 
 /// A backend that ends before `snapshot_index` is closed again, so that only one state is in memory.
+/// Its files stay until the backend's task replaces them.
 /// `is_redundant` means that the snapshot and the log cover everything in the backend.
 fn open_backend(
     data: &DataDir,
