@@ -20,6 +20,8 @@ pub(crate) struct Output {
     /// Cleared only when all of it has been written.
     bytes: Vec<u8>,
     written: usize,
+    /// The length of `bytes` when it was last cleared, which the next burst will probably reach too.
+    last_length: usize,
     /// How many of `bytes` are DATA frames.
     data_bytes: usize,
     /// The last frame, if it is DATA that may still be extended.
@@ -47,6 +49,7 @@ impl Output {
         self.open_data = None;
         self.written += count;
         if self.written == self.bytes.len() {
+            self.last_length = self.bytes.len();
             self.bytes.clear();
             (self.written, self.data_bytes) = (0, 0);
         }
@@ -137,6 +140,9 @@ impl Output {
         end_stream: bool,
         write: impl FnOnce(&mut FieldWriter<'_>),
     ) {
+        if self.bytes.capacity() == 0 {
+            self.bytes.reserve(self.last_length.min(DATA_BYTES_MAX));
+        }
         let start = self.bytes.len();
         self.frame(HEADERS, 0, stream, &[]);
         write(&mut self.encoder.start_block(&mut self.bytes));

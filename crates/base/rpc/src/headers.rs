@@ -54,7 +54,7 @@ impl Constant {
     }
 
     /// Takes `map` for reuse if it holds only this field, and returns whether it did.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take(&self, map: &mut HeaderMap) -> bool {
         let is_constant =
             map.len() == 1 && header(map, self.name).is_some_and(|it| it == self.value);
@@ -77,18 +77,21 @@ pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue>
     fields.find_map(|(found, value)| (found.as_str() == name).then_some(value))
 }
 
-/// Converts the headers of a request. Those that every gRPC client sends and no service reads are left
-/// out. `None` if a map cannot hold them.
-pub(crate) fn of_request(list: &HeaderList) -> Option<HeaderMap> {
+/// Converts the headers of a request, without its authority. Those that every gRPC client sends and
+/// no service reads are left out too. `None` if a map cannot hold them.
+pub(crate) fn of_request(list: &HeaderList, has_authority: bool) -> Option<HeaderMap> {
     let mut kinds = list.get_all(Token::ContentType);
-    if kinds.next().is_none_or(|it| it != GRPC.value) || kinds.next().is_some() {
-        return list.to_http();
-    }
-    let mut map = GRPC.map();
+    let is_grpc = kinds.next().is_some_and(|it| it == GRPC.value) && kinds.next().is_none();
+    let mut map = if is_grpc {
+        GRPC.map()
+    } else {
+        HeaderMap::new()
+    };
     for (name, value) in list {
         match name.token() {
-            Some(Token::ContentType | Token::Te | Token::UserAgent) => {}
-            _ if name.name_bytes() == b"grpc-accept-encoding" => {}
+            Some(Token::Host) if has_authority => {}
+            Some(Token::ContentType | Token::Te | Token::UserAgent) if is_grpc => {}
+            None if is_grpc && name.name_bytes() == b"grpc-accept-encoding" => {}
             _ => _ = map.try_append(name.to_http(), value.to_http()).ok()?,
         }
     }
@@ -109,7 +112,7 @@ mod tests {
             )
         };
         let map = HeaderMap::from_iter(fields.iter().map(field));
-        of_request(&map.iter().collect()).unwrap()
+        of_request(&map.iter().collect(), false).unwrap()
     }
 
     #[test]

@@ -70,13 +70,20 @@ impl Default for MessageLimits {
 /// The method name of a call: the part of its path after the last `/`.
 pub fn method(call: &Call) -> &str {
     let path = call.uri().path();
-    path.rsplit_once('/').map_or(path, |(_, method)| method)
+    split(path).map_or(path, |(_, method)| method)
 }
 
 /// The service name of a call, if its path has the form `/service/method`.
 fn service(call: &Call) -> Option<&str> {
-    let (service, _) = call.uri().path().strip_prefix('/')?.rsplit_once('/')?;
-    Some(service)
+    let (service, _) = split(call.uri().path())?;
+    service.strip_prefix('/')
+}
+
+/// Splits at the last `/`. A method's name is too short for the set-up of `rsplit_once` to pay.
+#[inline]
+fn split(path: &str) -> Option<(&str, &str)> {
+    let slash = path.bytes().rposition(|byte| byte == b'/')?;
+    Some((&path[..slash], &path[slash + 1..]))
 }
 
 /// The response to a call of an unknown method.

@@ -99,7 +99,7 @@ pub(crate) fn check_write(image: &Image, caller: &Caller, command: &Command) -> 
 /// # Errors
 /// etcd's "corrupt cluster".
 pub(crate) fn check_read(image: &Image) -> Result<(), Status> {
-    if active(image).any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
+    if image.has_alarms() && active(image).any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
         return Err(Proposed::No.mark(errors::corrupt()));
     }
     Ok(())

@@ -17,7 +17,7 @@ use crate::command::response::{DeleteResult, PutResult, RangeResult, Response, T
 use crate::command::{DeleteOp, Op, PutOp, RangeOp, TxnOp};
 use crate::config_history;
 use crate::image::{Image, KeyAt, query};
-use crate::key_value::KeyValue;
+use crate::key_value::{KeyValue, KeyValueId};
 use crate::stored::SharedKeyValue;
 
 /// A revision being built.
@@ -90,42 +90,29 @@ impl<'a> Edit<'a> {
     }
 
     pub(crate) fn put(&mut self, op: &PutOp) -> PutResult {
-        let current = self.image.live.get(&op.key[..]);
-        let lease = match current {
-            Some(kv) if op.ignore_lease => kv.lease,
-            _ => op.lease,
-        };
-        let mut kv = self.successor(current, op.key.clone());
-        kv.lease = lease;
-        self.replace(match current {
-            Some(current) if op.ignore_value => {
-                let KeyValue { key, value, .. } = current.unpack();
-                KeyValue { key, value, ..kv }.into()
-            }
-            _ => {
-                kv.value = op.value.clone();
-                kv.detach()
-            }
+        let (id, mut written) = (self.next_id(), None);
+        let prev = self.image.live.update(&op.key, |current| {
+            let mut kv = successor(current, op.key.clone(), id);
+            kv.lease = match current {
+                Some(current) if op.ignore_lease => current.lease,
+                _ => op.lease,
+            };
+            let kv = match current {
+                Some(current) if op.ignore_value => {
+                    let KeyValue { key, value, .. } = current.unpack();
+                    KeyValue { key, value, ..kv }.into()
+                }
+                _ => {
+                    kv.value = op.value.clone();
+                    kv.detach()
+                }
+            };
+            written.insert(kv).clone()
         });
+        self.add_event(written.expect("the tree asks for the version"), prev);
         let event = self.events.last().filter(|_| op.prev_kv);
         PutResult {
             prev: event.and_then(|event| event.prev.clone()),
-        }
-    }
-
-    /// The version of `key` that follows `current`, without a value or a lease.
-    fn successor(&self, current: Option<&SharedKeyValue>, key: Bytes) -> KeyValue {
-        let (create_revision, version) = match current {
-            Some(kv) => (kv.create_revision, kv.version + 1),
-            None => (self.revision, 1),
-        };
-        KeyValue {
-            key,
-            create_revision,
-            mod_revision: self.revision,
-            version,
-            sub: self.next_sub(),
-            ..KeyValue::default()
         }
     }
 
@@ -200,14 +187,20 @@ impl<'a> Edit<'a> {
     /// happens in a rebuild, it is not indexed as a tombstone or milestone, because earlier
     /// versions are unreadable.
     pub(crate) fn replace(&mut self, kv: SharedKeyValue) {
+        let prev = match kv.is_tombstone() {
+            true => self.image.live.remove(kv.key()),
+            false => self.image.live.insert(&kv),
+        };
+        self.add_event(kv, prev);
+    }
+
+    /// Updates everything but the live keys, in which `kv` has replaced `prev`.
+    fn add_event(&mut self, kv: SharedKeyValue, prev: Option<SharedKeyValue>) {
         let image = &mut *self.image;
         image.resident_bytes += kv.resident_bytes();
-        let prev = if kv.is_tombstone() {
-            image.live.remove(kv.key())
-        } else {
+        if !kv.is_tombstone() {
             image.live_bytes += kv.resident_bytes();
-            image.live.insert(&kv)
-        };
+        }
         if kv.key().starts_with(ALARM_PREFIX.as_bytes()) {
             image.alarm_keys += usize::from(!kv.is_tombstone());
             image.alarm_keys -= usize::from(prev.is_some());
@@ -233,7 +226,30 @@ impl<'a> Edit<'a> {
         self.events.push(KeyEvent { kv, prev });
     }
 
+    fn next_id(&self) -> KeyValueId {
+        KeyValueId {
+            revision: self.revision,
+            sub: self.next_sub(),
+        }
+    }
+
     pub(crate) fn next_sub(&self) -> u32 {
         u32::try_from(self.events.len()).expect("a revision has fewer than 2^32 events")
+    }
+}
+
+/// The version of `key` that follows `current`, without a value or a lease.
+fn successor(current: Option<&SharedKeyValue>, key: Bytes, id: KeyValueId) -> KeyValue {
+    let (create_revision, version) = match current {
+        Some(kv) => (kv.create_revision, kv.version + 1),
+        None => (id.revision, 1),
+    };
+    KeyValue {
+        key,
+        create_revision,
+        mod_revision: id.revision,
+        version,
+        sub: id.sub,
+        ..KeyValue::default()
     }
 }

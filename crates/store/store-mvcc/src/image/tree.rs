@@ -77,27 +77,43 @@ impl Tree {
 
     /// Sets the live version of a key, and returns the previous one.
     pub(crate) fn insert(&mut self, kv: &SharedKeyValue) -> Option<SharedKeyValue> {
-        let entry = Entry::new(kv, kv.create_revision..NEVER);
-        self.set((kv.key(), NEVER), Some(entry))
+        self.update(kv.key(), |_| kv.clone())
+    }
+
+    /// Like [`Self::insert`], with the version that `next` makes of the previous one.
+    pub(crate) fn update(
+        &mut self,
+        key: &[u8],
+        next: impl FnOnce(Option<&SharedKeyValue>) -> SharedKeyValue,
+    ) -> Option<SharedKeyValue> {
+        self.set((key, NEVER), |old| {
+            let kv = next(old.map(|entry| &entry.kv));
+            let lifetime = kv.create_revision..NEVER;
+            Some(Entry::new(kv, lifetime))
+        })
     }
 
     /// Removes and returns the live version of `key`.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<SharedKeyValue> {
-        self.set((key, NEVER), None)
+        self.set((key, NEVER), |_| None)
     }
 
     /// Adds the tombstone of a key that had existed since revision `created`.
     pub(crate) fn insert_tombstone(&mut self, kv: &SharedKeyValue, created: i64) {
-        let entry = Entry::new(kv, created..kv.mod_revision);
-        self.set((kv.key(), kv.mod_revision), Some(entry));
+        let entry = Entry::new(kv.clone(), created..kv.mod_revision);
+        self.set((kv.key(), kv.mod_revision), |_| Some(entry));
     }
 
     pub(crate) fn remove_tombstone(&mut self, kv: &SharedKeyValue) {
-        self.set((kv.key(), kv.mod_revision), None);
+        self.set((kv.key(), kv.mod_revision), |_| None);
     }
 
-    fn set(&mut self, position: Position<'_>, new: Option<Entry>) -> Option<SharedKeyValue> {
-        let old = self.root.set(&[], position, new);
+    fn set(
+        &mut self,
+        position: Position<'_>,
+        new: impl FnOnce(Option<&Entry>) -> Option<Entry>,
+    ) -> Option<SharedKeyValue> {
+        let (old, _) = self.root.set(&[], position, new);
         if self.root.width() > WIDTH_MAX {
             self.root = Node::Branch(self.root.split((&[], i64::MIN)).into());
         } else if let Node::Branch(children) = &self.root

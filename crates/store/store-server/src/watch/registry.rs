@@ -112,6 +112,9 @@ impl Registry {
         changed: &KeyEvent,
         touched: &mut HashSet<IndexKey>,
     ) -> usize {
+        if self.groups.is_empty() {
+            return 0;
+        }
         let prev_bytes = changed.prev.as_ref().map_or(0, |prev| prev.value().len());
         let mut bytes = 0;
         for index_key in index_keys(&self.lengths, &changed.kv.shared_key()) {

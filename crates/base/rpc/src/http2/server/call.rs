@@ -174,12 +174,9 @@ fn fail_after_panic(stream: &Stream) {
 
 /// The authority is left out, because no service uses it and not all clients send a valid one:
 /// etcdctl 3.4 sends a URL, and gRPC's C core a list of addresses.
-fn call_of(mut request: Request, body: RequestBody) -> Result<Call, StatusCode> {
-    if request.has_authority {
-        request.headers.remove(Token::Host);
-    }
-    let headers =
-        headers::of_request(&request.headers).filter(|_| request.flaw != Some(Flaw::TooLarge));
+fn call_of(request: Request, body: RequestBody) -> Result<Call, StatusCode> {
+    let headers = headers::of_request(&request.headers, request.has_authority);
+    let headers = headers.filter(|_| request.flaw != Some(Flaw::TooLarge));
     let headers = headers.ok_or(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE)?;
     let uri = Uri::try_from(request.path).map_err(|_| StatusCode::BAD_REQUEST)?;
     let body = TrackedRequestBody::new(body);
@@ -198,10 +195,12 @@ fn rejection(status: StatusCode) -> http::Response<Body> {
 }
 
 fn count_metadata(headers: &HeaderList) -> Option<BacklogGuard> {
+    if !headers.exceeds(usize::MAX, COUNTED_METADATA_BYTES, ENTRY_BYTES) {
+        return None;
+    }
     let sizes = headers.iter();
     let sizes = sizes.map(|(name, value)| name.name_bytes().len() + value.len() + ENTRY_BYTES);
-    let bytes = sizes.sum();
-    (bytes > COUNTED_METADATA_BYTES).then(|| BacklogGuard::charge(bytes))?
+    BacklogGuard::charge(sizes.sum())
 }
 
 /// Sends the response headers, and returns the body if there is one.

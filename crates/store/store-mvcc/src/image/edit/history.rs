@@ -115,7 +115,7 @@ impl Edit<'_> {
 
     /// Puts a key. A large `value` is not copied, so it must not share a request's buffer.
     fn write(&mut self, key: Bytes, value: Bytes) {
-        let kv = self.successor(self.image.get(&key), key);
+        let kv = super::successor(self.image.get(&key), key, self.next_id());
         self.replace(KeyValue { value, ..kv }.into());
     }
 }

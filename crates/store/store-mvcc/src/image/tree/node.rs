@@ -54,9 +54,9 @@ impl PartialEq for Entry {
 }
 
 impl Entry {
-    pub(super) fn new(kv: &SharedKeyValue, lifetime: Range<i64>) -> Self {
+    pub(super) fn new(kv: SharedKeyValue, lifetime: Range<i64>) -> Self {
         Self {
-            kv: kv.clone(),
+            kv,
             lifetime,
             code: 0,
         }
@@ -128,22 +128,22 @@ impl Node {
         }
     }
 
-    /// Sets or removes the entry at `position`, and returns the old one. The caller splits or merges
-    /// this node if its width leaves the limits.
+    /// Replaces the entry at `position` with what `new` makes of it, and returns the old one and the
+    /// lifetime of the new one. The caller splits or merges this node if its width leaves the limits.
     pub(super) fn set(
         &mut self,
         base: &[u8],
         position: Position<'_>,
-        new: Option<Entry>,
-    ) -> Option<Entry> {
+        new: impl FnOnce(Option<&Entry>) -> Option<Entry>,
+    ) -> (Option<Entry>, Option<Range<i64>>) {
         self.prefetch();
         match self {
             Self::Leaf(entries) => {
                 let code = key::code(base, position.0);
-                match (
-                    search(entries, code, position),
-                    new.map(|new| Entry { code, ..new }),
-                ) {
+                let found = search(entries, code, position);
+                let new = new(found.ok().map(|index| &entries[index]));
+                let lifetime = new.as_ref().map(|new| new.lifetime.clone());
+                let old = match (found, new.map(|new| Entry { code, ..new })) {
                     (Ok(index), Some(new)) => {
                         Some(mem::replace(&mut Arc::make_mut(entries)[index], new))
                     }
@@ -152,24 +152,25 @@ impl Node {
                         splice(entries, index..index + 1, []);
                         Some(old)
                     }
-                    (Err(index), new) => {
-                        splice(entries, index..index, [new?]);
+                    (Err(index), Some(new)) => {
+                        splice(entries, index..index, [new]);
                         None
                     }
-                }
+                    (Err(_), None) => None,
+                };
+                (old, lifetime)
             }
             Self::Branch(children) => {
                 let index = child_index(children, position);
                 let child = &mut Arc::make_mut(children)[index];
-                let lifetime = new.as_ref().map(|new| new.lifetime.clone());
-                let old = child.node.set(child.start.0.bytes(), position, new);
-                match (&old, lifetime) {
-                    (None, Some(added)) => child.counts = Counts::of(&added).plus(&child.counts),
-                    (Some(old), Some(lifetime)) if old.lifetime == lifetime => {}
+                let (old, lifetime) = child.node.set(child.start.0.bytes(), position, new);
+                match (&old, &lifetime) {
+                    (None, Some(added)) => child.counts = Counts::of(added).plus(&child.counts),
+                    (Some(old), Some(lifetime)) if old.lifetime == *lifetime => {}
                     _ => child.counts = child.node.counts(),
                 }
                 rebalance(children, index);
-                old
+                (old, lifetime)
             }
         }
     }
