@@ -152,7 +152,7 @@ impl Endpoints {
             Some((lookup.origin.clone(), endpoints))
         });
         let found = Discovered::from_iter(found);
-        Some(cluster.with_discovered(|origin| found.get(origin).map(|it| &**it)))
+        Some(cluster.with_discovered(|origin| found.get(origin)))
     }
 
     /// As in the proxy, an endpoint without a verdict gets traffic unless its cluster holds it back.

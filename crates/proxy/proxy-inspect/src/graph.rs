@@ -276,7 +276,7 @@ impl Builder<'_> {
             if let Some(tls) = &cluster.tls {
                 self.secrets(&id, tls.certificate.iter(), tls.trusted_ca.iter());
             }
-            for endpoint in &(self.with_discovered)(cluster).endpoints {
+            for endpoint in &*(self.with_discovered)(cluster).endpoints {
                 let endpoint_id = format!("endpoint:{}/{}", cluster.key, endpoint.label());
                 self.node(&endpoint_id, GraphNodeKind::Endpoint, endpoint.label());
                 self.edge(&id, &endpoint_id, String::new());

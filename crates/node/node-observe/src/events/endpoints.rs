@@ -90,7 +90,7 @@ pub async fn record_ejections(proxy: Arc<ProxyServer>, events: EventLog) {
 /// The endpoint as users know it. An instance and a Unix socket have a synthetic address.
 fn label(proxy: &ProxyServer, cluster: &str, address: SocketAddr) -> String {
     let cluster = proxy.cluster(cluster);
-    let mut endpoints = cluster.iter().flat_map(|cluster| &cluster.endpoints);
+    let mut endpoints = cluster.iter().flat_map(|cluster| cluster.endpoints.iter());
     match endpoints.find(|endpoint| endpoint.address == address) {
         Some(endpoint) => endpoint.label(),
         None => address.to_string(),

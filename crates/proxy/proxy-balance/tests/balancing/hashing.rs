@@ -135,7 +135,7 @@ fn the_order_of_the_config_does_not_matter() {
     for balance in [Balance::RingHash, Balance::Maglev] {
         let original = cluster(balance, &[1, 2, 3, 4, 5]);
         let mut other = cluster(balance, &[1, 2, 3, 4, 5]);
-        other.endpoints.reverse();
+        Arc::make_mut(&mut other.endpoints).reverse();
         let indices = (healthy(&original), healthy(&other));
         assert_eq!(
             moved(

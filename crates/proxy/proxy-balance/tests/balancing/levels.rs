@@ -5,7 +5,7 @@ use super::*;
 /// Four endpoints of each of these priorities.
 fn priorities(balance: Balance, priorities: &[u32]) -> Cluster {
     let mut cluster = cluster(balance, &vec![1; priorities.len() * 4]);
-    for (index, endpoint) in cluster.endpoints.iter_mut().enumerate() {
+    for (index, endpoint) in Arc::make_mut(&mut cluster.endpoints).iter_mut().enumerate() {
         endpoint.priority = priorities[index / 4];
     }
     cluster
@@ -91,7 +91,7 @@ fn panic_mode_needs_insufficient_capacity_across_all_levels() {
 #[test]
 fn the_local_zone_is_preferred_while_it_is_healthy_enough() {
     let mut cluster = priorities(Balance::LeastRequest, &[0, 0]);
-    for (index, endpoint) in cluster.endpoints.iter_mut().enumerate() {
+    for (index, endpoint) in Arc::make_mut(&mut cluster.endpoints).iter_mut().enumerate() {
         endpoint.zone = Some(["a", "b"][index / 4].into());
     }
     let of = |cluster: &Cluster, unhealthy: &[usize], zone| groups(cluster, unhealthy, zone, false);

@@ -422,7 +422,10 @@ fn cluster_of(balance: Balance, endpoints: &[(u32, u32, usize)], threshold: u8) 
     let weights: Vec<u32> = endpoints.iter().map(|(weight, ..)| *weight).collect();
     let mut cluster = cluster(balance, &weights);
     cluster.panic_threshold = threshold;
-    for (endpoint, (_, priority, zone)) in cluster.endpoints.iter_mut().zip(endpoints) {
+    for (endpoint, (_, priority, zone)) in Arc::make_mut(&mut cluster.endpoints)
+        .iter_mut()
+        .zip(endpoints)
+    {
         endpoint.priority = *priority;
         endpoint.zone = Some(["a", "b"][*zone].into());
     }

@@ -8,7 +8,8 @@ use super::*;
 /// Endpoints with these version and stage labels, with subsets by version and by both.
 fn with_subsets(balance: Balance, labels: &[(&str, &str)], fallback: SubsetFallback) -> Cluster {
     let mut cluster = cluster(balance, &vec![1; labels.len()]);
-    for (endpoint, (version, stage)) in cluster.endpoints.iter_mut().zip(labels) {
+    for (endpoint, (version, stage)) in Arc::make_mut(&mut cluster.endpoints).iter_mut().zip(labels)
+    {
         endpoint.labels = Labels::new([("version", *version), ("stage", *stage)]);
     }
     cluster.subsets = Some(Subsets {
@@ -70,8 +71,8 @@ fn each_combination_of_values_is_a_subset() {
 #[test]
 fn an_endpoint_missing_a_label_is_not_in_its_subsets() {
     let mut cluster = with_subsets(Balance::Random, FIVE, SubsetFallback::None);
-    cluster.endpoints[0].labels = Labels::new([("version", "v1")]);
-    cluster.endpoints[1].labels = Labels::default();
+    Arc::make_mut(&mut cluster.endpoints)[0].labels = Labels::new([("version", "v1")]);
+    Arc::make_mut(&mut cluster.endpoints)[1].labels = Labels::default();
     let groups = groups(&cluster, &[]);
     assert_eq!(used(&groups, &[("version", "v1")]), [0, 2]);
     assert!(used(&groups, &[("version", "v1"), ("stage", "prod")]).is_empty());

@@ -382,7 +382,7 @@ pub struct Cluster {
     /// Set for both clusters of a Service's port, which use only the instances that offer it.
     pub port: Option<PortSelector>,
     /// The static endpoints in config order, followed by the discovered ones.
-    pub endpoints: Box<[Endpoint]>,
+    pub endpoints: Arc<[Endpoint]>,
     /// Where further endpoints are discovered.
     pub lookups: Box<[EndpointLookup]>,
     /// The upstream HTTP version.

@@ -41,6 +41,7 @@ fn resolved_endpoints_inherit_the_clusters_settings() {
         found(&service, "10.0.0.2:81", 0),
         found(&service, "10.0.0.3:82", 127),
     ];
+    let addresses = Arc::from(addresses);
     let whole = cluster.with_discovered(|origin| match origin {
         DiscoveryTarget::Name(name) if *name == service => Some(&addresses),
         _ => None,
@@ -81,7 +82,8 @@ fn rejects_invalid_dns_names() {
 fn selected(family: &str, name: &DnsName, resolved: &[Endpoint]) -> Vec<Endpoint> {
     let yaml = format!("{{kind: Cluster, name: a, endpoints: ['{name}'], dns_family: {family}}}");
     let compiled = compiled(&with(&set(BASE), &yaml));
-    let cluster = compiled.config.clusters[&named("a")].with_discovered(|_| Some(resolved));
+    let resolved = Arc::from(resolved);
+    let cluster = compiled.config.clusters[&named("a")].with_discovered(|_| Some(&resolved));
     cluster.endpoints.to_vec()
 }
 

@@ -346,6 +346,11 @@ fn a_service_uses_only_instances_and_a_cluster_only_the_other_registrations() {
     assert_eq!(endpoints[0], instance("n1", "v1").endpoint);
     let config = compiled(&documents(&[API, "{kind: Cluster, name: c, service: api}"])).config;
     let resolve = |name| config.clusters[&named(name)].with_discovered(|_| Some(&endpoints));
+    let instances = Arc::from(&endpoints[..2]);
+    for (name, is_shared) in [("c", false), ("service:api", true)] {
+        let cluster = config.clusters[&named(name)].with_discovered(|_| Some(&instances));
+        assert_eq!(Arc::ptr_eq(&cluster.endpoints, &instances), is_shared);
+    }
     let labels = |name| Vec::from_iter(resolve(name).endpoints.iter().map(|it| it.label()));
     assert_eq!(
         labels("service:api"),

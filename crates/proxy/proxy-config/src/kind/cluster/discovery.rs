@@ -13,6 +13,8 @@ use crate::policy::subset::Subsets;
 /// The maximum number of endpoints in a cluster; further ones are ignored.
 pub const ENDPOINTS_MAX: usize = 10_000;
 
+type Found<'a> = (&'a EndpointLookup, &'a Arc<[Endpoint]>);
+
 impl Cluster {
     /// The overprovisioning factor with which one healthy endpoint keeps all its level's traffic.
     pub const WITHOUT_PARTIAL_SPILLOVER: u32 = 100 * ENDPOINTS_MAX as u32;
@@ -30,15 +32,43 @@ impl Cluster {
     /// duplicate addresses, a static endpoint wins, then the earlier target.
     pub fn with_discovered<'a>(
         self: &Arc<Self>,
-        found: impl Fn(&DiscoveryTarget) -> Option<&'a [Endpoint]>,
+        found: impl Fn(&DiscoveryTarget) -> Option<&'a Arc<[Endpoint]>>,
     ) -> Arc<Self> {
         let lookups = self.lookups.iter();
-        let all: Vec<(&EndpointLookup, &[Endpoint])> = lookups
+        let all: Vec<Found<'_>> = lookups
             .filter_map(|lookup| Some((lookup, found(&lookup.origin)?)))
             .collect();
         if all.iter().all(|(_, endpoints)| endpoints.is_empty()) {
             return self.clone();
         }
+        let endpoints = match all[..] {
+            // The usual case of a registration, which then copies no endpoint.
+            [(lookup, found)] if self.takes_unchanged(lookup, found) => Arc::clone(found),
+            _ => self.merge(all),
+        };
+        let mut cluster = Self::clone(self);
+        if let (Some(_), Some(subsets)) = (&cluster.service, &mut cluster.subsets) {
+            add_label_keys(subsets, &endpoints);
+        }
+        cluster.endpoints = endpoints;
+        Arc::new(cluster)
+    }
+
+    /// Whether [`Self::merge`] would return exactly these endpoints.
+    fn takes_unchanged(&self, lookup: &EndpointLookup, found: &[Endpoint]) -> bool {
+        let mut seen = HashSet::with_capacity_and_hasher(found.len(), RandomState::default());
+        self.endpoints.is_empty()
+            && found.len() <= ENDPOINTS_MAX
+            && *lookup == EndpointLookup::unmodified(lookup.origin.clone())
+            && found.iter().all(|endpoint| {
+                matches!(endpoint.source, EndpointSource::Registered(_))
+                    && self.accepts(endpoint)
+                    && self.is_offered_by(endpoint)
+                    && seen.insert(endpoint.address)
+            })
+    }
+
+    fn merge(&self, all: Vec<Found<'_>>) -> Arc<[Endpoint]> {
         let count = self.endpoints.len() + all.iter().map(|it| it.1.len()).sum::<usize>();
         let mut seen = HashSet::with_capacity_and_hasher(count, RandomState::default());
         seen.extend(self.endpoints.iter().map(|endpoint| endpoint.address));
@@ -52,12 +82,7 @@ impl Cluster {
         let mut endpoints: Vec<Endpoint> = Vec::with_capacity(count);
         endpoints.extend(merged.take(ENDPOINTS_MAX));
         divide_shared_weights(&mut endpoints);
-        let mut cluster = Self::clone(self);
-        if let (Some(_), Some(subsets)) = (&cluster.service, &mut cluster.subsets) {
-            add_label_keys(subsets, &endpoints);
-        }
-        cluster.endpoints = endpoints.into();
-        Arc::new(cluster)
+        endpoints.into()
     }
 
     fn is_offered_by(&self, endpoint: &Endpoint) -> bool {

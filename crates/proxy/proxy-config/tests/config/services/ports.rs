@@ -38,7 +38,7 @@ fn a_port_leads_only_to_what_an_instance_offers() {
         let parse = |text: String| Registration::parse(&"i".into(), text.as_bytes()).unwrap();
         let registration = parse(value.to_string());
         assert_eq!(parse(registration.to_value()), registration);
-        let found = [registration.endpoint];
+        let found: std::sync::Arc<[_]> = [registration.endpoint].into();
         let instance = found[0].instance.as_ref().unwrap();
         assert!(found[0].labels.is_empty() && instance.name() == "web-1");
         for (port, expected) in api.all_ports.iter().zip(expected) {
@@ -47,7 +47,7 @@ fn a_port_leads_only_to_what_an_instance_offers() {
                 expected,
                 "{offers}"
             );
-            let cluster = port.outbound.with_discovered(|_| Some(&found[..]));
+            let cluster = port.outbound.with_discovered(|_| Some(&found));
             assert_eq!(cluster.endpoints.is_empty(), expected.is_none(), "{offers}");
         }
     }

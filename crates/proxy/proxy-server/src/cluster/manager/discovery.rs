@@ -51,8 +51,7 @@ impl Discovery {
 
     /// The configured cluster with its discovered endpoints added.
     pub(crate) fn merge(&self, cluster: &Arc<Cluster>, edition: Edition) -> Arc<Cluster> {
-        let mut merged =
-            cluster.with_discovered(|origin| self.endpoints.get(origin).map(|found| &**found));
+        let mut merged = cluster.with_discovered(|origin| self.endpoints.get(origin));
         if !merged.endpoints.is_empty() && cluster.stays_in_zone(edition) {
             Arc::make_mut(&mut merged).overprovisioning_factor = Cluster::WITHOUT_PARTIAL_SPILLOVER;
         }

@@ -75,7 +75,7 @@ impl ManagedCluster {
             return;
         };
         let mut released = false;
-        for endpoint in &self.cluster.endpoints {
+        for endpoint in &*self.cluster.endpoints {
             let (key, address) = (&self.cluster.key, endpoint.address);
             let was_unhealthy = before.health(key, address) == Health::Unhealthy;
             if was_unhealthy && after.health(key, address) == Health::Healthy {

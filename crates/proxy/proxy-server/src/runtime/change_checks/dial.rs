@@ -76,9 +76,9 @@ pub(super) fn endpoints(
     };
     let chosen: Vec<&Endpoint> = match choice {
         // Most endpoints may fail this probe on purpose, so those in use come first.
-        Choice::All if cluster.fails_closed() => {
-            eligible(set.groups.index_of(None)).chain(all).collect()
-        }
+        Choice::All if cluster.fails_closed() => eligible(set.groups.index_of(None))
+            .chain(all.iter())
+            .collect(),
         Choice::All => all.iter().collect(),
         Choice::Listed(endpoints) => endpoints.iter().collect(),
         Choice::Discovered(origin) => all.iter().filter(|it| is_from(it, origin)).collect(),

@@ -147,7 +147,8 @@ fn an_endpoint_keeps_its_age_when_others_are_discovered() {
         address: "10.0.0.2:1".parse().unwrap(),
         ..single.endpoints[0].clone()
     };
-    let with = single.with_discovered(|_| Some(std::slice::from_ref(&another)));
+    let found = [another].into();
+    let with = single.with_discovered(|_| Some(&found));
     publish_discovered(&before.shared, &single, &with, &HealthView::default(), None);
     let after = before.refresh().expect("an endpoint was added");
     assert!(after.refresh().is_none(), "there is no further change");
