@@ -26,6 +26,7 @@ STARTS_MAX = 8
 IDLE_SECONDS = 5
 STALL_SECONDS = 10
 RECONNECT_SECONDS = 120
+FEED_SECONDS = 60
 
 
 class Writer:
@@ -191,10 +192,16 @@ def _reconnect(fleet: Fleet, event: str, cause: Callable[[], object]) -> Iterato
     if fleet.mesh.nodes[0].process is not first:
         # Restarted servers need one election before they can take writes.
         writer = Writer(fleet.mesh)
+    # The last time at which under 99 % had their feed. The old feeds may not have ended at first.
+    lacked_feeds = time.time()
     while time.time() - started < SETTLE_SECONDS and (fleet.total("dials") < dials or fleet.connected() < 1):
+        if fleet.total("feeds") < 0.99 * fleet.agents:
+            lacked_feeds = time.time()
         writer.write()
         time.sleep(0.2)
     writer.write()
+    fed = Figure(f"{event}: until 99 % have their config feed", "s", {OURS: lacked_feeds - started})
+    yield fed.reach(f"≤ {FEED_SECONDS} s", FEED_SECONDS)
     took = Figure(f"{event}: until all streams are back", "s", {OURS: time.time() - started})
     yield took.reach(f"≤ {RECONNECT_SECONDS} s", RECONNECT_SECONDS)
     yield _none("the same: elections", writer.term - writer.first_term)

@@ -62,11 +62,19 @@ class Servers(Stage):
         # The config's own connection limit would leave no file descriptors for pipes.
         return Proxy(self._serve("HAProxy", [self.tools.need("HAProxy"), "-db", "-n", 1500, "-f", path], port), port)
 
-    def skein(self, binary: pathlib.Path, wrapper: Sequence[str] = (), has_websockets: bool = False) -> Proxy:
-        node = members.Skein(self, Tools(binary, None), tempfile.mkdtemp(dir=self.folder), count=1, start=False)
+    def node(
+        self, binary: pathlib.Path, wrapper: Sequence[str], flags: Sequence[str] = ()
+    ) -> tuple[members.Skein, Process]:
+        """A single server that accepts writes."""
+        folder = tempfile.mkdtemp(dir=self.folder)
+        node = members.Skein(self, Tools(binary, None), folder, count=1, start=False, flags=flags)
         process = self.start("Skein", [*wrapper, *node.command(0)], node.folder / "node.log")
         _wait_until_listening(process, int(node.clients[0].rpartition(":")[2]))
         wait_for("Skein's store is ready", lambda: _is_ready(node), START_SECONDS, 0.5)
+        return node, process
+
+    def skein(self, binary: pathlib.Path, wrapper: Sequence[str] = (), has_websockets: bool = False) -> Proxy:
+        node, process = self.node(binary, wrapper)
         port = free_port()
         config = proxies.skein(self.job, self.folder, port, self.upstream_port)
         node.apply(config.replace("to: c0", "to: c0, upgrades: [websocket]") if has_websockets else config)

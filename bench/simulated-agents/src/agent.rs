@@ -143,9 +143,10 @@ impl Agent {
         let mut pages = timeout(FEED_TIMEOUT, client.follow(requests))
             .await??
             .into_inner();
-        let _open = self.tally.open();
+        let (_open, mut feed) = (self.tally.open(), None);
         while let Some(page) = timeout(FEED_TIMEOUT, pages.message()).await?? {
             *permit = None;
+            feed.get_or_insert_with(|| self.tally.feed());
             failover.succeeded();
             let revision = page.position.map_or(0, |it| it.config_revision);
             if revision > self.progress.borrow().revision {

@@ -11,17 +11,22 @@ use serde_json::{Value, json};
 pub(crate) struct Tally {
     /// The open streams. Those for reports and the relay to one server count as one.
     open: AtomicU32,
+    /// The feeds that have delivered a page.
+    feeds: AtomicU32,
     /// For each config revision, how many agents have received it, and the Unix time of the last.
     revisions: Mutex<BTreeMap<u64, (u32, f64)>>,
 }
 
 /// Counts a stream until it is dropped.
-pub(crate) struct Open<'a>(&'a Tally);
+pub(crate) struct Open<'a>(&'a AtomicU32);
 
 impl Tally {
     pub(crate) fn open(&self) -> Open<'_> {
-        self.open.fetch_add(1, Ordering::Relaxed);
-        Open(self)
+        Open::count(&self.open)
+    }
+
+    pub(crate) fn feed(&self) -> Open<'_> {
+        Open::count(&self.feeds)
     }
 
     pub(crate) fn receive(&self, revision: u64) {
@@ -31,17 +36,28 @@ impl Tally {
         (*agents, *last) = (*agents + 1, now.unwrap_or_default().as_secs_f64());
     }
 
-    /// The open streams, the dials, and the newest revision with its agents and time.
+    /// The open streams and feeds, the dials, and the newest revision with its agents and time.
     pub(crate) fn report(&self, dials: u64) -> Value {
         let revisions = self.revisions.lock();
         let (revision, (agents, time)) = revisions.last_key_value().unwrap_or((&0, &(0, 0.0)));
         let open = self.open.load(Ordering::Relaxed);
-        json!({"open": open, "dials": dials, "revision": revision, "agents": agents, "time": time})
+        let feeds = self.feeds.load(Ordering::Relaxed);
+        json!({
+            "open": open, "feeds": feeds, "dials": dials,
+            "revision": revision, "agents": agents, "time": time,
+        })
+    }
+}
+
+impl<'a> Open<'a> {
+    fn count(counter: &'a AtomicU32) -> Self {
+        counter.fetch_add(1, Ordering::Relaxed);
+        Self(counter)
     }
 }
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        self.0.open.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

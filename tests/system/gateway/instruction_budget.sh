@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # tier: long
-# area: proxy
-# summary: A release build stays within its budgets of instructions per request
+# area: proxy store
+# summary: A release build stays within its budgets of instructions per request, put and get
 # needs: root cargo cc ip unshare valgrind=apt:valgrind h2load=apt:nghttp2-client nginx=deb:nginx
 # takes: 25m
 # timeout: 120m
