@@ -13,7 +13,7 @@ jobs:
 
   packages:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
     container:
       image: rust:1.95-bookworm
       options: --init
@@ -32,6 +32,8 @@ jobs:
       - name: Check that the tag matches the version in Cargo.toml
         run: grep -xF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: packaging/build | xargs --no-run-if-empty packaging/check
+      - run: apt-get update && apt-get install -y qemu-user binutils-aarch64-linux-gnu libgcc-s1-arm64-cross
+      - run: packaging/build --arm64
       - uses: actions/upload-artifact@v4
         with:
           name: packages
