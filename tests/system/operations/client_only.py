@@ -42,11 +42,11 @@ def main(box: Sandbox) -> None:
     node = Node(box, "--advertise=127.0.0.1")
     Mesh([node]).init()
     box.run(CLIENT, "login", node.token("admin"))
-    box.run(CLIENT, "apply", "--wait", "--timeout=60s", "-f", "-", stdin="{ kind: Service, name: api, ports: [8080] }")
+    box.run(CLIENT, "apply", "--wait", "--timeout=60s", "-f", "-", stdin="{ kind: Service, name: api }")
 
     box.write("index.html", "hello")
-    box.start("api", "skein", "run", "api", "--", "python3", "-m", "http.server", "8080")
-    forward = box.start("forward", CLIENT, "forward", "api", "9000:8080")
+    box.start("api", "skein", "run", "api", "--port=8080", "--", "python3", "-m", "http.server", "8080")
+    forward = box.start("forward", CLIENT, "forward", "api", "9000:80")
     forward.wait_for("127.0.0.1:9000")
     confirm(until("the service responds", lambda: box.run("curl", "-sf", "127.0.0.1:9000")) == "hello", "forward works")
 
