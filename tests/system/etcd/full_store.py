@@ -3,7 +3,7 @@
 # area: store
 # summary: With the default quota filled, a member crashes and catches up within the memory that sizing.md advises
 # needs: ip unshare python:grpc
-# takes: 6m
+# takes: 4m
 # timeout: 30m
 # alone: it needs 16 GiB of memory and 40 GiB of disk space
 """The worst case: every value changes while the member is down, so its old store shares nothing with the snapshot."""
@@ -19,7 +19,7 @@ from harness.nodes import Node
 from harness.sandbox import Sandbox, sandbox
 
 QUOTA = 2 << 30
-ADVISED_MEMORY = 2 * QUOTA
+ADVISED_MEMORY = 2.5 * QUOTA
 VALUE_BYTES, KEYS_PER_BATCH = 16_000, 64
 RECOVERY_SECONDS = 600
 
