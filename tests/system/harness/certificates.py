@@ -13,6 +13,8 @@ def make_certificate(host: Host, name: str, names: str = "", *, ca: str = "", da
     """Writes and returns NAME.pem and NAME.key. Without `names`, its subjectAltName, the certificate is a CA's."""
     command = f"req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -days {days} -subj /CN={name}"
     command += f" -addext basicConstraints=CA:FALSE -addext subjectAltName={names}" if names else ""
+    # Strict verifiers, such as aioquic's, refuse a CA without this.
+    command += "" if names else " -addext keyUsage=digitalSignature,keyCertSign"
     command += f" -CA {ca}.pem -CAkey {ca}.key" if ca else ""
     openssl(host, f"{command} -out {name}.pem -keyout {name}.key")
     return host.home / f"{name}.pem", host.home / f"{name}.key"
