@@ -119,6 +119,8 @@ def start_oauth2_proxy(box: Sandbox, node: Node) -> None:
     box.start("provider", "oidc-provider-mock", "--host=127.0.0.1", "--port=9400", "--user-claims", json.dumps(claims))
     wait_for_port(9400)
     flags = ["--cookie-secure=false", "--skip-auth-route=^/public", "--trusted-ip=192.0.2.1"]
+    # The nginx recipe returns to an absolute URL, which needs this behind nginx too.
+    flags += ["--whitelist-domain=old.example.com:8080"]
     env = {f"OAUTH2_PROXY_{name}": secrets.token_hex(16) for name in ["CLIENT_ID", "CLIENT_SECRET", "COOKIE_SECRET"]}
     box.start("oauth2-proxy", *command.replace("\\", "").split(), *flags, env=env)
     wait_for_port(4180)
