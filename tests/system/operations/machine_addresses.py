@@ -56,6 +56,9 @@ def check_moves(bridge: Bridge) -> None:
     move({m1: 11})
     confirm_working(single, "a single server moves")
     confirm(m1.json("status", f"--data-dir={m1.data_dir}")["has_quorum"], "`status --data-dir` reaches it")
+    # Tokens take the servers' addresses from there.
+    identity = m1.data_dir / "credentials/identity.json"
+    until("it has recorded its new address", lambda: m1.address("client") in m1.host.run("cat", identity))
 
     mesh = Mesh(nodes[:3], nodes[3:])
     for node in (m3, running):
