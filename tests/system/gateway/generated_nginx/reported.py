@@ -161,11 +161,14 @@ def checked_url(url: object) -> str:
     return re.sub("/+", "/", without_dot_segments(str(url)))
 
 
-def redirect_authority(pattern: str) -> Covers:
-    def without(url: object, it: Difference) -> str:
-        return re.sub(pattern, "", checked_url(url) if it.skein.check else str(url), count=1)
+def url_differs_in(pattern: str, it: Difference, count: int = 0) -> bool:
+    """With forward auth, the URL's path may be normalized as well, which is reported too."""
+    urls = (checked_url(url) if it.skein.check else str(url) for url in (it.expected, it.found))
+    return len({re.sub(pattern, "", url, count=count) for url in urls}) == 1
 
-    return lambda it, _: it.aspect == "location" and without(it.expected, it) == without(it.found, it)
+
+def redirect_authority(pattern: str) -> Covers:
+    return lambda it, _: it.aspect == "location" and url_differs_in(pattern, it, count=1)
 
 
 def over_limit(it: Difference, finding: Finding) -> object:
@@ -221,7 +224,7 @@ ENTRIES: dict[str, Covers] = {
     "take their scheme from a trusted proxy": lambda it, _: (
         it.aspect in ("location", "check header")
         and it.request.header("x-forwarded-proto")
-        and differs_in("https?", it)
+        and url_differs_in("https?", it)
     ),
     "stays chunked": lambda it, _: it.aspect == "upstream framing" and it.request.header("transfer-encoding"),
     "all values of a repeated header": copied_values,
