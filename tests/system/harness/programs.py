@@ -53,8 +53,9 @@ SOURCES = {
 
 @dataclass(frozen=True)
 class Need:
-    """A program, an absolute path, `python:MODULE`, `node:PACKAGE` or `root`, with the packages that provide it.
+    """A program, a path, `python:MODULE`, `node:PACKAGE` or `root`, with the packages that provide it.
 
+    A relative path is below target/system.
     `python-package:NAME` is for a package that cannot be imported without further settings.
     """
 
@@ -80,8 +81,8 @@ class Need:
             return subprocess.run(command, env=environment, capture_output=True).returncode == 0
         if self.name.startswith("node:"):
             return (NODE_MODULES / self.name.removeprefix("node:")).is_dir()
-        if self.name.startswith("/"):
-            return os.path.exists(self.name)
+        if "/" in self.name:
+            return (TOOLS / self.name).exists()
         return shutil.which(self.name, path=search_path()) is not None
 
 

@@ -2,8 +2,8 @@
 # tier: long
 # area: proxy
 # summary: Plugins in Go and AssemblyScript behave as in Envoy, with large bodies and garbage collections
-# needs: ip unshare envoy openssl node go=conda:go-nocgo=1.24 node:assemblyscript=npm:assemblyscript@0.14
-# needs: node:@solo-io/proxy-runtime=npm:@solo-io/proxy-runtime@0.1.8
+# needs: ip unshare envoy openssl node node:assemblyscript=npm:assemblyscript@0.14
+# needs: conda/go-nocgo/bin/go=conda:go-nocgo=1.24 node:@solo-io/proxy-runtime=npm:@solo-io/proxy-runtime@0.1.8
 # takes: 4m
 # timeout: 20m
 # ruff: noqa: E501
@@ -30,6 +30,8 @@ from harness.sandbox import Sandbox, sandbox
 from harness.upstreams import Handler, Upstream
 
 HERE = Path(__file__).resolve().parent
+# Debian's Go, which another check installs and PATH prefers, cannot build plugins.
+GO = TOOLS / "conda/go-nocgo/bin/go"
 HOST = "plugins.test"
 FORGED_CLIENT = "203.0.113.77"
 # This version of the AssemblyScript SDK traps on an empty config.
@@ -60,7 +62,7 @@ class Proxy:
 
 def build(box: Sandbox) -> dict[str, Path]:
     go = {"GOOS": "wasip1", "GOARCH": "wasm", "GOTOOLCHAIN": "local", "GOCACHE": str(TOOLS / "go-cache")}
-    box.run("go", "build", "-buildmode=c-shared", "-o", "inspect.wasm", HERE / "inspect.go", env=go, seconds=600)
+    box.run(GO, "build", "-buildmode=c-shared", "-o", "inspect.wasm", HERE / "inspect.go", env=go, seconds=600)
     shutil.copy(HERE / "measure.ts", box.home)
     (box.home / "node_modules").symlink_to(NODE_MODULES)
     compiler = NODE_MODULES / "assemblyscript/bin/asc"
