@@ -1,7 +1,7 @@
 # part-of: drill
-"""One application: `backend.py PROTOCOL IP PORT [BEHAVIOUR]`. It prints `listening` once it does.
+"""One application: `backend.py PROTOCOL IP PORT CERTIFICATE`. It prints `listening` once it does.
 
-A `flaky` one fails every third request, and a `slow` one takes two seconds. For `https`, BEHAVIOUR names a certificate.
+While the file PORT.flaky exists, it fails every third request. While PORT.slow exists, a request takes two seconds.
 """
 
 import itertools
@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 from harness.upstreams import Handler, Upstream
@@ -18,13 +19,13 @@ from harness.upstreams import Handler, Upstream
 REQUEST_NUMBERS = itertools.count()
 
 
-def should_fail(behaviour: str) -> bool:
-    return behaviour == "flaky" and next(REQUEST_NUMBERS) % 3 == 0
+def should_fail(port: int) -> bool:
+    return Path(f"{port}.flaky").exists() and next(REQUEST_NUMBERS) % 3 == 0
 
 
 class Application(Handler):
     def do_GET(self) -> None:
-        if self.server.state == "slow":
+        if Path(f"{self.server.state}.slow").exists():
             time.sleep(2)
         self.respond(500 if should_fail(self.server.state) else 200, "hello")
 
@@ -45,18 +46,18 @@ class DatagramEcho(socketserver.DatagramRequestHandler):
         self.wfile.write(self.rfile.read())
 
 
-def serve_grpc(address: str, behaviour: str) -> object:
+def serve_grpc(ip: str, port: int) -> object:
     # Only these backends pay for the import.
     import grpc
 
     def echo(message: bytes, context: Any) -> bytes:
-        if should_fail(behaviour):
+        if should_fail(port):
             context.abort(grpc.StatusCode.INTERNAL, "the database is gone")
         return message
 
     methods = {"Echo": grpc.unary_unary_rpc_method_handler(echo)}
     server = grpc.server(ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("drill.Shop", methods)])
-    server.add_insecure_port(address)
+    server.add_insecure_port(f"{ip}:{port}")
     server.start()
     return server
 
@@ -72,22 +73,22 @@ def serve_echo(protocol: str, ip: str, port: int) -> object:
     return server
 
 
-def serve(protocol: str, ip: str, port: int, behaviour: str) -> object:
+def serve(protocol: str, ip: str, port: int, certificate: str) -> object:
     if protocol == "grpc":
-        return serve_grpc(f"{ip}:{port}", behaviour)
+        return serve_grpc(ip, port)
     if protocol in ("tcp", "udp"):
         return serve_echo(protocol, ip, port)
     tls = None
     if protocol == "https":
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(f"{behaviour}.pem", f"{behaviour}.key")
-    return Upstream(ip=ip, port=port, handler=Application, state=behaviour, tls=tls)
+        tls.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
+    return Upstream(ip=ip, port=port, handler=Application, state=port, tls=tls)
 
 
 def main() -> None:
-    protocol, ip, port, *behaviour = sys.argv[1:]
+    protocol, ip, port, certificate = sys.argv[1:]
     # A gRPC server stops when its last reference is dropped.
-    _server = serve(protocol, ip, int(port), "".join(behaviour))
+    _server = serve(protocol, ip, int(port), certificate)
     print("listening", flush=True)
     threading.Event().wait()
 

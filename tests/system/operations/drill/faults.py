@@ -29,17 +29,20 @@ def killed(program: Backend | Resolver) -> Iterator[None]:
 
 @contextlib.contextmanager
 def misbehaving(backend: Backend, behaviour: str) -> Iterator[None]:
-    with killed(backend):
-        backend.start(behaviour)
-        yield
-        backend.kill()
+    """Does not restart the backend. A slow restart would be an outage, whose code the problem would keep."""
+    switch = backend.host.home / f"{backend.port}.{behaviour}"
+    switch.touch()
+    yield
+    switch.unlink()
 
 
 @contextlib.contextmanager
 def untrusted(bed: Testbed, backend: Backend) -> Iterator[None]:
     make_certificate(bed.box, "self-signed", f"DNS:{backend.name}.test")
-    with misbehaving(backend, "self-signed"):
+    with killed(backend):
+        backend.start("self-signed")
         yield
+        backend.kill()
 
 
 @contextlib.contextmanager
@@ -146,7 +149,8 @@ def few_descriptors(node: Node) -> Iterator[None]:
     pid = node.process.pid
     limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)
     with contextlib.ExitStack() as sessions:
-        for _ in range(300):
+        # So many that the other 12 % exceed the 128 descriptors that upstream connections leave to the store.
+        for _ in range(600):
             session = sessions.enter_context(socket.create_connection((node.ip, 5432), TIMEOUT_SECONDS))
             session.send(b"\n")
             session.recv(1)

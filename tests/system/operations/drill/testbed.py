@@ -32,10 +32,9 @@ class Backend:
         self.host, self.name, self.ip, self.port = host, name, ip, port
         self.address = f"{ip}:{port}"
 
-    def start(self, behaviour: str = "") -> None:
+    def start(self, certificate: str = "") -> None:
         protocol = PROTOCOLS[self.name]
-        behaviour = behaviour or (self.name if protocol == "https" else "")
-        command = [sys.executable, HERE / "backend.py", protocol, self.ip, self.port, behaviour]
+        command = [sys.executable, HERE / "backend.py", protocol, self.ip, self.port, certificate or self.name]
         self.process = self.host.start(self.name, *command)
         self.process.wait_for("listening")
 
