@@ -19,7 +19,7 @@ SINGLE_PUTS = ("put", 1, 1)
 LOADED = [("put", 16, 256), ("get", 16, 256)]
 WATCH = ("watch", 8, 1_000)
 # The most CPU per request, as a multiple of etcd's.
-CPU_GOALS = {"put": 0.25, "get": 0.28}
+CPU_GOALS = {"put": 0.28, "get": 0.25}
 # The fewest for which the sign test gives an interval, for each of `--rounds`.
 ROUNDS = 6
 ROUND_SECONDS = 2
