@@ -163,9 +163,10 @@ def check_restart(unit: Unit) -> None:
     """Also puts scheduled snapshots and a shorter watchdog into effect."""
     guest = unit.guest
     check_equal("the packaged watchdog", unit["WatchdogUSec"], "2min")
+    # systemd follows SIGABRT with SIGCONT. That would let a stopped node accept the waiting client just before it dies.
     guest.shell(
         f"install -D -m 644 /dev/stdin {WATCHDOG_DROP_IN}; systemctl daemon-reload",
-        stdin=f"[Service]\nWatchdogSec={WATCHDOG_SECONDS}\n",
+        stdin=f"[Service]\nWatchdogSec={WATCHDOG_SECONDS}\nWatchdogSignal=SIGKILL\n",
     )
     guest.shell("cat >>/etc/skein/node.yaml", stdin=SNAPSHOTS)
     clients = [Traffic(f"{it} requests across a restart", partial(unit.serves, it), 0.3) for it in ("http", "https")]
