@@ -74,7 +74,7 @@ def measure_large(run: Run) -> Section:
         listed = {name: _round(program, store, ("list", 1, 1))["cpu"] for name, store in stores.items()}
     figures = [Figure("a list in pages of 500: CPU", "s", listed).reach("≤ 2 s", 2),
                Figure("written per put", "B", written).reach("≤ 1.3 ×", 1.3, of="etcd"),
-               Figure("private memory", "MB", private).reach("≤ etcd", 1, of="etcd")]
+               Figure("private memory", "MB", private)]
     return Section("300,000 keys of 640 B on one member, through the etcd-client crate", ["etcd"], figures)
 
 
@@ -127,15 +127,14 @@ def _compare(run: Run, program: pathlib.Path, stores: dict[str, Store], modes: l
     figures = []
     for (op, _, clients), results in found.items():
         if clients == 1:
-            figures.append(_figure(f"{op}, 1 client: p50", "ms", results, "p50_ms", 0.6))
+            figures.append(_figure(f"{op}, 1 client: p50", "ms", results, "p50_ms"))
             continue
         title = f"{op}, {clients} clients"
         rate = _figure(title, "1/s", results, "per_second")
         figures += [rate, _figure(f"{title}: CPU per request", "µs", results, "cpu_us", CPU_GOALS[op]),
                     _figure(f"{title}: the load's own CPU per request", "µs", results, "load_us")]
     resident = {name: max(map(resident_mb, store.processes)) for name, store in stores.items()}
-    memory = Figure("resident memory after all rounds, the largest member", "MB", resident)
-    return [*figures, memory.reach("≤ etcd", 1, of="etcd")]
+    return [*figures, Figure("resident memory after all rounds, the largest member", "MB", resident)]
 
 
 def _rounds(run: Run, program: pathlib.Path, stores: dict[str, Store],

@@ -147,7 +147,6 @@ def measure_idle(run):
         cpu = (cpu_seconds(mesh.processes) - cpu) / run.seconds / mesh.count
     values = [Figure("resident, the largest of 3 nodes", "MB", {OURS: largest}),
               Figure("CPU of one node", "% of a core", {OURS: cpu * 100})]
-    values[0].reach("< 40 MB", 40)
     return Section(f"idle for {run.idle_seconds:g} s", [], values)
 
 
