@@ -22,14 +22,15 @@ const fn scenario(bug: Bug) -> (&'static str, &'static str) {
     match bug {
         Bug::AckBeforeSync => ("power", "register,set"),
         Bug::ForgottenVote => ("comeback", "register,set"),
-        Bug::AppliedTwice => ("kill", "register,watch"),
         Bug::EarlyPurge => ("kill", "register,set"),
         Bug::StaleFollower => ("partition", "register"),
         Bug::StaleLeader => ("partition", "register"),
         Bug::LostEvent => ("none", "watch"),
         Bug::ShortLease => ("members", "lease"),
         Bug::HalfConfig => ("none", "config"),
-        Bug::LostReceipt => ("kill", "counter"),
+        // A write with an id takes effect once even if its entry is applied again. Only `counter`
+        // sends writes without one.
+        Bug::AppliedTwice | Bug::LostReceipt => ("kill", "counter"),
         Bug::ReusedLogIds | Bug::ForgottenRenewal => {
             panic!("only the simulation has the faults for this bug")
         }
