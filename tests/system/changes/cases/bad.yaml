@@ -76,7 +76,7 @@ websockets-dropped:
     VirtualHost/chat: { listeners: [web], domains: [chat.test], routes: [{ to: pages, upgrades: [websocket] }] }
   clients:
     chat: { rate: 1, host: chat.test, headers: { connection: upgrade, upgrade: websocket }, status: 101, pooled: false }
-  change: { VirtualHost/chat: { routes: [{ to: pages }] } }
+  change: { VirtualHost/chat: { routes: [{ to: pages, upgrades: [] }] } }
 
 rare-route-to-wrong-cluster:
   sites: [shop, checkout]

@@ -209,7 +209,8 @@ grpc-web:
       - { when: "content-type: application/grpc-web", status: 415 }
       - { body: "", headers: { content-type: application/grpc, grpc-status: 0 } }
   config:
-    Cluster/pages: { endpoints: [$cart] }
+    # gRPC calls would use HTTP/2, which the scripted backends do not speak.
+    Cluster/pages: { endpoints: [$cart], http: h1 }
     VirtualHost/shop: { filters: [{ grpc_web: {} }] }
   clients:
     home:
