@@ -1,17 +1,22 @@
 #!/usr/bin/env python3
 # tier: long
 # area: operations
-# summary: The keepalived recipe moves an address after a stop, a crash and a power loss
+# summary: The keepalived recipe keeps an address during a restart, and moves it after a stop, a crash and a power loss
 # needs: root ip unshare nsenter keepalived /usr/bin/curl=apt:curl
 """Runs packaging/keepalived.conf, unchanged, on three machines.
 
-The node that holds the public address is stopped, then the next is killed, then the next loses its whole machine.
-Each time exactly one other node must take the address and serve. A listener that cannot open must not disturb it.
+The node that holds the public address is restarted, and must keep it. Then it is stopped, the next is killed, the next
+never finishes a restart, and the next loses its whole machine. Each time exactly one other node must take the address
+and serve. A listener that cannot open must not disturb it.
+
+Stand-ins replace systemd's descriptor store and `systemctl list-jobs`.
 """
 
 import itertools
+import os
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from harness.checks import TIMEOUT_SECONDS, check, check_equal, until
 from harness.client import request
@@ -31,11 +36,46 @@ CONFIG = """
 ---
 {kind: VirtualHost, name: site, domains: ["*"], routes: [{respond: {status: 200}}]}
 """
+# On the check's own /run, which the recipe's unprivileged user can read.
+SYSTEMD = Path("/run/systemd-stand-in")
+SYSTEMCTL = f"""#!/bin/sh
+[ "$*" = "list-jobs --no-legend skein.service" ] && cat "{SYSTEMD}/$(uname -n)"
+"""
 
 
-def send() -> None:
-    # Long enough for one retransmitted SYN.
-    check_equal("the status", request(f"http://{PUBLIC}/", seconds=1.5).status, 200)
+# The default is long enough for one retransmitted SYN.
+def send(seconds: float = 1.5) -> None:
+    check_equal("the status", request(f"http://{PUBLIC}/", seconds=seconds).status, 200)
+
+
+def install_systemctl() -> None:
+    SYSTEMD.mkdir()
+    (SYSTEMD / "systemctl").write_text(SYSTEMCTL)
+    for path in (SYSTEMD, SYSTEMD / "systemctl"):
+        path.chmod(0o755)
+
+
+def set_job(node: Node, job: str = "") -> None:
+    """Sets the type of the unit's job, or ends the job."""
+    partial = SYSTEMD / "partial"
+    partial.write_text(job and f"1234 skein.service {job} running\n")
+    partial.chmod(0o644)
+    partial.replace(SYSTEMD / node.name)
+
+
+def start_again(node: Node) -> None:
+    node.start().wait_until_ready()
+    set_job(node)
+
+
+def stop(node: Node) -> None:
+    set_job(node, "stop")
+    node.process.terminate()
+
+
+def stall_restart(node: Node) -> None:
+    set_job(node, "start")
+    node.kill()
 
 
 def start_keepalived(machine: Host) -> None:
@@ -43,12 +83,17 @@ def start_keepalived(machine: Host) -> None:
     recipe = machine.write("keepalived.conf", RECIPE.read_text())
     recipe.chmod(0o644)
     files = [f"--use-file={recipe}", f"--pid={machine.home}/main.pid", f"--vrrp_pid={machine.home}/vrrp.pid"]
-    machine.start("keepalived", "keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp", *files)
+    flags = ["--dont-fork", "--log-console", "--no-syslog", "--vrrp", *files]
+    machine.start("keepalived", "keepalived", *flags, env={"PATH": f"{SYSTEMD}:{os.environ['PATH']}"})
+
+
+def has_address(node: Node) -> bool:
+    return f" {PUBLIC}/" in node.host.ip("address show eth0")
 
 
 def holder(nodes: list[Node]) -> Node:
     def only_holder() -> Node | None:
-        holders = [it for it in nodes if f" {PUBLIC}/" in it.host.ip("address show eth0")]
+        holders = list(filter(has_address, nodes))
         return holders[0] if len(holders) == 1 else None
 
     return until("exactly one node holds the address", only_holder)
@@ -67,6 +112,23 @@ def fail_over(event: str, nodes: list[Node], traffic: Traffic, fault: Callable[[
     failures = len(traffic.errors(since))
     print(f"{event}: {victim.name} -> {successor.name}, longest gap {gap:.1f} s, {failures} failed requests")
     return victim, failures
+
+
+def check_restart(nodes: list[Node]) -> None:
+    node = holder(nodes)
+    patient = Traffic("requests during a restart", lambda: send(TIMEOUT_SECONDS))
+    looks = Traffic("checks that the address stays", lambda: check(has_address(node), "it has moved"), 0.2)
+    patient.wait_for_successes(RESPONSES)
+    set_job(node, "restart")
+    check_equal("the exit code", node.stop(), 0)
+    set_job(node, "start")
+    # Each of these is longer than keepalived needs for two failed checks.
+    looks.wait_for_successes(25)
+    start_again(node)
+    looks.wait_for_successes(25)
+    patient.wait_for_successes(RESPONSES)
+    looks.finish()
+    patient.finish()
 
 
 def check_broken_listener(mesh: Mesh, traffic: Traffic) -> None:
@@ -89,19 +151,25 @@ def main() -> None:
         box.run("mount", "-t", "tmpfs", "tmpfs", "/run")
         bridge = Bridge(box, "192.0.2")
         machines = [Machine(bridge, number) for number in (1, 2, 3)]
-        nodes = [Node(it, f"--advertise={it.address}", "--workers=1", "--drain-delay=5s") for it in machines]
+        flags = ("--workers=1", "--drain-delay=5s")
+        nodes = [Node(it, f"--advertise={it.address}", *flags, supervised=True) for it in machines]
         mesh = Mesh(nodes).init()
         mesh.server().apply(CONFIG, "--wait")
-        for machine in machines:
-            start_keepalived(machine)
+        install_systemctl()
+        for node in nodes:
+            set_job(node)
+            start_keepalived(node.host)
+        check_restart(nodes)
         traffic = Traffic("requests to the public address", send)
 
-        stopped, failures = fail_over("SIGTERM", nodes, traffic, lambda it: it.process.terminate())
+        stopped, failures = fail_over("SIGTERM", nodes, traffic, stop)
         check(failures <= 1, "a graceful stop may fail only the request that is in flight when the address moves")
-        stopped.start().wait_until_ready()
+        start_again(stopped)
         check_broken_listener(mesh, traffic)
         killed, _ = fail_over("SIGKILL", nodes, traffic, Node.kill)
-        killed.start().wait_until_ready()
+        start_again(killed)
+        stalled, _ = fail_over("a stalled restart", nodes, traffic, stall_restart)
+        start_again(stalled)
         fail_over("power off", nodes, traffic, lambda it: it.host.power_off())
 
 
