@@ -1,0 +1,67 @@
+"""The trials and the table that compare what each failure costs with Skein and with HAProxy."""
+
+import math
+from dataclasses import replace
+
+from clients import Exchange
+from scenario import Scenario
+from trial import Record
+from verdict import delay
+
+COLUMNS = ("Skein, defaults", "Skein with a `probe`", "HAProxy, tuned")
+FAULTS = (Scenario("off", 40), Scenario("cut", 5), Scenario("stall", 40), Scenario("hang", 90, outlier=True))
+TRIALS = [*FAULTS, *(replace(it, probe=True) for it in FAULTS), *(replace(it, proxy="haproxy") for it in FAULTS)]
+
+
+def seconds(value: float) -> str:
+    return "never" if value == math.inf else f"{max(value, 0):.1f} s"
+
+
+def failures(exchanges: list[Exchange]) -> str:
+    return f"{sum(it.failed for it in exchanges)} of {len(exchanges)}"
+
+
+def measure(record: Record) -> dict[str, str]:
+    """The table's cells for this trial, by row."""
+    fault, origin = record.scenario.fault, record.injected
+    streams = [it for it in record.streams if it.machine in record.victims]
+    lost_streams = f"{sum(not it.woke for it in streams)} of {len(streams)}"
+    if fault == "cut":
+        return {"The network is cut for 5 s: streams lost": lost_streams}
+    if fault == "stall":
+        row = "The application pauses for 40 s: requests lost; streams lost"
+        return {row: f"{sum(it.failed for it in record.requests)}; {lost_streams}"}
+    if fault == "hang":
+        is_skein = record.scenario.proxy == "skein"
+        avoided = f"{seconds(record.ejected - origin)}, with `outlier`"
+        if record.scenario.probe or not is_skein:
+            unserved = [it.start for it in record.requests if it.failed and record.back - it.start > 2]
+            avoided = seconds(max(unserved, default=origin) - origin)
+        return {
+            "The application hangs: no new request fails after": avoided,
+            "The application hangs: `doctor` warns after": seconds(record.warned - origin) if is_skein else "-",
+        }
+    during = [it for it in record.requests if it.start < record.repaired]
+    gets, posts = ([it for it in during if it.kind == kind] for kind in ("GET", "POST"))
+    lost = [it for it in posts if it.failed]
+    return {
+        "Power off: GETs that fail": failures(gets),
+        "Power off: longest delay of a GET": seconds(max(delay(record, it) for it in gets)),
+        "Power off: POSTs that fail": failures(posts),
+        "Power off: no new POST fails after": seconds(max((it.start for it in lost), default=origin) - origin),
+        "Power off: POSTs in flight end within": seconds(max((it.end for it in lost), default=origin) - origin),
+        "Power off: streams end within": seconds(max(it.end for it in streams) - origin),
+        "The machine is back: requests that fail": failures([it for it in record.requests if it not in during]),
+        "The machine is back: it is used again after": seconds(record.used_again() - record.back),
+    }
+
+
+def table(measured: list[dict[str, str]]) -> str:
+    """`measured` is in the order of TRIALS."""
+    rows: dict[str, list[str]] = {}
+    for cells in measured:
+        for row, cell in cells.items():
+            rows.setdefault(row, []).append(cell)
+    lines = [["one of three machines fails", *COLUMNS], *([row, *cells] for row, cells in rows.items())]
+    header, *body = (f"| {' | '.join(line)} |" for line in lines)
+    return "\n".join([header, "|---" * len(lines[0]) + "|", *body])

@@ -1,0 +1,125 @@
+"""What a seed draws: the upstream, the protocols, the balancer, the traffic and the fault."""
+
+from dataclasses import dataclass, fields, replace
+from random import Random
+from typing import Literal
+
+Upstream = Literal["address", "cluster", "registered", "service"]
+Fault = Literal["off", "partition", "cut", "loss", "hang", "stall", "slow", "standby", "probers"]
+
+# Consecutive seeds take these in turn, so that any twenty have every fault. Each has its number of endpoints.
+ROTATION: tuple[tuple[Fault, int], ...] = (
+    *(("off", 3), ("partition", 3), ("off", 3), ("cut", 3), ("hang", 3), ("off", 3), ("stall", 3), ("off", 1)),
+    *(("partition", 3), ("off", 3), ("slow", 3), ("partition", 1), ("off", 3), ("loss", 3), ("standby", 2)),
+    *(("partition", 3), ("off", 2), ("cut", 3), ("probers", 1), ("hang", 2)),
+)
+SECONDS: dict[Fault, tuple[int, ...]] = {
+    "off": (12, 20, 28, 40),
+    "partition": (20, 40, 40),
+    "cut": (5,),
+    "loss": (30,),
+    "hang": (90,),
+    "stall": (40,),
+    "slow": (120,),
+    "standby": (25,),
+    "probers": (25,),
+}
+UPSTREAMS: tuple[Upstream, ...] = ("cluster", "cluster", "registered", "service")
+BALANCERS = ("round_robin", "random", "least_request", "peak_ewma", "ring_hash", "maglev", "ip_hash")
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """One trial. The fault affects the first `victims` of the `endpoints` machines.
+
+    off        the machine loses power, and boots after `seconds`
+    partition  the node that the clients use loses contact with the machine; a `cut` is a short one
+    loss       one in twenty packets between the two is dropped
+    hang       the application stops, and its clients give up after `give_up` seconds
+    stall      the application stops with a full accept queue and then continues, and its clients wait
+    slow       every application delays some responses, and leaves uploads unread
+    standby    a partition from the only healthy endpoint, beside one that fails its probe
+    probers    a partition of two of the three probers from the only endpoint, while the clients use another node
+    """
+
+    fault: Fault
+    seconds: int
+    endpoints: int = 3
+    victims: int = 1
+    # `outbound` drops only the node's packets, `inbound` only the machine's, and `port` only those of the upstream.
+    drops: Literal["all", "outbound", "inbound", "port"] = "all"
+    upstream: Upstream = "cluster"
+    probe: bool = False
+    fail_closed: bool = False
+    outlier: bool = False
+    balance: str = "least_request"
+    nodes: int = 1
+    workers: int = 1
+    downstream: Literal["h1", "h2", "tcp"] = "h1"
+    server: Literal["python", "nginx", "nginx-h2"] = "python"
+    # A `surge` at the fault needs new connections, whereas `steady` traffic leaves a large pool idle.
+    traffic: Literal["steady", "surge", "idle"] = "steady"
+    give_up: int = 20
+    proxy: Literal["skein", "haproxy"] = "skein"
+
+    @property
+    def backlog(self) -> int:
+        """A full accept queue would reveal a hang."""
+        return 64 if self.fault == "stall" else 1024
+
+    def __str__(self) -> str:
+        changed = [it.name for it in fields(self)[2:] if getattr(self, it.name) != it.default]
+        settings = [name if getattr(self, name) is True else f"{name}={getattr(self, name)}" for name in changed]
+        return " ".join([f"{self.fault} {self.seconds}s", *settings])
+
+
+def draw(seed: int) -> Scenario:
+    random = Random(seed)
+    fault, endpoints = ROTATION[(seed - 1) % len(ROTATION)]
+    it = Scenario(
+        fault,
+        random.choice(SECONDS[fault]),
+        endpoints,
+        victims=random.choice((1, 1, 2)) if (fault, endpoints) == ("off", 3) else 1,
+        drops=random.choice(("all", "outbound", "inbound", "port")) if fault in ("partition", "cut") else "all",
+        upstream=random.choice(("address", "address" if endpoints == 1 else "cluster", *UPSTREAMS)),
+        probe=random.random() < 0.6,
+        outlier=random.random() < (0.7 if fault == "hang" else 0.15),
+        balance=random.choice(BALANCERS),
+        nodes=4 if random.random() < (0.6 if fault == "partition" else 0.1) else 1,
+        workers=random.choice((1, 2)),
+        downstream=random.choice(("h1", "h2") if fault == "hang" else ("h1", "h1", "h2", "h2", "tcp")),
+        server=random.choice(("python", "python", "nginx", "nginx-h2", "nginx-h2")),
+        traffic=random.choice(("steady", "steady", "steady", "surge", "surge", "idle")),
+    )
+    if fault == "hang":
+        # An HTTP probe would notice the hang before any client does.
+        it = replace(it, probe=False, traffic="steady", give_up=random.choice((10, 20)))
+    if fault == "standby":
+        it = replace(it, upstream="cluster", probe=True, traffic="steady", fail_closed=random.random() < 0.3)
+    if fault == "probers":
+        it = replace(it, upstream="cluster", probe=True, traffic="steady", nodes=4)
+    if it.victims == 2 and seed % 3:
+        # Only a probe leads to panic mode.
+        it = replace(it, probe=True)
+    if fault in ("off", "partition", "cut"):
+        # An ejection lasts longer than the target for a machine's return, which is for the default settings.
+        it = replace(it, outlier=False)
+    if fault == "slow":
+        it = replace(it, traffic="idle")
+    if fault == "partition" and endpoints == 1:
+        it = replace(it, seconds=50)
+    elif fault == "off" and it.traffic == "idle":
+        # Without traffic, no proxy can know of a reboot that is shorter than its time to notice the silence.
+        it = replace(it, seconds=40)
+    if it.upstream == "address":
+        it = replace(it, probe=False, outlier=False, balance="least_request")
+        # An address in `to` is a Cluster with one endpoint. Several addresses would be several such Clusters.
+        is_sole = endpoints == 1 or fault in ("cut", "loss", "hang", "slow")
+        it = replace(it, endpoints=1) if is_sole else replace(it, upstream="cluster")
+    if it.upstream == "service":
+        # Each instance's machine has a node too.
+        it = replace(it, nodes=1)
+    if it.server == "nginx-h2" and (it.downstream == "tcp" or it.upstream == "address"):
+        it = replace(it, server="nginx")
+    return it
