@@ -25,7 +25,7 @@ from harness.sandbox import sandbox
 from harness.traffic import Traffic
 from shop import HERE, SITE, Shop, check_policy, web_calls_api
 
-RELEASE = "0.4"
+RELEASE = "0.5"
 PAUSE_SECONDS = 0.1
 # So small that the agent gets a cell of its own.
 SMALL_CELLS = "--gossip-cell-size=2"

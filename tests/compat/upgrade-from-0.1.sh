@@ -13,6 +13,7 @@ SKEIN_RELEASES=$(tests/compat/release 0.1)
 SKEIN_RELEASES+=:$(tests/compat/release 0.2)
 SKEIN_RELEASES+=:$(tests/compat/release 0.3)
 SKEIN_RELEASES+=:$(tests/compat/release 0.4)
+SKEIN_RELEASES+=:$(tests/compat/release 0.5)
 export SKEIN_RELEASES
 tests/system/ignored-test \
   membership::upgrade::a_mesh_is_upgraded_through_every_release_and_downgraded_under_traffic

@@ -36,7 +36,7 @@ impl DowngradeCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  skein downgrade validate 0.4")]
+  skein downgrade validate 0.5")]
 pub struct Validate {
     /// Target minor version, such as 0.1
     version: String,
@@ -46,7 +46,7 @@ pub struct Validate {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  skein downgrade enable 0.4           # then restart each node with the older binary
+  skein downgrade enable 0.5           # then restart each node with the older binary
   skein status                         # shows the version of each node and of the cluster
 
 From then on, features that the older version lacks are refused. The downgrade completes when every

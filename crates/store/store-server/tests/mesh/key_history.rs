@@ -182,7 +182,13 @@ fn a_value_expires_max_age_after_it_was_replaced() {
 #[test]
 fn the_history_of_a_deleted_policy_continues_until_a_downgrade() {
     store_sim::run(1, async {
-        let mut mesh = Mesh::form_with_backend(1).await;
+        // The only version whose predecessor has no key history.
+        let settings = NodeSettings {
+            version: Version { major: 0, minor: 5 },
+            has_backend: true,
+            ..NodeSettings::default()
+        };
+        let mut mesh = Mesh::form_with_settings(1, settings).await;
         let session = Session::anonymous(mesh.node(0));
         session.keep("shop/", 5).await;
         let target = Target::Revision(session.put("shop/db", "1").await);
