@@ -86,6 +86,7 @@ tokens! {
     XRequestId = b"x-request-id",
     XSkeinCaller = b"x-skein-caller",
     XSkeinIsolate = b"x-skein-isolate",
+    XSkeinLoop = b"x-skein-loop",
 }
 
 const fn text(name: &[u8]) -> &str {

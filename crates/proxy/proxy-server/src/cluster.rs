@@ -22,6 +22,7 @@ mod used_services;
 pub(crate) use absence::Undelivered;
 pub(crate) use dialer::Dialer;
 pub use dialer::claims::{AddressClaim, PortOwner};
+pub(crate) use dialer::socket::is_own_address;
 pub use dialer::socket::{InstanceSocket, SocketSource};
 pub use dialer::{ClaimGuard, LocalDialer};
 pub(crate) use endpoint_set::EndpointSet;

@@ -6,6 +6,7 @@ mod active_listener;
 mod client_policy;
 pub(crate) mod in_flight;
 pub(crate) mod listener;
+mod own_listeners;
 pub(crate) mod pacing;
 mod parking;
 pub(crate) mod routing;

@@ -236,3 +236,17 @@ proptest! {
         prop_assert_eq!(listed(&facts), everywhere);
     }
 }
+
+#[test]
+fn a_loop_is_charged_to_the_config_and_not_to_the_application() {
+    let facts = with_flows(&[FlowErrors {
+        flags: vec!["LD".to_owned()],
+        ..flow("api", &[(16, 16)])
+    }]);
+    assert_eq!(listed(&facts), ["requests-failing VirtualHost/shop"]);
+    let problem = format!("{:?}", examine(&facts).problems[0]);
+    assert!(
+        problem.contains("Listener") && !problem.contains("application"),
+        "{problem}"
+    );
+}

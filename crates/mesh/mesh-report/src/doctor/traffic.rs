@@ -17,6 +17,7 @@ use crate::view::Outcome;
 /// A cluster is down after this many errors in a row, and until fewer than this share fail.
 const DOWN_ERRORS: u64 = 10;
 const DOWN_PERCENT: u64 = 25;
+const LOOP_REMEDY: &str = "correct the upstream's address, which is that of a Listener";
 
 /// What one node sees.
 struct Seen {
@@ -24,6 +25,7 @@ struct Seen {
     /// `Kind/name` or `Kind/namespace/name`, as the node names it.
     resource: String,
     cause: String,
+    remedy: &'static str,
     related: Vec<String>,
 }
 
@@ -49,7 +51,7 @@ pub(super) fn check(facts: &Facts) -> Check {
             message += &format!("; seen on {}", name_nodes(&nodes));
         }
         let found = check
-            .add(code, Outcome::Warning, None, message, remedy(code))
+            .add(code, Outcome::Warning, None, message, seen.remedy)
             .about(subject);
         found.related = Vec::from_iter(seen.related.iter().map(|it| resource_subject(it)));
         (found.nodes, found.graph_node) = (nodes, graph_node(&seen.resource));
@@ -79,7 +81,12 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
     by_cluster.extend(symptoms.clusters.keys().map(|it| (it.as_str(), Vec::new())));
     let mut by_entry: BTreeMap<&str, Vec<&FlowErrors>> = BTreeMap::new();
     for flow in &symptoms.flows {
-        match &flow.cluster {
+        // A loop shows nothing about the application.
+        match flow
+            .cluster
+            .as_ref()
+            .filter(|_| !has_flag(Some(flow), "LD"))
+        {
             Some(cluster) => by_cluster.entry(cluster).or_default().push(flow),
             None => by_entry.entry(&flow.entry).or_default().push(flow),
         }
@@ -108,11 +115,18 @@ fn judge(symptoms: &Symptoms, facts: &Facts) -> Vec<Seen> {
         let cluster = cluster.map(|it| resource_subject(&format!("Cluster/{it}")));
         let mut cause = format!("{percent} % of the requests fail");
         cause.extend(cluster.iter().map(|it| format!(", the latest at {it}")));
+        let code = open.unwrap_or(if has_flag(latest, "FF") {
+            Code::FiltersFailing
+        } else {
+            Code::RequestsFailing
+        });
         all.push(Seen {
-            code: open.unwrap_or_else(|| match has_flag(latest, "FF") {
-                true => Code::FiltersFailing,
-                false => Code::RequestsFailing,
-            }),
+            code,
+            remedy: if has_flag(latest, "LD") {
+                LOOP_REMEDY
+            } else {
+                remedy(code)
+            },
             resource: entry.to_owned(),
             cause: explained(cause, latest),
             related: Vec::from_iter(cluster),
@@ -182,6 +196,7 @@ fn judge_cluster(
     };
     Some(Seen {
         code,
+        remedy: remedy(code),
         resource,
         cause: explained(cause, latest.filter(|_| code != Code::EndpointsDown)),
         related: Vec::from_iter(flows.iter().map(|it| it.entry.clone())),

@@ -6,6 +6,7 @@
 //! fails if the attribute is missing. `x-query-since` marks an older path or URL that may now have a
 //! query.
 
+mod flags;
 mod variables;
 
 use std::sync::LazyLock;
@@ -72,6 +73,7 @@ pub fn newer_than(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
     errors.extend(newer_password_hashes(mesh, key, value));
     errors.extend(newer_values(mesh, key, value));
     errors.extend(newer_addresses(mesh, key, value));
+    errors.extend(newer_flags(mesh, key, value));
     errors
 }
 
@@ -170,6 +172,13 @@ fn newer_variables(mesh: Version, key: &str, value: &[u8]) -> Vec<Diagnostic> {
         .into_iter()
         .map(error)
         .collect()
+}
+
+fn newer_flags(mesh: Version, key: &str, value: &[u8]) -> Option<Diagnostic> {
+    let since = Version { major: 0, minor: 6 };
+    let path = (since > mesh).then(|| flags::new_in_0_6(value))??;
+    let text = message("the response flag `LD`", since, mesh);
+    Some(parse_value(key, value).ok()?.diagnostic(&path, &text))
 }
 
 fn message(what: &str, since: Version, mesh: Version) -> String {

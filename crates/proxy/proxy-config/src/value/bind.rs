@@ -1,7 +1,7 @@
 //! Listener addresses.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use super::{ValueError, text_form};
@@ -19,6 +19,23 @@ impl Bind {
     /// The address on a node.
     pub fn resolve(&self, proxy_ip: IpAddr) -> SocketAddr {
         SocketAddr::new(self.ip.unwrap_or(proxy_ip), self.port)
+    }
+
+    /// Whether a connection to `address` would arrive here, if the node's proxy address is the
+    /// default. `is_local` returns whether an address other than loopback is the machine's.
+    pub fn accepts(&self, address: SocketAddr, is_local: impl FnOnce(IpAddr) -> bool) -> bool {
+        // The kernel delivers a connection to the unspecified address to localhost.
+        let ip = match address.ip().to_canonical() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        self.port == address.port()
+            && match self.ip {
+                Some(own) if !own.is_unspecified() => own.to_canonical() == ip,
+                Some(own) if own.is_ipv4() != ip.is_ipv4() => false,
+                _ => ip.is_loopback() || is_local(ip),
+            }
     }
 
     /// Whether the two could conflict on one node. The node's own address and a wildcard address

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::Version;
-use proxy_config::json_schema;
+use proxy_config::{json_schema, newer_than, parse_documents};
 use serde_json::Value;
 
 /// Collects what the schema offers to one release, as `Kind`, `Kind.path` and `Kind.path=keyword`.
@@ -58,6 +58,7 @@ fn everything_newer_than_a_release_declares_its_version() {
         ("0.2", include_str!("version-0.2.txt")),
         ("0.3", include_str!("version-0.3.txt")),
         ("0.4", include_str!("version-0.4.txt")),
+        ("0.5", include_str!("version-0.5.txt")),
     ];
     let schema = json_schema();
     for (release, accepted) in releases {
@@ -80,4 +81,26 @@ fn everything_newer_than_a_release_declares_its_version() {
         let removed: Vec<_> = accepted.difference(&walk.found).collect();
         assert!(removed.is_empty(), "version {release} accepts {removed:#?}");
     }
+}
+
+#[test]
+fn a_log_condition_with_the_loop_flag_waits_for_version_0_6() {
+    let errors = |flag: &str, mesh: &str| {
+        let yaml = format!("{{kind: Defaults, access_log: {{when: [{{flags: [UH, {flag}]}}]}}}}");
+        let resource = parse_documents("test", &yaml).unwrap().remove(0);
+        newer_than(
+            mesh.parse().unwrap(),
+            &resource.key(),
+            &resource.canonical_json(),
+        )
+        .len()
+    };
+    assert_eq!(
+        [
+            errors("LD", "0.5"),
+            errors("LD", "0.6"),
+            errors("FF", "0.5")
+        ],
+        [1, 0, 0]
+    );
 }

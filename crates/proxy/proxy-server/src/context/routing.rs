@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use tokio::time::Instant;
 use crate::by_address::ByAddress;
 use crate::cluster::{EndpointSet, SharedClusters, Upstream};
 use crate::context::active_listener::ActiveListener;
-use crate::net::bind::BindAddress;
+use crate::context::own_listeners::{OwnEndpoints, OwnListeners};
+use crate::net::bind::{BindAddress, Transport};
 
 /// The applied config, as sent to all workers.
 #[derive(Debug, Default)]
@@ -43,6 +45,7 @@ pub(crate) struct Routing {
     drain_deadlines: Rc<DrainDeadlines>,
     /// The number of clusters that send a PROXY header.
     proxy_protocol_clusters: usize,
+    own_listeners: OwnListeners,
 }
 
 /// The upstreams of the latest config that this worker has used.
@@ -157,6 +160,7 @@ impl Routing {
             upstreams: previous.upstreams.clone(),
             drain_deadlines: previous.drain_deadlines.clone(),
             proxy_protocol_clusters,
+            own_listeners: OwnListeners::new(&snapshot.listeners),
         }
     }
 
@@ -176,12 +180,37 @@ impl Routing {
             upstreams: Rc::new(RefCell::new(used)),
             drain_deadlines: self.drain_deadlines.clone(),
             proxy_protocol_clusters: self.proxy_protocol_clusters,
+            own_listeners: OwnListeners::new(&next.listeners),
         }
     }
 
     /// Whether any cluster sends a PROXY header.
     pub(crate) fn sends_proxy_protocol(&self) -> bool {
         self.proxy_protocol_clusters > 0
+    }
+
+    /// Whether a request to this endpoint of `upstream` arrives at one of the proxy's listeners.
+    #[inline]
+    pub(crate) fn is_own_listener(&self, upstream: &Upstream, address: SocketAddr) -> bool {
+        let port = address.port();
+        self.own_listeners.has_port(port) && self.own_endpoints(upstream).http_ports.contains(&port)
+    }
+
+    /// Whether this node would relay a connection or datagram to this endpoint in a loop.
+    pub(crate) fn is_loop(
+        &self,
+        upstream: &Upstream,
+        endpoint: usize,
+        transport: Transport,
+    ) -> bool {
+        let address = upstream.endpoints[endpoint].address;
+        self.own_listeners.has_port(address.port())
+            && (self.own_endpoints(upstream).looping).contains(&BindAddress { transport, address })
+    }
+
+    fn own_endpoints(&self, upstream: &Upstream) -> Rc<OwnEndpoints> {
+        let discover = |cluster: &Arc<Cluster>| Some(self.upstream(cluster)?.cluster.clone());
+        self.own_listeners.endpoints(&upstream.cluster, &discover)
     }
 
     /// This worker's upstream for a route's cluster.
@@ -232,5 +261,6 @@ impl Routing {
             upstream.sweep(now);
         }
         self.drain_deadlines.sweep(now);
+        self.own_listeners.sweep(now);
     }
 }

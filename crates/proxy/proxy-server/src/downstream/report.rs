@@ -148,6 +148,7 @@ fn details(flag: ResponseFlag) -> &'static str {
         ResponseFlag::UpstreamConnectFailure => "failed to connect to the upstream",
         ResponseFlag::UpstreamOverflow => "a connection limit of the cluster was reached",
         ResponseFlag::Overload => ReplyReason::Overload.details(),
+        ResponseFlag::LoopDetected => ReplyReason::Loop.details(),
         ResponseFlag::FilterDenied => "a filter denied the connection",
         ResponseFlag::RateLimited => "the client is at its limit (see connections_per_client)",
         ResponseFlag::DrainTimeout => "the listener is draining",

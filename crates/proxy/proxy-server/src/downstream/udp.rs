@@ -28,6 +28,7 @@ use crate::downstream::drain::{CloseCommand, DRAIN_GRACE, join_all, log_panic};
 use crate::downstream::report::Opening;
 use crate::downstream::verdict::log_verdict;
 use crate::http::address_key;
+use crate::net::bind::Transport;
 use crate::net::udp::Flow;
 use crate::stats::flags::ResponseFlag;
 use session::Session;
@@ -240,6 +241,9 @@ impl UdpListener {
             upstream.counters().none_healthy.increment();
             return Err(ResponseFlag::NoHealthyUpstream);
         };
+        if routing.is_loop(&upstream, endpoint, Transport::Udp) {
+            return Err(ResponseFlag::LoopDetected);
+        }
         let socket = open_udp(&upstream, endpoint)?;
         Ok(Session::new(self, flow, &upstream, endpoint, socket))
     }

@@ -32,6 +32,7 @@ use super::request::client::{Client, unless_disconnected};
 use super::request::connection::ConnectionInfo;
 use super::request::context::{IncomingRequest, RequestContext};
 use super::request::forwarded::{incoming_request_id, new_request_id};
+use super::request::hops;
 use super::request::record::RequestRecord;
 use super::request::report::{report, track_filters};
 use super::request::target::Target;
@@ -289,6 +290,9 @@ fn use_cluster(
     context: &mut RequestContext<'_>,
     filters: &mut FilterChain<'_>,
 ) -> Result<Rc<Upstream>, ReplyReason> {
+    if hops::is_exhausted(&context.received.headers) {
+        return Err(ReplyReason::Loop);
+    }
     let upstream = context.routing.upstream(cluster);
     let upstream = upstream.ok_or(ReplyReason::NoCluster)?;
     context.set_upstream(&upstream);

@@ -8,6 +8,7 @@ mod escaped_slash;
 pub(crate) mod filter_data;
 pub(crate) mod forwarded;
 pub(crate) mod head;
+pub(crate) mod hops;
 pub(crate) mod local_client;
 pub(crate) mod origin;
 pub(crate) mod record;

@@ -54,6 +54,8 @@ pub(crate) enum ResponseFlag {
     DelayInjected,
     /// A filter, or a service that it needs, failed.
     FilterFailed,
+    /// The proxy forwards to its own listener in a loop.
+    LoopDetected,
 }
 
 impl From<Flag> for ResponseFlag {
@@ -70,7 +72,7 @@ impl From<Flag> for ResponseFlag {
 
 impl ResponseFlag {
     /// All flags, in the order of [`ResponseFlag::index`].
-    pub(crate) const ALL: [Self; 24] = [
+    pub(crate) const ALL: [Self; 25] = [
         Self::NoRoute,
         Self::NoCluster,
         Self::NoHealthyUpstream,
@@ -95,6 +97,7 @@ impl ResponseFlag {
         Self::FaultInjected,
         Self::DelayInjected,
         Self::FilterFailed,
+        Self::LoopDetected,
     ];
 
     /// The position in [`ResponseFlag::ALL`].
@@ -113,8 +116,8 @@ impl ResponseFlag {
         bit.map_or(0, |bit| 1 << bit)
     }
 
-    /// Envoy's short code. `RT`, `LC`, `FD` and `FF` are Skein's own; Envoy does not use them for
-    /// anything else.
+    /// Envoy's short code. `RT`, `LC`, `FD`, `FF` and `LD` are Skein's own; Envoy does not use them
+    /// for anything else.
     pub(crate) fn code(self) -> &'static str {
         match self {
             Self::NoRoute => "NR",
@@ -141,6 +144,7 @@ impl ResponseFlag {
             Self::FaultInjected => "FI",
             Self::DelayInjected => "DI",
             Self::FilterFailed => "FF",
+            Self::LoopDetected => "LD",
         }
     }
 }

@@ -35,6 +35,7 @@ mod listener_settings;
 mod listeners;
 mod load_balancing;
 mod long_lived;
+mod loops;
 mod managed_certificates;
 mod mirroring;
 mod ntlm;

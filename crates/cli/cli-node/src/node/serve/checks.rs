@@ -63,7 +63,7 @@ fn check_upstream(
         ))
     })?);
     let mut binds = site.redirect().into_iter().chain([site.listen]);
-    if binds.any(|bind| addresses.iter().any(|it| covers(bind, *it))) {
+    if binds.any(|bind| addresses.iter().any(|it| bind.accepts(*it, is_local_ip))) {
         return Err(CommandError::usage(format!(
             "the site would forward to itself at {upstream}; use another port for the application \
              or for --listen"
@@ -76,14 +76,6 @@ fn check_upstream(
         ));
     }
     Ok(())
-}
-
-fn covers(bind: Bind, address: SocketAddr) -> bool {
-    bind.port == address.port()
-        && match bind.ip.filter(|ip| !ip.is_unspecified()) {
-            Some(ip) => ip == address.ip(),
-            None => address.ip().is_loopback() || is_local_ip(address.ip()),
-        }
 }
 
 fn check_root(root: &Path, data_dir: &Path) -> Result<(), CommandError> {

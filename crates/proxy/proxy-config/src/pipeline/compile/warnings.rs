@@ -4,6 +4,7 @@
 
 mod certificates;
 mod mismatches;
+mod proxy_loops;
 mod redirects;
 mod rotation;
 mod selectors;
@@ -98,6 +99,12 @@ impl Validated {
             warnings.extend(certificates::uncovered_domains(set, &hosts, dns_names));
         }
         let dependent = self.dependent_hosts(ids);
+        let has_listener = has_kind(ids, &[Kind::Listener]);
+        let forwarding = if has_listener { &hosts } else { &dependent };
+        warnings.extend(proxy_loops::of_routes(set, forwarding));
+        if has_kind(ids, &[Kind::Listener, Kind::Cluster]) {
+            warnings.extend(proxy_loops::of_listeners(set));
+        }
         warnings.extend(mismatches::unused_hashes(set, &dependent));
         warnings.extend(mismatches::unusable_h2(set));
         warnings.extend(telemetry::missing_outputs(set, &dependent));

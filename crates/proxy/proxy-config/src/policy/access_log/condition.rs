@@ -21,9 +21,9 @@ use crate::value::{ValueError, text_form};
 const ENTRIES_MAX: usize = 32;
 
 /// The codes of the proxy's response flags.
-pub const RESPONSE_FLAGS: [&str; 24] = [
+pub const RESPONSE_FLAGS: [&str; 25] = [
     "NR", "NC", "UH", "UF", "UO", "UT", "UMSDR", "UC", "UR", "UPE", "DC", "DR", "DPE", "SI", "RT",
-    "OM", "LC", "URX", "RL", "FD", "UAEX", "FI", "DI", "FF",
+    "OM", "LC", "URX", "RL", "FD", "UAEX", "FI", "DI", "FF", "LD",
 ];
 
 /// An injected delay, the only flag that does not mean a failure.

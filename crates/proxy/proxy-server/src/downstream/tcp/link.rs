@@ -15,6 +15,7 @@ use crate::cluster::{
 };
 use crate::context::Worker;
 use crate::http::address_key;
+use crate::net::bind::Transport;
 use crate::net::timer::Timer;
 use crate::protocol::http2::tunnel::{Tunnel, TunnelError};
 use crate::protocol::io::ResponseError;
@@ -178,6 +179,13 @@ impl Dialer<'_> {
     }
 
     async fn attempt(&self, endpoint: usize, timer: &mut Timer) -> Result<Link, Failure> {
+        if self
+            .worker
+            .routing()
+            .is_loop(self.upstream, endpoint, Transport::Tcp)
+        {
+            return Err(Failure::Final(ResponseFlag::LoopDetected));
+        }
         if self.upstream.cluster.service.is_some() {
             // Boxed, so that it does not enlarge the future of every other connection.
             return Box::pin(self.open_tunnel(endpoint, timer)).await;

@@ -3,6 +3,8 @@
 //! This takes one pass over the fields, directly into the output. The proxy's fields come last, so
 //! a client cannot remove them by listing them in `Connection`.
 
+use std::num::NonZeroU8;
+
 use http::Method;
 use http_head::{Token, TokenSet};
 use proxy_trace::Trace;
@@ -29,6 +31,7 @@ const NOT_FORWARDED: TokenSet = HOP_BY_HOP.with(&[
     Token::ContentLength,
     Token::XRequestId,
     Token::XSkeinIsolate,
+    Token::XSkeinLoop,
     Token::XSkeinCaller,
 ]);
 
@@ -47,6 +50,8 @@ pub(super) struct OutgoingHead<'a> {
     /// Set on the way from the service port to an instance.
     pub(super) caller: Option<&'a CallerHeaders>,
     pub(super) request_id: &'a str,
+    /// Set if the request goes back to the proxy.
+    pub(super) hops: Option<NonZeroU8>,
     pub(super) forwards_expect: bool,
     pub(super) upgrade: Option<&'a UpgradeHandshake<'a>>,
     /// The span whose trace headers replace those in `head`.
@@ -135,6 +140,9 @@ impl OutgoingHead<'_> {
             out.add(Token::XForwardedFor, &forwarded_for(headers, self.peer_ip));
         }
         out.add(Token::XRequestId, self.request_id.as_bytes());
+        if let Some(hops) = self.hops {
+            out.add(Token::XSkeinLoop, hops.to_string().as_bytes());
+        }
         // Multiple fields form one list (RFC 9110, 5.3), with the nearest client last.
         if let Some(element) = self.xfcc_element {
             out.add(X_FORWARDED_CLIENT_CERT, element.as_bytes());

@@ -16,6 +16,7 @@ use crate::cluster::{Endpoint, Upstream};
 use crate::http::filter::chain::FilterChain;
 use crate::http::request::context::RequestContext;
 use crate::http::request::head::CowHead;
+use crate::http::request::hops;
 use crate::http::request::target::Target;
 use crate::protocol::grpc;
 use crate::protocol::message::{Framing, RequestHead, Upgrade};
@@ -146,6 +147,12 @@ impl<'a> UpstreamRequest<'a> {
             xfcc_element: certificate.map(|certificate| &*certificate.xfcc_element),
             caller: self.instance.map(|instance| instance.caller),
             request_id: &context.request_id,
+            hops: hops::outgoing(
+                &context.received.headers,
+                context.routing,
+                self.upstream,
+                endpoint.address,
+            ),
             forwards_expect: self.forwards_expect,
             upgrade: self.upgrade.as_ref(),
             trace,

@@ -50,6 +50,8 @@ pub(crate) enum ReplyReason {
     FilterTimeout,
     /// A header edit needs a Secret that this node cannot open.
     SealedHeader,
+    /// The request keeps coming back to the proxy.
+    Loop,
     /// The route's cluster does not exist.
     NoCluster,
     /// The cluster has no usable endpoint.
@@ -180,6 +182,8 @@ impl ReplyReason {
                 "a filter did not finish in time (see timeout)"),
             Self::SealedHeader => (503, NoCluster, "proxy_configuration_error",
                 "a header for the upstream is not available"),
+            Self::Loop => (502, LoopDetected, "proxy_loop_detected",
+                "the proxy forwards to its own listener in a loop"),
             Self::NoCluster => (503, NoCluster, "destination_not_found", "the route's cluster does not exist"),
             Self::NoHealthyUpstream => (503, NoHealthyUpstream, "destination_unavailable", "no healthy upstream"),
             Self::Overflow => (503, UpstreamOverflow, "connection_limit_reached",

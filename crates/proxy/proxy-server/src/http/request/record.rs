@@ -17,9 +17,10 @@ use tokio::time::Instant;
 
 use super::connection::ConnectionInfo;
 use super::deadlines::Timeout;
+use super::hops;
 use crate::cluster::{Endpoint, Upstream};
 use crate::context::Worker;
-use crate::http::reply::LocalReply;
+use crate::http::reply::{LocalReply, ReplyReason};
 use crate::protocol::hop_by_hop::ConnectionOption;
 use crate::protocol::message::RequestHead;
 use crate::stats::access_log::entry::{Entry, HttpEntry, ResponseInfo, Transferred};
@@ -106,10 +107,13 @@ impl RequestRecord<'_> {
     /// Records the headers of the upstream response that is being relayed.
     pub(crate) fn note_response(&mut self, worker: &Worker, headers: &HeaderList) {
         self.response = worker.log.capture(headers, false);
-        let is_forbidden = self.status == 403 || self.grpc_status.is_some_and(|code| code != 0);
-        if is_forbidden && self.flag.is_none() && self.is_denial(headers) {
+        let has_failed =
+            |status| self.status == status || self.grpc_status.is_some_and(|code| code != 0);
+        if has_failed(403) && self.flag.is_none() && self.is_denial(headers) {
             self.is_denied_remotely = true;
             self.details = DENIED_REMOTELY.into();
+        } else if has_failed(502) && hops::reports_loop(headers) {
+            self.fail(ReplyReason::Loop.flag(), ReplyReason::Loop.details());
         }
     }
 

@@ -302,3 +302,49 @@ fn a_login_needs_routes_for_its_callback_and_logout() {
         assert_eq!(warnings.len(), count, "{warnings:?}");
     }
 }
+
+#[test]
+fn a_route_to_a_listener_of_its_own_host_is_reported() {
+    let relay = "{kind: Listener, name: relay, bind: ':9000', protocol: tcp, to: '127.0.0.1:8080'}";
+    let own = "{kind: Listener, name: own, bind: '10.0.0.1:81', protocol: http}";
+    let ipv4 = "{kind: Listener, name: ipv4, bind: '0.0.0.0:82', protocol: http}";
+    let cluster = "{kind: Cluster, name: c, endpoints: ['10.0.0.2:1', '127.0.0.2:8080']}";
+    let stored = [PLAIN, relay, own, ipv4, cluster];
+    for (route, is_loop) in [
+        ("to: 'localhost:8080'", true),
+        ("to: '[::1]:8080'", true),
+        ("to: '10.0.0.1:81'", true),
+        ("to: c", true),
+        ("to: 'localhost:9000'", true),
+        ("to: 'localhost:3000'", false),
+        ("to: '10.0.0.2:8080'", false),
+        ("to: 'localhost:81'", false),
+        ("to: '[::1]:82'", false),
+        ("to: 'localhost:8080', rewrite: {host: b.test}", false),
+    ] {
+        let host = host("v", "domains: [a.test]", &format!("{{{route}}}"));
+        let expected = if is_loop { "v routes[0].to" } else { "" };
+        assert_eq!(fields(&stored, &[&host]), expected, "{route}");
+    }
+    let route = "{to: 'localhost:8080'}";
+    let chain = host("v", "domains: [a.test], listeners: [own]", route);
+    assert_eq!(fields(&stored, &[&chain]), "");
+    let earlier = host("v", "domains: [a.test]", route);
+    assert_eq!(fields(&[own, &earlier], &[PLAIN]), "v routes[0].to");
+}
+
+#[test]
+fn listeners_that_relay_in_a_loop_are_reported() {
+    let relay = |protocol: &str, port: u16, to: u16| {
+        format!(
+            "{{kind: Listener, name: l{port}, bind: ':{port}', protocol: {protocol}, \
+             to: 'localhost:{to}'}}"
+        )
+    };
+    assert_eq!(fields(&[], &[&relay("tcp", 1, 1)]), "l1 to");
+    assert_eq!(fields(&[], &[&relay("udp", 1, 1)]), "l1 to");
+    let first = relay("tcp", 1, 2);
+    assert_eq!(fields(&[&first], &[&relay("tcp", 2, 1)]), "l1 to, l2 to");
+    assert_eq!(fields(&[&first], &[&relay("tcp", 2, 3)]), "");
+    assert_eq!(fields(&[&first], &[&relay("udp", 2, 1)]), "");
+}

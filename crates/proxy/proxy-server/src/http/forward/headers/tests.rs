@@ -35,6 +35,7 @@ fn request(method: Method, fields: &[(&'static str, &str)], framing: Framing) ->
         xfcc_element: None,
         caller: None,
         request_id: "id",
+        hops: None,
         forwards_expect: false,
         upgrade: None,
         trace: None,
